@@ -56,7 +56,7 @@ class Night:
 
     def cron(self, host, job, script):
         period = self.options.period
-        options = [f"--once-per={period}s", "--zone=UTC", f"--ttl={max(period // 3, 3)}s", "--keep-output"]
+        options = [f"--once-per={period}s", "--zone=UTC", f"--ttl={max(period // 3, 3)}s", "--keep-stderr"]
         return self.start(host, "run", *options, "--max-attempts=2", job, "--", "sh", "-c", script)
 
     def play(self, number):

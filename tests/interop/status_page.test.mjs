@@ -13,7 +13,7 @@ const { chromium } = createRequire(import.meta.url)("playwright-core");
 
 const PHONE = 360;
 const DESKTOP = 1000;
-const SCHEDULED = ["run", "--once-per", "3650d", "--zone", "UTC", "--keep-output"];
+const SCHEDULED = ["run", "--once-per", "3650d", "--zone", "UTC", "--keep-stderr"];
 
 const browser = await chromium.launch({
   executablePath: execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim(),
@@ -67,7 +67,7 @@ test("markup in names, notes and output stays text", async (context) => {
   const markup = `"></pre></table><u id="x">&amp;</u><!--`;
   const longWord = "w".repeat(150);
   const name = `a&amp;'b/${longWord}`;
-  leaselock([...SCHEDULED, name, "--", "sh", "-c", 'echo "$0"; exit 1', markup + longWord]);
+  leaselock([...SCHEDULED, name, "--", "sh", "-c", 'echo "$0" >&2; exit 1', markup + longWord]);
   leaselock(["acquire", "--ttl", "1h", "--owner", markup, "--note", markup, "--handle", "pause", name]);
 
   for (const width of [PHONE, DESKTOP]) {

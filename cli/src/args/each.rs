@@ -80,12 +80,12 @@ pub(crate) struct EachArgs {
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
-    /// If CMD fails or is stopped, store the end of its output
+    /// If CMD fails or is stopped, store the end of its stderr
     ///
-    /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. CMD writes to
-    /// pipes. At a terminal, nothing is kept [env: LEASELOCK_KEEP_OUTPUT]
+    /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. If stderr
+    /// is a terminal, nothing is kept [env: LEASELOCK_KEEP_STDERR]
     #[arg(long, hide_short_help = true)]
-    pub(crate) keep_output: bool,
+    pub(crate) keep_stderr: bool,
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,

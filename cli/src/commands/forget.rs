@@ -6,7 +6,7 @@
 //! again in the meantime, its new success stays. For a key that has failed, that token is the one of
 //! its last failure.
 //!
-//! The text of `--keep-output` is erased too, because it may show a secret.
+//! The text of `--keep-stderr` is erased too, because it may show a secret.
 
 use leaselock::each::Part;
 use leaselock::inspect::{Kind, LockInfo, LockState};

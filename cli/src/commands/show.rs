@@ -84,7 +84,7 @@ async fn read(store: &Store, name: &str) -> Result<Shown, CliError> {
     Ok(shown)
 }
 
-/// What `--keep-output` has stored. An error is only a warning, because the record is worth showing alone.
+/// What `--keep-stderr` has stored. An error is only a warning, because the record is worth showing alone.
 async fn output_of_last_failure(store: &Store, info: &LockInfo) -> Option<String> {
     let token = info.last_failure()?.token;
     store.output(&info.name).read(token).await.unwrap_or_else(|error| {

@@ -27,7 +27,7 @@ pub(crate) const KEYS: [Key; 10] = [
     Key { name: "kill-grace", default: "a sixth of the TTL, at most 5s", check: check_duration },
     Key { name: "owner", default: "the user's name", check: |_| Ok(()) },
     Key { name: "on-lost", default: "term", check: |text| parse_on_lost(text).map(drop) },
-    Key { name: "keep-output", default: "false", check: |text| parse_switch(text).map(drop) },
+    Key { name: "keep-stderr", default: "false", check: |text| parse_switch(text).map(drop) },
     Key { name: "require-store", default: "false", check: |text| parse_switch(text).map(drop) },
 ];
 

@@ -169,7 +169,7 @@ impl Settings {
         let owner = self.text("owner").map(str::to_owned);
         match command {
             Command::Run(args) => {
-                args.keep_output = self.is_on("keep-output");
+                args.keep_stderr = self.is_on("keep-stderr");
                 args.owner.owner = owner;
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
                 self.apply_stop(&mut args.stop);
@@ -184,7 +184,7 @@ impl Settings {
             }
             // Nor does it to a list, which is only done when the items of others are.
             Command::Each(args) => {
-                args.keep_output = self.is_on("keep-output");
+                args.keep_stderr = self.is_on("keep-stderr");
                 args.owner.owner = owner;
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
                 self.apply_stop(&mut args.stop);

@@ -49,8 +49,8 @@ pub(crate) struct Job<'a> {
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
     pub(crate) done_directory: DoneDirectory,
-    /// Whether `--keep-output` has an effect.
-    pub(crate) keeps_output: bool,
+    /// Whether `--keep-stderr` has an effect.
+    pub(crate) keeps_stderr: bool,
     /// Set in the job for one item of `each`.
     pub(crate) item: Option<String>,
 }
@@ -100,14 +100,14 @@ impl Job<'_> {
         guard.tokens(&self.locks.join(", "))
     }
 
-    /// The first step of a supervisor: it begins to handle signals, and to pass output on.
+    /// The first step of a supervisor: it begins to handle signals, and to pass stderr on.
     pub(crate) fn listen(&self, watchdog: &WatchdogHandle) -> Result<Signals, CliError> {
         // We listen before any thread starts, in which an early signal could be lost.
         let mut signals = Signals::listen()?;
         signals.reap_children(watchdog.pid());
         if let Some(capture) = watchdog.capture() {
             capture.start().map_err(|error| {
-                CliError::new(exit::INTERNAL, format!("cannot capture the output: {error}"))
+                CliError::new(exit::INTERNAL, format!("cannot capture stderr: {error}"))
             })?;
         }
         Ok(signals)

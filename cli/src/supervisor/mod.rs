@@ -35,7 +35,7 @@ use crate::watchdog::protocol::{FromWatchdog, ToWatchdog};
 pub(crate) mod done_file;
 mod environment;
 pub(crate) mod job;
-mod keep_output;
+mod keep_stderr;
 pub(crate) mod outcome;
 pub(crate) mod report;
 pub(crate) mod term;

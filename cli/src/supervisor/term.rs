@@ -15,7 +15,7 @@ use crate::clock::Timestamp;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::supervisor::job::Job;
-use crate::supervisor::keep_output;
+use crate::supervisor::keep_stderr;
 use crate::supervisor::outcome::{ChildEnd, Outcome};
 use crate::supervisor::report::{Report, RunOutcome};
 use crate::sys::capture::Capture;
@@ -103,26 +103,12 @@ impl Term<'_> {
         let has_gone_wrong = self.summary.report.work_end().trouble().is_some()
             || (matches!(end, Ok(TermEnd::WatchdogDied)) && !self.summary.report.is_recorded());
         if has_gone_wrong && let Some(text) = output {
-            keep_output::store(self.job, self.stores, &tokens, &text, self.signals).await;
+            keep_stderr::store(self.job, self.stores, &tokens, &text, self.signals).await;
         }
-        self.pass_on_output(end).await
-    }
-
-    /// With `--keep-output`, waits until the child's output has been passed on. If some of it is lost, the
-    /// term cannot end with exit code 0. Any other `end` stays as it is.
-    async fn pass_on_output(
-        &mut self,
-        end: Result<TermEnd, CliError>,
-    ) -> Result<TermEnd, CliError> {
-        let Some(capture) = self.watchdog.capture() else { return end };
-        let was_stopped = matches!(end, Ok(TermEnd::LeaseLost | TermEnd::WatchdogDied));
-        let Err(error) = keep_output::pass_on_rest(capture, was_stopped, self.signals).await else {
-            return end;
-        };
-        if matches!(end, Ok(TermEnd::Finished { exit_code: 0 })) {
-            return Err(error);
+        if let Some(capture) = self.watchdog.capture() {
+            let was_stopped = matches!(end, Ok(TermEnd::LeaseLost | TermEnd::WatchdogDied));
+            keep_stderr::pass_on_rest(capture, was_stopped, self.signals).await;
         }
-        self.job.alert(&error.message);
         end
     }
 

@@ -4,7 +4,7 @@
 //! pid, and it must be finished before the first instruction of the user's command runs.
 
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::io::{self, PipeWriter};
 use std::path::Path;
 use std::process::Command;
 
@@ -13,7 +13,6 @@ use nix::sys::signal::SigSet;
 use nix::unistd::{Pid, getpid, getppid, setpgid};
 
 use crate::output::exit::{self, CliError};
-use crate::sys::capture::ChildOutput;
 use crate::sys::process::{self, Environment};
 use crate::sys::terminal::Terminal;
 
@@ -38,7 +37,7 @@ pub(super) struct ChildSetup {
 pub(super) fn start(
     command: &[OsString],
     setup: ChildSetup,
-    output: Option<&ChildOutput>,
+    stderr: Option<&PipeWriter>,
     report_pid: impl Fn(Pid) + Send + Sync + 'static,
 ) -> Result<Pid, CliError> {
     // Only defensive: the parser of the command line requires CMD.
@@ -47,10 +46,11 @@ pub(super) fn start(
     };
     let mut command = Command::new(program);
     command.args(arguments);
-    if let Some(output) = output {
-        output.attach(&mut command).map_err(|error| {
-            CliError::new(exit::INTERNAL, format!("cannot capture the output: {error}"))
+    if let Some(pipe) = stderr {
+        let pipe = pipe.try_clone().map_err(|error| {
+            CliError::new(exit::INTERNAL, format!("cannot capture stderr: {error}"))
         })?;
+        command.stderr(pipe);
     }
 
     let watchdog = getpid();

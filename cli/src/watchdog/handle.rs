@@ -37,7 +37,7 @@ impl WatchdogHandle {
         self.pid
     }
 
-    /// The output of its children, with `--keep-output`.
+    /// The stderr of its children, with `--keep-stderr`.
     pub(crate) fn capture(&self) -> Option<&Capture> {
         self.capture.as_ref()
     }

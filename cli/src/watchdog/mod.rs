@@ -38,7 +38,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
-use crate::sys::capture::{self, ChildOutput};
+use crate::sys::capture;
 use crate::sys::process;
 use crate::sys::procfs::WATCHDOG_NAME;
 use crate::watchdog::child::ChildSetup;
@@ -69,15 +69,15 @@ pub(crate) enum Role {
 }
 
 /// Splits this process into the supervisor and the watchdog, connected by two pipes. With
-/// `captures_output`, the child writes to further pipes, which lead to the supervisor.
+/// `captures_stderr`, the child's stderr is a further pipe, which leads to the supervisor.
 ///
 /// Call it before any thread exists. A fork copies only the calling thread, so a lock that another
 /// thread held would stay locked in the watchdog forever.
-pub(crate) fn fork(captures_output: bool) -> io::Result<Role> {
+pub(crate) fn fork(captures_stderr: bool) -> io::Result<Role> {
     let (from_supervisor, to_watchdog) = io::pipe()?;
     let (from_watchdog, to_supervisor) = io::pipe()?;
-    let pipes = if captures_output { Some(capture::pipes(Output::MAX_BYTES)?) } else { None };
-    let (capture, child_output) = pipes.unzip();
+    let pipe = if captures_stderr { Some(capture::pipe(Output::MAX_BYTES)?) } else { None };
+    let (capture, child_stderr) = pipe.unzip();
 
     // If the watchdog dies, the tree must come to the supervisor. It would otherwise go to init,
     // where we could neither find it nor learn that it has ended.
@@ -91,7 +91,7 @@ pub(crate) fn fork(captures_output: bool) -> io::Result<Role> {
         }
         ForkResult::Child => {
             let to_supervisor = Arc::new(to_supervisor);
-            Role::Watchdog(Watchdog { from_supervisor, to_supervisor, child_output })
+            Role::Watchdog(Watchdog { from_supervisor, to_supervisor, child_stderr })
         }
     })
 }
@@ -113,7 +113,7 @@ pub(crate) struct Watchdog {
     /// Shared with the closure that runs in the child before its exec.
     to_supervisor: Arc<PipeWriter>,
     /// Where the child writes, unless that is our own stdout and stderr.
-    child_output: Option<ChildOutput>,
+    child_stderr: Option<PipeWriter>,
 }
 
 impl Watchdog {
@@ -242,7 +242,7 @@ impl Watchdog {
         let report_pid =
             move |pid: Pid| protocol::send(&to_supervisor, &FromWatchdog::Forked(pid.as_raw()));
 
-        let child = child::start(command, setup, self.child_output.as_ref(), report_pid)?;
+        let child = child::start(command, setup, self.child_stderr.as_ref(), report_pid)?;
         Ok(Enforcer::new(policy, tree, child, deadlines))
     }
 

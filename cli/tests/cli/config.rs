@@ -224,7 +224,7 @@ wait           forever                         default
 kill-grace     a sixth of the TTL, at most 5s  default
 owner          me\u{fffd}[2J                          LEASELOCK_OWNER
 on-lost        term                            default
-keep-output    false                           default
+keep-stderr    false                           default
 require-store  false                           default
 ";
     assert_eq!(stdout(&output), expected);

@@ -57,7 +57,7 @@ mod exit_codes;
 mod hints;
 mod history;
 mod hold;
-mod keep_output;
+mod keep_stderr;
 mod lease;
 mod ls;
 mod multi_lock_and_quorum;

@@ -74,7 +74,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
         retry_after: args.retry_after,
         ttl: args.ttl,
         max_hold: args.max_hold,
-        keep_output: args.keep_output,
+        keep_stderr: args.keep_stderr,
         owner: args.owner,
         stop: args.stop,
         json: args.json,
@@ -95,7 +95,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
 
     let count = usize::from(args.jobs).min(items.len()).max(1);
     let has_bar = !global.quiet && Spinner::is_possible();
-    let relay = (has_bar || count > 1).then(|| Relay::new(count));
+    let relay = (has_bar || count > 1).then(|| Relay::new(count, job.keeps_stderr));
     match fork_workers(count, relay).map_err(start_error)? {
         Role::Parent(workers) => run_parent(&job, workers, has_bar, items.len()),
         Role::Worker(parent) => worker::run(job, options, &items, &parent),

@@ -21,6 +21,9 @@ const MAX_LINE_BYTES: usize = 16 << 20;
 pub(super) struct Relay {
     /// Whether there are several workers.
     keeps_lines_whole: bool,
+    /// With `--keep-stderr`, a child's stderr arrives a moment late. In a pipe that it shared with
+    /// stdout, it could land in the middle of a line.
+    is_stderr_late: bool,
     streams: Vec<Stream>,
     buffer: Vec<u8>,
     /// Why some output was lost.
@@ -49,9 +52,10 @@ pub(super) struct WorkerOutput {
 }
 
 impl Relay {
-    pub(super) fn new(workers: usize) -> Self {
+    pub(super) fn new(workers: usize, is_stderr_late: bool) -> Self {
         Self {
             keeps_lines_whole: workers > 1,
+            is_stderr_late,
             streams: Vec::new(),
             buffer: Vec::new(),
             error: None,
@@ -60,7 +64,7 @@ impl Relay {
 
     /// Makes the pipes for a worker that is about to be forked.
     pub(super) fn add_worker(&mut self) -> io::Result<WorkerOutput> {
-        if stdout::is_also_stderr()? {
+        if stdout::is_also_stderr()? && !self.is_stderr_late {
             // One pipe keeps the order of the two. Only `stdout` tells us when its reader has gone.
             let target = if io::stderr().is_terminal() { Target::Stderr } else { Target::Stdout };
             let stderr = self.add_stream(target)?;

@@ -79,7 +79,7 @@ pub(super) fn run(
     job.done_directory = job.done_directory.numbered(parent.number as u64);
 
     let mut ctrl_c = None;
-    let end = match watchdog::fork(job.keeps_output) {
+    let end = match watchdog::fork(job.keeps_stderr) {
         Ok(Role::Watchdog(watchdog)) => return block_on(run::run_watchdog(&job, &watchdog)),
         Ok(Role::Supervisor(watchdog)) => {
             let end = block_on(async {

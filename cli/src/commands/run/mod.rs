@@ -62,7 +62,7 @@ fn run_job(kind: JobKind, global: &GlobalArgs, args: &RunArgs) -> Result<u8, Cli
     let job = plan_job(kind, global, args)?;
 
     // Nothing so far has started a thread, which would make the fork unsound.
-    match watchdog::fork(job.keeps_output).map_err(watchdog_error)? {
+    match watchdog::fork(job.keeps_stderr).map_err(watchdog_error)? {
         Role::Supervisor(watchdog) => Ok(run_supervisor(&job, &watchdog)),
         Role::Watchdog(watchdog) => block_on(run_watchdog(&job, &watchdog)),
     }
@@ -84,8 +84,8 @@ pub(super) fn plan_job<'a>(
         CliError::new(exit::USAGE, text).hint("`leaselock config` shows the source of each")
     })?;
 
-    // With pipes in its place, the child would lose its colours and prompts. Its user sees the output anyway.
-    let is_at_terminal = io::stdout().is_terminal() || io::stderr().is_terminal();
+    // With a pipe in its place, the child would lose its colours and prompts. Its user sees the output anyway.
+    let is_at_terminal = io::stderr().is_terminal();
 
     Ok(Job {
         kind,
@@ -95,7 +95,7 @@ pub(super) fn plan_job<'a>(
         locks,
         policy: policy.with_max_pause(max_pause),
         done_directory: DoneDirectory::choose().map_err(watchdog_error)?,
-        keeps_output: args.keep_output && !is_at_terminal,
+        keeps_stderr: args.keep_stderr && !is_at_terminal,
         item: None,
     })
 }

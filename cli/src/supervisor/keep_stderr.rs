@@ -1,5 +1,5 @@
-//! What `--keep-output` does once the lock has been given up: it stores the end of a failed child's
-//! output, and waits until the rest of that output has been passed on.
+//! What `--keep-stderr` does once the lock has been given up: it stores the end of a failed child's
+//! stderr, and waits until the rest of it has been passed on.
 
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use leaselock::Store;
 
 use crate::acquire::guard::Tokens;
 use crate::clock;
-use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::supervisor::job::Job;
 use crate::sys::capture::Capture;
@@ -44,29 +43,14 @@ pub(super) async fn store(
     job.alert(&format!("the output was not kept ({cause})"));
 }
 
-/// Waits for the reader of our output, since our exit would lose what is still on its way. Without us
+/// Waits for the reader of our stderr, since our exit would lose what is still on its way. Without us
 /// the child would have waited, so we do so for as long as it takes, unless the child `was_stopped`.
-///
-/// # Errors
-/// Some output is lost, because of a signal or of a failed write. The child cannot know that.
-pub(super) async fn pass_on_rest(
-    capture: &Capture,
-    was_stopped: bool,
-    signals: &mut Signals,
-) -> Result<(), CliError> {
-    let lost = |code, cause: &str| {
-        Err(CliError::new(code, format!("some output of the command is lost: {cause}")))
-    };
+pub(super) async fn pass_on_rest(capture: &Capture, was_stopped: bool, signals: &mut Signals) {
     let is_in_a_hurry = was_stopped || signals.asked_to_end();
-
     tokio::select! {
         biased;
-        flushed = capture.flush() => flushed.or_else(|error| lost(exit::INTERNAL, error.desc())),
-        () = clock::sleep(WAIT_AFTER_STOP), if is_in_a_hurry => {
-            lost(exit::INTERNAL, "its reader is too slow")
-        }
-        signal = signals.termination_signal(), if !is_in_a_hurry => {
-            lost(exit::for_signal(signal), &format!("{} came before its reader", signals::name(signal)))
-        }
+        () = capture.flush() => {}
+        () = clock::sleep(WAIT_AFTER_STOP), if is_in_a_hurry => {}
+        _ = signals.termination_signal(), if !is_in_a_hurry => {}
     }
 }

@@ -1,4 +1,4 @@
-//! `--keep-output`: any host can see why a job has failed, and the job hardly notices.
+//! `--keep-stderr`: any host can see why a job has failed, and the job hardly notices.
 
 use std::fs::{self, File};
 use std::io::{self, PipeReader};
@@ -17,7 +17,7 @@ use crate::terminal::at_terminal;
 use crate::unread_log::RENEWED;
 
 fn arguments<'a>(options: &[&'a str], script: &'a str) -> Vec<&'a str> {
-    [&["-q", "run", "--keep-output"], options, &["a", "--", "sh", "-c", script]].concat()
+    [&["-q", "run", "--keep-stderr"], options, &["a", "--", "sh", "-c", script]].concat()
 }
 
 fn run(sandbox: &Sandbox, options: &[&str], script: &str) -> Output {
@@ -65,7 +65,7 @@ fn show_prints_the_output_of_the_last_failure_of_each_kind_of_lock() {
 fn each_store_of_a_quorum_has_the_output() {
     let members = [Sandbox::new(), Sandbox::new(), Sandbox::new()];
     let options: Vec<_> = members.iter().flat_map(|member| ["--store", &member.url]).collect();
-    assert_code(&run(&members[0], &options, "echo why; exit 3"), 3);
+    assert_code(&run(&members[0], &options, "echo why >&2; exit 3"), 3);
     // The slowest store may not have taken part.
     let knowing = members.iter().filter(|member| kept(member, "a").as_deref() == Some("why"));
     assert!(knowing.count() >= 2);
@@ -74,11 +74,11 @@ fn each_store_of_a_quorum_has_the_output() {
 #[test]
 fn output_is_shown_only_beside_its_own_failure() {
     let sandbox = Sandbox::new();
-    assert_code(&run(&sandbox, &[], "echo first; exit 1"), 1);
-    assert_code(&run(&sandbox, &[], "echo fine"), 0);
+    assert_code(&run(&sandbox, &[], "echo first >&2; exit 1"), 1);
+    assert_code(&run(&sandbox, &[], "echo fine >&2"), 0);
     assert_eq!(kept(&sandbox, "a").unwrap(), "first");
 
-    assert_code(&sandbox.output(&["run", "a", "--", "sh", "-c", "echo second; exit 1"]), 1);
+    assert_code(&sandbox.output(&["run", "a", "--", "sh", "-c", "echo second >&2; exit 1"]), 1);
     assert_eq!(kept(&sandbox, "a"), None);
 }
 
@@ -89,16 +89,16 @@ fn success_does_not_touch_the_record_of_the_output() {
         let log = stderr(&sandbox.output(&[&["-vvv"], &arguments(&[], script)[1..]].concat()));
         log.matches("=output").count()
     };
-    assert_eq!(requests("echo fine"), 0);
+    assert_eq!(requests("echo fine >&2"), 0);
     assert!(!has_output_record(&sandbox));
-    assert!(requests("echo bad; exit 1") > 0);
+    assert!(requests("echo bad >&2; exit 1") > 0);
 }
 
 #[test]
 fn variable_turns_it_on_and_lists_leave_the_record_out() {
     let sandbox = Sandbox::new();
-    let mut command = sandbox.leaselock(&["run", "a", "--", "sh", "-c", "echo why; exit 1"]);
-    assert_code(&finish(command.env("LEASELOCK_KEEP_OUTPUT", "true")), 1);
+    let mut command = sandbox.leaselock(&["run", "a", "--", "sh", "-c", "echo why >&2; exit 1"]);
+    assert_code(&finish(command.env("LEASELOCK_KEEP_STDERR", "true")), 1);
     assert!(has_output_record(&sandbox));
 
     for list in [&["ls", "--all"][..], &["ls", "--names"], &["history", "--since", "1h"]] {
@@ -108,7 +108,7 @@ fn variable_turns_it_on_and_lists_leave_the_record_out() {
 }
 
 #[test]
-fn binary_streams_pass_unchanged_and_in_their_order() {
+fn binary_streams_pass_unchanged() {
     let sandbox = Sandbox::new();
     let bytes: Vec<u8> = (0..=255).cycle().take(3 << 20).collect();
     fs::write(sandbox.file("bytes"), &bytes).unwrap();
@@ -116,10 +116,6 @@ fn binary_streams_pass_unchanged_and_in_their_order() {
     assert!(output.stdout == bytes && output.stderr == bytes[..100_000]);
     let text = kept(&sandbox, "a").unwrap();
     assert!((4000..=4096).contains(&text.len()), "{}", text.len());
-
-    let (run, _) = start(&sandbox, "2>&1", &[], "echo 1; echo 2 >&2; echo 3; exit 1");
-    assert_eq!(stdout(&run.output()), "1\n2\n3\n");
-    assert_eq!(kept(&sandbox, "a").unwrap(), "1\n2\n3");
 }
 
 #[test]
@@ -127,10 +123,10 @@ fn binary_streams_pass_unchanged_and_in_their_order() {
 fn gigabytes_delay_no_renewal_and_fill_no_memory() {
     let sandbox = Sandbox::new();
     let script = format!(
-        "dd if=/dev/zero bs=1M count=2048 status=none & {RENEWED}; wait
-        echo 'the end'; echo > ready; exec sleep 600"
+        "dd if=/dev/zero bs=1M count=2048 status=none >&2 & {RENEWED}; wait
+        echo 'the end' >&2; echo > ready; exec sleep 600"
     );
-    let (run, _) = start(&sandbox, ">/dev/null", &["--ttl", SHORT_TTL_ARG], &script);
+    let (run, _) = start(&sandbox, "2>/dev/null", &["--ttl", SHORT_TTL_ARG], &script);
     line_of(&sandbox.file("ready"));
     let status = fs::read_to_string(format!("/proc/{}/status", run.pid())).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -144,13 +140,12 @@ fn gigabytes_delay_no_renewal_and_fill_no_memory() {
 #[test]
 fn stalled_reader_delays_no_renewal_and_no_stop() {
     let sandbox = Sandbox::new();
-    let script = format!("yes & {RENEWED}; echo stuck >&2; echo > ready; wait");
-    let (run, _reader) = start(&sandbox, ">&0", &["--ttl", SHORT_TTL_ARG], &script);
+    let script = format!("yes >&2 & {RENEWED}; echo > ready; wait");
+    let (run, _reader) = start(&sandbox, "2>&0", &["--ttl", SHORT_TTL_ARG], &script);
     line_of(&sandbox.file("ready"));
     run.signal(Signal::SIGTERM);
     let output = run.output();
     assert_code(&output, 143);
-    assert!(stderr(&output).starts_with("stuck\n"), "{}", stderr(&output));
     assert_eq!(sandbox.state("a"), "free");
     assert!(kept(&sandbox, "a").is_some());
 }
@@ -159,8 +154,8 @@ fn stalled_reader_delays_no_renewal_and_no_stop() {
 fn stalled_reader_delays_no_release_and_later_gets_everything() {
     let sandbox = Sandbox::new();
     // That is more than the pipe to the reader takes, and less than the two pipes together.
-    let script = "head -c 100000 /dev/zero; echo why; exit 3";
-    let (run, mut reader) = start(&sandbox, ">&0", &[], script);
+    let script = "head -c 100000 /dev/zero >&2; echo why >&2; exit 3";
+    let (run, mut reader) = start(&sandbox, "2>&0", &[], script);
     wait_until("the output", || kept(&sandbox, "a").is_some_and(|text| text.ends_with("why")));
     assert_eq!(sandbox.state("a"), "free");
 
@@ -171,10 +166,10 @@ fn stalled_reader_delays_no_release_and_later_gets_everything() {
 #[test]
 fn process_that_keeps_the_pipe_open_delays_nothing() {
     let sandbox = Sandbox::new();
-    let script = "echo $$ > pid; until [ -e go ]; do sleep 0.1; done; echo why; exit 3";
+    let script = "echo $$ > pid; until [ -e go ]; do sleep 0.1; done; echo why >&2; exit 3";
     let run = Running::start(&mut sandbox.leaselock(&arguments(&[], script)));
     // The watchdog would end a descendant, so this process takes its place.
-    let pipe = format!("/proc/{}/fd/1", pid_in(&sandbox.file("pid")));
+    let pipe = format!("/proc/{}/fd/2", pid_in(&sandbox.file("pid")));
     let _writer = File::options().write(true).open(pipe).unwrap();
     fs::write(sandbox.file("go"), "").unwrap();
     assert_code(&run.output(), 3);
@@ -184,36 +179,65 @@ fn process_that_keeps_the_pipe_open_delays_nothing() {
 #[test]
 fn closed_reader_ends_the_child_with_sigpipe() {
     let sandbox = Sandbox::new();
-    let (run, reader) = start(&sandbox, ">&0", &[], "exec yes");
+    let (run, reader) = start(&sandbox, "2>&0", &[], "exec yes >&2");
     drop(reader);
     assert_code(&run.output(), 141);
 }
 
 #[test]
-fn output_that_cannot_be_written_is_no_silent_success() {
-    let sandbox = Sandbox::new();
-    let (run, _) = start(&sandbox, ">/dev/full", &[], "echo data");
-    let output = run.output();
-    assert_code(&output, 70);
-    assert!(stderr(&output).contains("No space left"), "{}", stderr(&output));
+fn job_writes_its_stdout_itself_and_so_fails_on_a_full_disk() {
+    for redirection in [">/dev/full", ">/dev/full 2>&1"] {
+        let sandbox = Sandbox::new();
+        let (run, _) = start(&sandbox, redirection, &["--once"], "LC_ALL=C seq 3");
+        assert_code(&run.output(), 1);
+        assert_eq!(sandbox.state("a"), "failed");
+        assert!(kept(&sandbox, "a").unwrap().contains("No space left"));
+    }
+}
 
-    let (run, _) = start(&sandbox, ">/dev/full 2>&1", &[], "seq 100000; echo why; exit 3");
-    assert_code(&run.output(), 3);
-    assert!(kept(&sandbox, "a").unwrap().ends_with("100000\nwhy"));
+#[test]
+fn full_log_does_not_fail_the_job() {
+    let sandbox = Sandbox::new();
+    let (run, _) = start(&sandbox, "2>/dev/full", &[], "seq 100000 >&2");
+    assert_code(&run.output(), 0);
+}
+
+#[test]
+fn later_stdout_does_not_push_the_error_out() {
+    let sandbox = Sandbox::new();
+    let (run, _) = start(&sandbox, ">log 2>&1", &[], "echo why >&2; seq 10000; exit 1");
+    assert_code(&run.output(), 1);
+    assert_eq!(kept(&sandbox, "a").unwrap(), "why");
+}
+
+#[test]
+fn lines_of_parallel_items_stay_whole_in_a_common_log() {
+    let sandbox = Sandbox::new();
+    let script = "printf da; echo why >&2; until grep -q why log; do sleep 0.1; done; echo ta";
+    let each = ["-q", "each", "--keep-stderr", "--jobs=2", "job", "--", "sh", "-c", script];
+    assert_code(
+        &finish(&mut under(&sandbox, &["sh", "-c", "seq 2 | \"$@\" >log 2>&1", "sh"], &each)),
+        0,
+    );
+
+    let log = line_of(&sandbox.file("log"));
+    let mut lines: Vec<_> = log.lines().collect();
+    lines.sort_unstable();
+    assert_eq!(lines, ["data", "data", "why", "why"]);
 }
 
 #[test]
 fn hung_job_keeps_its_output_after_max_hold() {
     let sandbox = Sandbox::new();
     let options = ["--once", "--max-hold", BEYOND_STALL_ARG];
-    assert_code(&run(&sandbox, &options, "echo connecting; exec sleep 600"), 120);
+    assert_code(&run(&sandbox, &options, "echo connecting >&2; exec sleep 600"), 120);
     assert_eq!(kept(&sandbox, "a").unwrap(), "connecting");
 }
 
 #[test]
 fn job_that_loses_its_lease_keeps_its_output() {
     let sandbox = Sandbox::new();
-    let script = "echo working; echo > ready; exec sleep 600";
+    let script = "echo working >&2; echo > ready; exec sleep 600";
     let (run, _) = start(&sandbox, "", &["--ttl", SHORT_TTL_ARG], script);
     line_of(&sandbox.file("ready"));
     assert_code(&sandbox.output(&["break", "a", "--force", "--now"]), 0);
@@ -224,7 +248,8 @@ fn job_that_loses_its_lease_keeps_its_output() {
 #[test]
 fn nothing_is_captured_at_a_terminal() {
     let sandbox = Sandbox::new();
-    let (run, _keyboard) = at_terminal(&sandbox, &arguments(&[], "echo why; [ -t 2 ] && exit 3"));
+    let (run, _keyboard) =
+        at_terminal(&sandbox, &arguments(&[], "echo why >&2; [ -t 2 ] && exit 3"));
     assert_code(&run.output(), 3);
     assert!(!has_output_record(&sandbox));
 }
@@ -233,8 +258,16 @@ fn nothing_is_captured_at_a_terminal() {
 fn output_that_cannot_be_stored_is_only_a_warning() {
     let sandbox = Sandbox::new();
     let name = format!("{0}/{0}", "a".repeat(243));
-    let output =
-        sandbox.output(&["-q", "run", "--keep-output", &name, "--", "sh", "-c", "echo x; exit 3"]);
+    let output = sandbox.output(&[
+        "-q",
+        "run",
+        "--keep-stderr",
+        &name,
+        "--",
+        "sh",
+        "-c",
+        "echo x >&2; exit 3",
+    ]);
     assert_code(&output, 3);
     assert!(stderr(&output).contains("the output was not kept"), "{}", stderr(&output));
     assert_eq!(kept(&sandbox, &name), None);
@@ -243,7 +276,7 @@ fn output_that_cannot_be_stored_is_only_a_warning() {
 #[test]
 fn text_of_a_hostile_writer_cannot_control_the_terminal() {
     let sandbox = Sandbox::new();
-    assert_code(&run(&sandbox, &[], "echo why; exit 1"), 1);
+    assert_code(&run(&sandbox, &[], "echo why >&2; exit 1"), 1);
     let object = sandbox.record("a/=output");
     let mut record: Value = serde_json::from_str(&object.text()).unwrap();
     record["payload"]["text"] = json!("\u{1b}[2Ja\u{9b}b\u{202e}c\rstate free");
@@ -257,7 +290,7 @@ fn text_of_a_hostile_writer_cannot_control_the_terminal() {
 fn forget_erases_the_output_of_a_key_and_of_a_plain_lock() {
     for kind in [&["--once"][..], &[]] {
         let sandbox = Sandbox::new();
-        assert_code(&run(&sandbox, kind, "echo secret; exit 1"), 1);
+        assert_code(&run(&sandbox, kind, "echo secret >&2; exit 1"), 1);
         assert!(sandbox.record("a/=output").text().contains("secret"));
         assert_code(&sandbox.output(&["forget", "a", "--force"]), 0);
         assert!(!sandbox.record("a/=output").text().contains("secret"));
@@ -269,12 +302,17 @@ fn each_keeps_the_output_of_a_failed_item_under_its_key() {
     for options in [&[][..], &["--groups"], &["--jobs", "2"]] {
         let sandbox = Sandbox::new();
         fs::write(sandbox.file("items"), "good\nbad 1\nfine\nbad 2\n").unwrap();
-        let script = r#"echo "read $LEASELOCK_ITEM"; [ "${LEASELOCK_ITEM% *}" != bad ]"#;
-        let each = ["-q", "each", "--keep-output", "--max-attempts", "1"];
+        let script = r#"echo "read $LEASELOCK_ITEM" >&2; [ "${LEASELOCK_ITEM% *}" != bad ]"#;
+        let each = ["-q", "each", "--keep-stderr", "--max-attempts", "1"];
         let mut each =
             sandbox.leaselock(&[&each, options, &["job", "--", "sh", "-c", script]].concat());
         let output = finish(each.stdin(File::open(sandbox.file("items")).unwrap()));
-        assert_eq!(stdout(&output).lines().count(), 4, "{}", stderr(&output));
+        assert_eq!(
+            stderr(&output).lines().filter(|line| line.starts_with("read ")).count(),
+            4,
+            "{}",
+            stderr(&output)
+        );
 
         for item in ["bad 1", "bad 2"] {
             assert_eq!(kept(&sandbox, &format!("job/{item}")).unwrap(), format!("read {item}"));
