@@ -16,9 +16,7 @@
 
 use std::process::ExitCode;
 
-use clap::error::ErrorKind;
-
-use crate::args::Command;
+use crate::args::{Command, hints};
 use crate::commands::{
     break_lock, detached, doctor, escape, forget, history, hold, init, ls, manual, prune, resize,
     show, status,
@@ -112,15 +110,15 @@ fn needs_unix() -> exit::CliError {
 /// Prints what clap has to say, which may also be the help or the version, and returns the exit
 /// code. We do not let clap exit, because its code 2 is one that the child could well return.
 fn usage_error(mut error: clap::Error) -> ExitCode {
-    if let Some(explanation) = args::explain(&error) {
+    if let Some(explanation) = hints::explain(&error) {
         let code = explanation.print();
         args::flock::print_hint_if_suspected();
         return ExitCode::from(code);
     }
 
     // This looks at the usage, which may be removed with a tip.
-    let wants_break = tries_to_free_a_lock(&error);
-    args::remove_misleading_tips(&mut error);
+    let wants_break = hints::tries_to_free_a_lock(&error);
+    hints::remove_misleading_tips(&mut error);
 
     // If printing fails, there is no way to report that.
     let _ = error.print();
@@ -138,22 +136,4 @@ fn usage_error(mut error: clap::Error) -> ExitCode {
     }
     args::flock::print_hint_if_suspected();
     ExitCode::from(exit::USAGE)
-}
-
-/// Whether the user has typed `leaselock unlock` or `leaselock release LOCK`. Both are natural
-/// guesses for `break`, but the first does not exist, and the second needs `--holder` or
-/// `--handle`.
-fn tries_to_free_a_lock(error: &clap::Error) -> bool {
-    let text = error.to_string();
-    match error.kind() {
-        // clap quotes the unknown word, so this also matches `force-unlock`.
-        ErrorKind::InvalidSubcommand => text.contains("unlock'"),
-        // The message includes the usage of the subcommand, which shows that it was `release`. An
-        // unknown argument is, for example, `--force`.
-        ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument => {
-            text.contains("leaselock release ")
-        }
-        // Other mistakes, and `--help`, say nothing about what the user wanted.
-        _ => false,
-    }
 }

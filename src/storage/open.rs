@@ -280,9 +280,10 @@ fn scheme_of(text: &str, url: &Url) -> Result<ObjectStoreScheme> {
 fn unsupported(url: &Url, scheme: &ObjectStoreScheme) -> Error {
     let missing = match scheme {
         ObjectStoreScheme::Http => {
-            let fault = "plain HTTP servers have no conditional writes; for an S3-compatible \
-                         server, use s3://BUCKET?aws_endpoint=URL";
-            return invalid_url(url.as_str(), fault);
+            let hint = "for an S3-compatible store, write \
+                        s3://BUCKET/PREFIX?aws_endpoint=https://HOST&aws_region=REGION, \
+                        without the bucket's name in HOST";
+            return invalid_url(url.as_str(), "its host is not recognised").with_hint(hint);
         }
         ObjectStoreScheme::AmazonS3 => "the Cargo feature `aws`",
         ObjectStoreScheme::MicrosoftAzure => "the Cargo feature `azure`",

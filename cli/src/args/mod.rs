@@ -8,18 +8,17 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::args::store_options::StoreSettings;
 use crate::output::exit::{self, CliError};
-use crate::output::format;
 
 mod detached;
 mod each;
 pub(crate) mod flock;
 mod help;
+pub(crate) mod hints;
 mod hold;
 mod inspect;
 mod prune;
@@ -98,95 +97,9 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Our own explanation of a line that clap has refused, if clap's would mislead. It suggests to put
-/// `--` before any unknown option, which would make that option the command.
-pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
-    // clap reports `--help` and `--version` as errors too.
-    if !error.use_stderr() {
-        return None;
-    }
-    let words = words();
-
-    // Without the `--`, the command's words pass for locks and options. clap would then ask for a
-    // command that is there, or suggest a `--` before its first option.
-    if matches!(error.kind(), ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument)
-        && let Some(line) = with_missing_dashes(&words)
-    {
-        let message = format!("put `--` before the command: {}", format::printable(&line));
-        return Some(CliError::new(exit::USAGE, message));
-    }
-
-    // The word means one thing to `flock` and another to `timeout`. If we chose either, half of the
-    // users would have no limit where they believe to have one.
-    let unknown = error.get(ContextKind::InvalidArg).map(ToString::to_string);
-    if error.kind() == ErrorKind::UnknownArgument && unknown.as_deref() == Some("--timeout") {
-        let hint = "--wait limits the wait for a lock, and --max-hold of `run` limits how long the \
-                    command runs";
-        return Some(CliError::new(exit::USAGE, "there is no option --timeout").hint(hint));
-    }
-    None
-}
-
-/// Removes clap's guesses about an unknown option, unless they are very likely right. It would offer any
-/// option with similar letters, such as `--once` for `--force`.
-pub(crate) fn remove_misleading_tips(error: &mut clap::Error) {
-    if error.kind() != ErrorKind::UnknownArgument {
-        return;
-    }
-    let text_of = |kind| error.get(kind).map(ToString::to_string);
-    let typed = text_of(ContextKind::InvalidArg).unwrap_or_default();
-    let takes_any_text =
-        text_of(ContextKind::Usage).is_some_and(|usage| usage.contains("leaselock escape "));
-
-    if let Some(similar) = text_of(ContextKind::SuggestedArg) {
-        let is_typo = strsim::osa_distance(&typed, &similar) <= 1;
-        if !is_typo && !similar.starts_with(&typed) {
-            error.remove(ContextKind::SuggestedArg);
-            // clap has written its guess into the usage too.
-            error.remove(ContextKind::Usage);
-        }
-    }
-
-    // The other tips name a similar option of a subcommand, or advise a `--` before the option, which
-    // would turn it into a name or a command.
-    if !takes_any_text
-        && let Some(ContextValue::StyledStrs(mut tips)) = error.remove(ContextKind::Suggested)
-    {
-        tips.retain(|tip| tip.to_string().ends_with(&format!(" {typed}' exists")));
-        if !tips.is_empty() {
-            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
-        }
-    }
-}
-
 /// The command line of this process, for messages.
 fn words() -> Vec<String> {
     std::env::args_os().map(|word| word.to_string_lossy().into()).collect()
-}
-
-/// The corrected line, if `words` are no valid command line only because they lack the `--` before
-/// the command. Our own options are left out of it, since they may contain secrets.
-fn with_missing_dashes(words: &[String]) -> Option<String> {
-    if words.iter().any(|word| word == "--") {
-        return None;
-    }
-
-    // Only clap knows which words are the values of options, so we let it try each place. The first
-    // that works is right for a single lock, which is the usual case.
-    let is_start_of_command = |&place: &usize| {
-        let mut line = words.to_vec();
-        line.insert(place, "--".to_owned());
-        let Ok(cli) = Cli::try_parse_from(line) else { return false };
-        matches!(cli.command, Command::Run(_) | Command::Elect(_) | Command::Each(_))
-            && !words[place].starts_with('-')
-    };
-    let (ours, command) = words.split_at((1..words.len()).find(is_start_of_command)?);
-
-    let ours = match ours {
-        [_, subcommand, lock] => format!("{subcommand} {lock}"),
-        _ => "…".to_owned(),
-    };
-    Some(format!("leaselock {ours} -- {}", command.join(" ")))
 }
 
 /// Run a command on one host at a time, with a lock in storage you already have

@@ -20,7 +20,7 @@ use crate::output::{format, redact};
 use crate::supervisor::done_file::{DoneDirectory, DoneFile};
 use crate::supervisor::environment::ChildEnvironment;
 use crate::supervisor::outcome::Outcome;
-use crate::supervisor::{Supervisor, SupervisorConfig};
+use crate::supervisor::{Supervisor, SupervisorConfig, not_found};
 use crate::sys::process::Environment;
 use crate::sys::signals::Signals;
 use crate::watchdog;
@@ -80,17 +80,13 @@ impl Job<'_> {
         !(does_item_name_program && matches!(error.code, exit::NOT_FOUND | exit::NOT_EXECUTABLE))
     }
 
-    /// Adds advice to the `error` of a child that has not started, if its program is more likely a
-    /// whole line for a shell than the name of a file.
+    /// Adds advice to the `error` of a child that has not started, if we can guess the mistake.
     pub(crate) fn advise_on_start(&self, mut error: CliError) -> CliError {
-        let program = self.args.command.first().map(|word| word.to_string_lossy());
-        let is_line =
-            program.is_some_and(|word| word.contains([' ', '&', '|', ';', '<', '>', '$']));
-        if error.code == exit::NOT_FOUND && is_line {
-            // Inside a script, the shell would execute what an item contains.
-            let line = if self.item.is_some() { r#"'… "$LEASELOCK_ITEM"'"# } else { "'LINE'" };
-            error.message +=
-                &format!("; no shell runs the command: use sh -c {line} after the `--`");
+        if error.code == exit::NOT_FOUND
+            && let Some(program) = self.args.command.first()
+            && let Some(advice) = not_found::advice(&program.to_string_lossy(), self.item.is_some())
+        {
+            error.message += &format!("; {advice}");
         }
         error
     }

@@ -36,6 +36,7 @@ pub(crate) mod done_file;
 mod environment;
 pub(crate) mod job;
 mod keep_stderr;
+mod not_found;
 pub(crate) mod outcome;
 pub(crate) mod report;
 pub(crate) mod term;

@@ -1,6 +1,8 @@
 //! Messages that tell a new user what to do next.
 
+use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -145,6 +147,52 @@ fn name_of_another_kind_has_a_way_out() {
 #[test]
 fn line_for_a_shell_leads_to_sh() {
     says(&Sandbox::new(), "run x -- true&&true", 127, "no shell runs the command: use sh -c");
+}
+
+#[test]
+fn program_that_is_not_found_gets_the_likely_reason() {
+    let sandbox = Sandbox::new();
+    for (name, text) in [("crlf.sh", "#!/bin/sh\r\n"), ("job.py", "#!/no/python\n")] {
+        fs::write(sandbox.file(name), text).unwrap();
+        fs::set_permissions(sandbox.file(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    says(&sandbox, "run x -- ./crlf.sh", 127, "interpreter is missing: its lines end with CRLF");
+    says(&sandbox, "run x -- ./job.py", 127, "asks for \"/no/python\"");
+    says(&sandbox, "run x -- job.py", 127, "write ./job.py");
+    says(&sandbox, "run x -- FOO=/a ./job.py", 127, "`env`");
+    says(&sandbox, "run x -- ./day=1/job", 127, "(os error 2)\n");
+}
+
+#[test]
+fn words_of_other_tools_lead_to_ours() {
+    let sandbox = Sandbox::new();
+    for (line, ours) in [
+        ("once a -- true", "run --once KEY"),
+        ("logs a", "`history LOCK`"),
+        ("run --once-per @daily --tz=UTC a -- true", "--zone"),
+        ("run --retries 3 a -- true", "--max-attempts"),
+        ("each -P4 a -- true", "--jobs"),
+        ("show a logs", "unexpected argument"),
+    ] {
+        says(&sandbox, line, 64, ours);
+    }
+}
+
+#[test]
+fn file_after_a_format_of_status_leads_to_a_redirection() {
+    let sandbox = Sandbox::new();
+    says(&sandbox, "status --html out.html", 64, "write >out.html");
+    says(&sandbox, "status --prometheus /var/jobs.prom", 64, "write >/var/jobs.prom");
+
+    says(&sandbox, "run --once-per 3650d --zone UTC out.html -- true", 0, "");
+    says(&sandbox, "status --html out.html", 0, "<table");
+}
+
+#[test]
+fn address_of_an_unknown_provider_leads_to_the_endpoint() {
+    let line = "--store https://locks.fra1.provider.test show x";
+    let text = says(&Sandbox::new(), line, 64, "its host is not recognised");
+    assert!(text.contains("s3://BUCKET/PREFIX?aws_endpoint=https://HOST"), "{text}");
 }
 
 #[test]

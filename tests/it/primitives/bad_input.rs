@@ -17,7 +17,7 @@ async fn each_invalid_url_has_a_specific_error() {
     let cases = [
         ("not a url", "not a URL"),
         ("ftp://host/dir", "use s3, gs"),
-        ("https://example.com/locks", "s3://BUCKET?aws_endpoint"),
+        ("https://example.com/locks", "its host is not recognised"),
         ("s3://bucket?no_such_option=1", "no_such_option"),
         ("az://container?no_such_option=1", "no_such_option"),
         ("gs://bucket?no_such_option=1", "no_such_option"),

@@ -14,7 +14,9 @@ use crate::output::exit::{self, CliError};
 use crate::output::{format, stdout};
 
 pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8, CliError> {
-    let (store, overview) = read(global, args).await?;
+    let answer = read(global, args).await;
+    check_no_name_is_a_file(args, answer.as_ref().map(|(_, overview)| overview))?;
+    let (store, overview) = answer?;
     print_remarks(&overview, &store, global.quiet);
 
     if args.prometheus {
@@ -54,6 +56,33 @@ pub(crate) async fn retire(global: &GlobalArgs, args: &RetireArgs) -> Result<u8,
         stdout::print(&format!("{name} is retired: `status` leaves it out until it runs again"))?;
     }
     Ok(0)
+}
+
+/// Refuses `--html out.html`, which would print a page about a job of that name.
+fn check_no_name_is_a_file(
+    args: &StatusArgs,
+    answer: Result<&Overview, &CliError>,
+) -> Result<(), CliError> {
+    let is_file = |name: &&String| match name.rsplit_once('.') {
+        Some((_, "html" | "htm")) => args.html,
+        Some((_, "prom" | "tmp")) => args.prometheus,
+        Some((_, "json" | "jsonl")) => args.json,
+        _ => false,
+    };
+    let Some(name) = args.names.iter().find(is_file) else { return Ok(()) };
+
+    // A job may really have such a name. An absolute path is no valid name at all.
+    let is_no_job = match answer {
+        Ok(overview) => {
+            overview.jobs.iter().any(|job| job.name == *name && job.health == Health::Absent)
+        }
+        Err(error) => error.code == exit::USAGE && name.starts_with(['/', '.']),
+    };
+    if is_no_job {
+        let hint = format!("to save the output, write >{}", format::printable(name));
+        return Err(CliError::new(exit::USAGE, format!("there is no job {name:?}")).hint(hint));
+    }
+    Ok(())
 }
 
 async fn read(global: &GlobalArgs, args: &StatusArgs) -> Result<(Store, Overview), CliError> {

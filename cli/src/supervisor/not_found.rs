@@ -1,0 +1,58 @@
+//! Guesses why the user's program was not found. The system gives one error for all these mistakes.
+
+use std::env;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::path::{Path, PathBuf};
+
+use crate::args::quoted;
+use crate::output::format;
+
+/// Linux reads no more of a script's first line.
+const MAX_FIRST_LINE: u64 = 256;
+
+/// What the user should change. `is_for_item` says that `program` belongs to `each`.
+pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
+    if let Some(file) = find(program) {
+        return Some(missing_interpreter(&file));
+    }
+    if Path::new(program).is_file() {
+        return Some(format!("it is not in PATH: write ./{}", format::printable(&quoted(program))));
+    }
+    if program.contains([' ', '&', '|', ';', '<', '>', '$']) {
+        // Inside a script, the shell would execute what an item contains.
+        let line = if is_for_item { r#"'… "$LEASELOCK_ITEM"'"# } else { "'LINE'" };
+        return Some(format!("no shell runs the command: use sh -c {line} after the `--`"));
+    }
+    if program.split_once('=').is_some_and(|(name, _)| !name.contains('/')) {
+        return Some("to set a variable, write `env` before it".to_owned());
+    }
+    None
+}
+
+/// The file that the system has tried to execute, if there is one.
+fn find(program: &str) -> Option<PathBuf> {
+    let candidates = if program.contains('/') {
+        vec![PathBuf::from(program)]
+    } else {
+        env::split_paths(&env::var_os("PATH")?).map(|folder| folder.join(program)).collect()
+    };
+    candidates.into_iter().find(|path| path.is_file())
+}
+
+fn missing_interpreter(path: &Path) -> String {
+    let mut line = String::new();
+    if let Ok(file) = File::open(path) {
+        // This fails for a binary, which leaves the line empty.
+        let _ = BufReader::new(file.take(MAX_FIRST_LINE)).read_line(&mut line);
+    }
+
+    let cause = match line.strip_prefix("#!") {
+        Some(_) if line.ends_with("\r\n") => {
+            "its lines end with CRLF, so convert them to LF".to_owned()
+        }
+        Some(interpreter) => format!("its first line asks for {:?}", interpreter.trim()),
+        None => "it may be built for another system or C library".to_owned(),
+    };
+    format!("the file exists, but its interpreter is missing: {cause}")
+}
