@@ -1,9 +1,9 @@
 //! Recognises processes of the child's tree whose work our signals cannot stop.
 //!
 //! There are two kinds. We may not signal a process of another user, such as one below `sudo`. And
-//! a client of a *service*, such as `docker run`, only asks a daemon to do the work, which goes on
-//! when the client is paused or killed. Such work may outlive the lease, so we warn the user while
-//! the lease is still healthy.
+//! a client of a *service*, such as `docker run` or `srun`, only asks a daemon to do the work, which
+//! goes on when the client is paused or killed. Such work may outlive the lease, so we warn the user
+//! while the lease is still healthy.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -89,6 +89,14 @@ pub(super) fn uses_a_service(process: &ProcessInfo) -> bool {
         "docker" | "nerdctl" => has_any_argument(process, &["run", "exec", "start", "up"]),
         // With `--scope`, it runs the command itself, so the command stays in our tree.
         "systemd-run" => !has_any_argument(process, &["--scope"]),
+        // The clients of batch schedulers, beginning with Slurm.
+        "srun" | "sbatch" | "salloc" => true,
+        // PBS, Grid Engine and Cray's launcher.
+        "qsub" | "qrsh" | "qlogin" | "pbsdsh" | "aprun" => true,
+        // LSF.
+        "bsub" | "bwait" | "blaunch" | "lsrun" | "jsrun" => true,
+        // HTCondor and OAR.
+        "condor_submit" | "condor_run" | "condor_wait" | "oarsub" => true,
         // Any other program is taken to do its own work. A client that we do not know is therefore
         // paused, and causes no warning.
         _ => false,
@@ -122,10 +130,10 @@ mod tests {
 
     #[test]
     fn client_of_a_service_causes_a_warning_and_is_not_paused() {
-        let client = named("systemd-run");
-
-        assert!(!may_be_paused(&client));
-        assert!(warning_about(&client).unwrap().contains("through a service"));
+        for client in ["systemd-run", "srun", "sbatch", "qsub", "bsub", "condor_wait"].map(named) {
+            assert!(!may_be_paused(&client));
+            assert!(warning_about(&client).unwrap().contains("through a service"));
+        }
     }
 
     #[test]
