@@ -2,7 +2,7 @@
 """Runs the recipes docs/recipes/gone-from-* with the real clients: tests/interop/platforms.py LEASELOCK [PLATFORM…]
 
 `./test platforms` installs the programs. Slurm runs real jobs. Kubernetes is an API server without nodes, so the test
-sets the phases of pods. gh talks to an imitation of GitHub's API.
+sets the phases of pods. gh talks to an imitation of GitHub's API. In Slurm, it also runs `srun` under a lock.
 """
 
 import contextlib
@@ -10,6 +10,7 @@ import getpass
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -201,7 +202,10 @@ def slurm(box):
         SlurmctldPidFile={folder}/slurmctld.pid
         SlurmdPidFile={folder}/slurmd.pid
         ProctrackType=proctrack/linuxproc
-        NodeName=node NodeHostname=localhost NodeAddr=127.0.0.1
+        SelectType=select/cons_tres
+        SelectTypeParameters=CR_CPU
+        SlurmdParameters=config_overrides
+        NodeName=node CPUs=3 NodeHostname=localhost NodeAddr=127.0.0.1
         PartitionName=all Nodes=node Default=YES
         """
     )
@@ -209,8 +213,7 @@ def slurm(box):
     box.serve("slurmd -D -N node")
     wait_for("the node", lambda: box.attempt("sinfo --noheader --format=%T").stdout.strip() == "idle")
 
-    def reaches(job, state):
-        wait_for(state, lambda: box.run(f"squeue --jobs={job} --states=all --noheader --format=%T") == state)
+    slurm_under_a_lock(box)
 
     def start(lock):
         """A job that ends when its handle is deleted, and never releases its lock."""
@@ -225,11 +228,11 @@ def slurm(box):
     box.run(f"scontrol suspend {job}")
     box.expect("busy", "first", "a suspended job")
     box.run(f"scontrol resume {job} && scancel {job}")
-    reaches(job, "CANCELLED")
+    reaches(box, job, "CANCELLED")
     box.expect("freed", "first", "a cancelled job")
     job = start("second")
     (folder / "second").unlink()
-    reaches(job, "COMPLETED")
+    reaches(box, job, "COMPLETED")
     box.expect("freed", "second", "a completed job")
     box.expect_only_the_label("slurm:shop:999", "slurm:other:999")
     forgotten = box.hold("--owner slurm:shop:999")
@@ -238,6 +241,33 @@ def slurm(box):
     box.expect("busy", forgotten, "a cluster that hides jobs")
     stop(controller)
     box.expect("busy", forgotten, "an outage")
+
+
+def reaches(box, job, state):
+    wait_for(f"job {job} to be {state}", lambda: box.run(f"squeue --jobs={job} --states=all --noheader --format=%T") == state)
+
+
+def slurm_under_a_lock(box):
+    """Slurm's daemon starts the tasks, so pausing their client would leave them at work."""
+    (box.folder / "task").write_text("#!/bin/sh\necho $$ >pid.new; mv pid.new pid\nwhile [ -e pid ]; do sleep 1; done\n")
+    (box.folder / "script").write_text("srun sh task\nexit $?\n")
+    pid, log = box.folder / "pid", box.folder / "leaselock.log"
+
+    for command in ("srun sh task", "sh script"):
+        holder = box.serve(f"leaselock run train -- {command}")
+        wait_for("the task", pid.exists)
+        holder.send_signal(signal.SIGSTOP)
+        box.run(f"leaselock run train -- test ! -e /proc/{int(pid.read_text())}")
+        holder.send_signal(signal.SIGCONT)
+        assert holder.wait(PATIENCE) == 120
+        pid.unlink()
+        print(f"  the task of `{command}` ends before the next holder", flush=True)
+    assert log.read_text().count("srun starts processes through a service") == 2
+
+    holder = box.serve("leaselock run train -- sbatch --wait task")
+    wait_for("the job and its warning", lambda: pid.exists() and "sbatch starts processes through" in log.read_text())
+    pid.unlink()
+    assert holder.wait(PATIENCE) == 0
 
 
 PLATFORMS = {test.__name__: test for test in (github, kubernetes, slurm)}
