@@ -2,7 +2,8 @@
 """Runs the recipes docs/recipes/gone-from-* with the real clients: tests/interop/platforms.py LEASELOCK [PLATFORM…]
 
 `./test platforms` installs the programs. Slurm runs real jobs. Kubernetes is an API server without nodes, so the test
-sets the phases of pods. gh talks to an imitation of GitHub's API. In Slurm, it also runs `srun` under a lock.
+sets the phases of pods. gh talks to an imitation of GitHub's API. In Slurm, it also runs `srun` under a lock, and the
+script of docs/tasks/slurm.md.
 """
 
 import contextlib
@@ -213,6 +214,7 @@ def slurm(box):
     box.serve("slurmd -D -N node")
     wait_for("the node", lambda: box.attempt("sinfo --noheader --format=%T").stdout.strip() == "idle")
 
+    slurm_page(box)
     slurm_under_a_lock(box)
 
     def start(lock):
@@ -245,6 +247,36 @@ def slurm(box):
 
 def reaches(box, job, state):
     wait_for(f"job {job} to be {state}", lambda: box.run(f"squeue --jobs={job} --states=all --noheader --format=%T") == state)
+
+
+def slurm_page(box):
+    page = (RECIPES.parent / "tasks/slurm.md").read_text()
+    (box.folder / "workers").write_text(re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1])
+    (box.folder / "list").write_text("a\nb\nc\nd\ne\n")
+    (box.folder / "simulate").write_text(
+        """#!/bin/sh
+        trap 'exit 143' TERM
+        echo $1 >item.$SLURM_ARRAY_TASK_ID
+        until [ -e go.$SLURM_ARRAY_TASK_ID ]; do sleep 1; done
+        echo $1 $LEASELOCK_ATTEMPT >>finished
+        """
+    )
+    array = box.run("chmod +x simulate && sbatch --parsable workers")
+    wait_for("an item for each worker", lambda: len(list(box.folder.glob("item.*"))) == 3)
+
+    box.run("touch go.1 go.2")
+    reaches(box, f"{array}_2", "COMPLETED")
+    reaches(box, f"{array}_1", "RUNNING")
+    print("  an idle worker leaves without a failure, and the first one stays", flush=True)
+
+    # A preemption requeues the job in the same way.
+    box.run(f"scontrol requeuehold {array}_3")
+    reaches(box, f"{array}_1", "COMPLETED")
+    stopped = box.run("cat item.3")
+    finished = box.run("sort finished").splitlines()
+    assert finished == [f"{item} {2 if item == stopped else 1}" for item in "abcde"], finished
+    print("  the item of a requeued worker is taken over, as its second attempt", flush=True)
+    box.run(f"scancel {array}")
 
 
 def slurm_under_a_lock(box):
