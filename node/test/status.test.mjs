@@ -14,7 +14,7 @@ test("status says why a scheduled job is failing, until it is retired", async (t
   assert.ok(jobs[0].periods[0].start instanceof Date);
 
   await store.retire("etl/report");
-  assert.deepEqual(await store.status(), { ok: true, jobs: [] });
+  assert.deepEqual(await store.status(), { ok: false, jobs: [] });
   await assert.rejects(store.retire("etl/report"), withCode("NotHeld"));
 });
 

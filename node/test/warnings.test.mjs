@@ -33,6 +33,16 @@ test("missed periods are reported before the work begins, and a loss only by its
   assert.match(warnings[0], /^LeaselockWarning LEASELOCK_SCHEDULE: job: no success in the 2 periods before/);
 });
 
+test("a call that is skipped for the success of another schedule says so", async (t) => {
+  const warnings = collectWarnings(t);
+  const { store } = fakeStore(t);
+  await store.oncePer("job", "3650d", { zone: "UTC" }).run(() => {});
+
+  await store.oncePer("job", "87600h", { zone: "UTC" }).run(assert.fail);
+
+  assert.match(warnings[0], /LEASELOCK_SCHEDULE: job: not run .* another schedule, "3650d"/);
+});
+
 test("a warning of the library's own thread arrives without a further call", async (t) => {
   const replica = createServer((_, response) => {
     const headers = { "x-amz-replication-status": "REPLICA", etag: '"1"', "last-modified": new Date().toUTCString() };

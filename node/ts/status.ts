@@ -7,7 +7,7 @@ import type { HolderInfo, LockInfo, PastHolder } from "./info.js";
 export interface StatusOptions {
   /** How long after its time a job may start or end. The default is an hour, or half a period if that is less. */
   graceMs?: number | undefined;
-  /** How old the last success of a named job may be. A job without a schedule needs this. */
+  /** How old the last success of a named job may be. Nothing else then decides. A job without a schedule needs this. */
   succeededWithinMs?: number | undefined;
 }
 
@@ -16,7 +16,7 @@ export const STATUS_OPTIONS = { graceMs: checkDuration, succeededWithinMs: check
 
 /** The verdicts on some jobs. */
 export interface Overview {
-  /** Whether no job needs attention. */
+  /** Whether there are jobs, and none needs attention. */
   ok: boolean;
   /** Those that need attention come first. */
   jobs: Verdict[];
@@ -38,7 +38,7 @@ export interface Verdict {
   kind: LockInfo["kind"];
   /** The state of its record. */
   state: LockInfo["state"];
-  /** The schedule by which it was judged. */
+  /** Its schedule. */
   schedule: string | null;
   /** Up to eight of its latest periods, oldest first. */
   periods: { start: Date; outcome: "succeeded" | "failed" | "running" | "missed" }[];

@@ -385,13 +385,13 @@ def test_metadata_service_that_stays_busy_is_an_outage(url, serve, export):
     export(AWS_EC2_METADATA_DISABLED="false", AWS_METADATA_ENDPOINT=service.url)
     export(GCE_METADATA_HOST=host, GCE_METADATA_IP=host, IDENTITY_ENDPOINT=service.url)
     with pytest.raises(leaselock.Unavailable, match="credentials"):
-        leaselock.open(url).lock("x").inspect()
+        leaselock.open(url).lock("x", timeout=0).acquire()
 
 
 def test_agent_that_is_not_up_yet_is_an_outage(serve, export):
     export(AWS_CONTAINER_CREDENTIALS_FULL_URI="http://127.0.0.1:1/keys")
     with pytest.raises(leaselock.Unavailable, match="credentials"):
-        at(serve(amazon)).lock("x").inspect()
+        at(serve(amazon)).lock("x", timeout=0).acquire()
 
 
 def test_token_service_that_says_no_is_not_asked_again(serve, home, export):

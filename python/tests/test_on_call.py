@@ -33,7 +33,7 @@ def test_status_finds_a_scheduled_job_until_it_is_retired(store):
     assert job["why"].startswith("ZeroDivisionError on ")
 
     store.retire("report")
-    assert store.status()["jobs"] == []
+    assert not store.status() and store.status()["jobs"] == []
 
 
 def test_lock_on_the_name_of_a_key_holds_its_work_back_and_is_no_success(store):

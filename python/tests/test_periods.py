@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import leaselock
+from conftest import eventually
 from leaselock.testing import FakeStore
 
 #: So long that no period ends during a test.
@@ -19,6 +20,12 @@ DECADE = "3650d"
 
 def never():
     raise AssertionError("the work must not run")
+
+
+def test_call_that_is_skipped_for_another_schedule_says_so(store, caplog):
+    store.once_per("job", DECADE, zone="UTC").run(lambda: 1)
+    store.once_per("job", "87600h", zone="UTC").run(never)
+    eventually("the warning", lambda: 'under another schedule, "3650d"' in caplog.text)
 
 
 def test_only_scheduled_work_gets_a_scheduled_run():

@@ -4,7 +4,8 @@
 //! the success of a run that finished a moment earlier, and one who wants to erase a result must
 //! never stop a run.
 
-use proto::machine::{MAX_CONFLICTS, too_many_conflicts};
+use proto::lease::DEFAULT_REQUEST_TIMEOUT;
+use proto::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts};
 use proto::protocol::once;
 use proto::record::{Kind, PendingBreak, Record};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -14,7 +15,8 @@ use serde::Serialize;
 
 use crate::admin::break_lease::operator_name;
 use crate::driver::LockTarget;
-use crate::inspect::Completed;
+use crate::inspect::{Completed, LockInfo};
+use crate::storage::RecordStore;
 
 /// A request to erase a result or failed attempts: see [`Once::forget`](crate::once::Once::forget).
 #[derive(Clone, Debug)]
@@ -93,6 +95,7 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotte
                 return Ok(forgotten.clone());
             }
 
+            refuse_run(&store, &key, &snapshot).await?;
             let expected = aimed_at.as_ref().map(|(token, _)| *token).or(expected);
             let token = run_to_forget(&key, current, expected)?;
             let done = current.done.as_deref().cloned().map(Completed::from);
@@ -109,6 +112,27 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotte
     target.client.call(work).await
 }
 
+/// Fails if the record has a run, and says whether that seems to be alive.
+async fn refuse_run(store: &RecordStore, key: &str, snapshot: &Snapshot) -> Result<()> {
+    let Some(record) = snapshot.record() else { return Ok(()) };
+    let Some(run) = record.run() else { return Ok(()) };
+
+    let store_time =
+        store.time_without_request(snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await;
+    let now = store.clock.now();
+    let written = snapshot.last_modified();
+    let info =
+        LockInfo::with_expiry_checked(key, record, written, store_time, now, store.time_margin());
+    if info.seems_expired(now.wall.into()) {
+        return Err(no_result(key, &format!("the run of {} died or was cut off", *run.owner))
+            .with_hint(
+                "nothing was changed; the next call takes over, or a break removes that run",
+            ));
+    }
+    Err(no_result(key, &format!("{} is running it", *run.owner))
+        .with_hint("nothing was changed; a break stops a run that hangs"))
+}
+
 /// The token of the run that has left the result in `record`, or else its last failed attempt. It is
 /// an error if there is neither, or if that is another run than the `expected` one.
 fn run_to_forget(
@@ -118,10 +142,6 @@ fn run_to_forget(
 ) -> Result<FencingToken> {
     if record.kind != Kind::Once {
         return Err(no_result(key, "it has never run as a key"));
-    }
-    if let Some(run) = record.run() {
-        return Err(no_result(key, &format!("{} is running it", *run.owner))
-            .with_hint("nothing was changed; a break stops a run that hangs"));
     }
     let (what, found) = match &record.done {
         Some(done) => ("result", done.token),

@@ -76,8 +76,11 @@ impl Listing {
     ///
     /// # Errors
     /// Errors are items of the stream. A record that cannot be read does not end the listing. Any
-    /// other error is the last item: the store refused to list, took more than 20 seconds for one
-    /// page of names, or the handle was shut down. A listing without an error is complete.
+    /// other error is the last item: the store has refused to list or keeps failing, or the handle was
+    /// shut down. A listing without an error is complete.
+    ///
+    /// A request that fails is tried again for 30 s. But in a directory or in your own `ObjectStore`,
+    /// the list of names cannot be resumed once a part of it has arrived.
     pub fn records(self) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
         self.client.list(self.selection)
     }

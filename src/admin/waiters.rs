@@ -9,9 +9,9 @@ use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::driver::list;
 use crate::inspect::LockInfo;
-use crate::storage::RecordStore;
 use crate::storage::key;
 use crate::storage::key::OwnObject;
+use crate::storage::{OnOutage, RecordStore};
 
 const CONCURRENT_READS: usize = 16;
 
@@ -30,7 +30,8 @@ pub(crate) async fn find(store: Arc<RecordStore>, prefix: String) -> Result<Vec<
         }
     }
 
-    let reads = stream::iter(queued).map(|(name, key)| list::read(Arc::clone(&store), name, key));
+    let reads = stream::iter(queued)
+        .map(|(name, key)| list::read(Arc::clone(&store), name, key, OnOutage::Retry));
     let locks = reads.buffered(CONCURRENT_READS);
     locks.try_filter(|lock| ready(!lock.waiters.is_empty())).try_collect().await
 }

@@ -29,6 +29,7 @@ use crate::lease::primitive::Primitive;
 use crate::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
 use crate::runtime::tasks::Tasks;
 use crate::runtime::variables::Variables;
+use crate::storage::OnOutage;
 use crate::storage::RecordStore;
 use crate::storage::key;
 
@@ -121,8 +122,20 @@ impl Client {
     /// Reads the record of this kind and name from the store, for display. It bypasses the machine
     /// and writes nothing. An absent or corrupt record is no error, and is shown as such.
     pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
+        // A shutdown must not wait for retries, so it ends them. A single read still works afterwards.
+        if self.ensure_open().is_err() {
+            return self.try_inspect(kind, name).await;
+        }
         let key = key::key_of(kind, &self.store.prefix, name)?;
-        self.call(list::read(Arc::clone(&self.store), name.to_owned(), key)).await
+        let read = list::read(Arc::clone(&self.store), name.to_owned(), key, OnOutage::Retry);
+        self.call_cancellable(Box::pin(read)).await
+    }
+
+    /// As [`inspect`](Self::inspect), without retries.
+    pub(crate) async fn try_inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
+        let key = key::key_of(kind, &self.store.prefix, name)?;
+        let read = list::read(Arc::clone(&self.store), name.to_owned(), key, OnOutage::Fail);
+        self.call(Box::pin(read)).await
     }
 
     /// Whether the hold of `name` with this token cannot end before the calling task returns, because

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
@@ -24,13 +25,10 @@ use tokio::sync::mpsc;
 use crate::driver::services::Services;
 use crate::inspect::{ListedName, LockInfo, LockState};
 use crate::storage::key;
-use crate::storage::{ListedRecord, RecordStore};
+use crate::storage::{ListedRecord, OnOutage, RecordStore};
 
 /// How many tickets of one record we read at a time.
 const CONCURRENT_TICKET_READS: usize = 16;
-
-/// The bound on requests that we assume for a store without one. It is the default on most hosts.
-const USUAL_MAX_REQUESTS: usize = 128;
 
 /// A record, or the error of the store's listing.
 type Listed = Result<ListedRecord>;
@@ -56,11 +54,21 @@ pub(super) fn records(
     selection: Selection,
 ) -> BoxStream<'static, Result<LockInfo>> {
     let store = Arc::clone(&services.store);
+    // Once a read has failed for good, the listing is incomplete anyway. If each of the others bore the
+    // outage anew, a large store would take hours to report it.
+    let has_given_up = Arc::new(AtomicBool::new(false));
     let records = listing(services, selection, move |listed| {
         let store = Arc::clone(&store);
+        let has_given_up = Arc::clone(&has_given_up);
         async move {
             let listed = listed?;
-            read(store, listed.name, listed.object.location).await
+            let on_outage =
+                if has_given_up.load(Ordering::Relaxed) { OnOutage::Fail } else { OnOutage::Retry };
+            let result = read(store, listed.name, listed.object.location, on_outage).await;
+            if result.as_ref().is_err_and(Error::is_transient) {
+                has_given_up.store(true, Ordering::Relaxed);
+            }
+            result
         }
     });
     // Such a record was deleted after it was listed, and a later listing would not have it either.
@@ -77,8 +85,13 @@ pub(super) fn names(
 
 /// Reads one record for display. A corrupt record is no error, but is shown as unreadable, so that
 /// an operator can find it in a listing.
-pub(crate) async fn read(store: Arc<RecordStore>, name: String, key: Path) -> Result<LockInfo> {
-    let mut read = read_record(&store, &key).await?;
+pub(crate) async fn read(
+    store: Arc<RecordStore>,
+    name: String,
+    key: Path,
+    on_outage: OnOutage,
+) -> Result<LockInfo> {
+    let mut read = read_record(&store, &key, on_outage).await?;
     // A reader may have no right to write, so we do not create an object to learn the store's time.
     // Even so, a directory needs a temporary file for it, which we spare the many free locks.
     let mut store_time = None;
@@ -92,16 +105,17 @@ pub(crate) async fn read(store: Arc<RecordStore>, name: String, key: Path) -> Re
     let mut gone = BTreeSet::new();
     if let Some(record) = read.record.clone()
         && mentions_tickets(&record)
-        && let Ok(listed) =
-            tickets(&store, &key, record.queue_from, store_time, DEFAULT_REQUEST_TIMEOUT).await
     {
-        gone = deleted_tickets(&store, &key, &record, &listed).await?;
-        listing = Some(Listing::new(listed, record.token));
+        let list = || tickets(&store, &key, record.queue_from, store_time, DEFAULT_REQUEST_TIMEOUT);
+        if let Ok(listed) = store.patience().read(on_outage, list).await {
+            gone = deleted_tickets(&store, &key, &record, &listed, on_outage).await?;
+            listing = Some(Listing::new(listed, record.token));
+        }
     }
     // A holder also deletes its ticket once it has a lease of its own. Only an entry that is still
     // under the ticket afterwards has ended.
     if !gone.is_empty() {
-        read = read_record(&store, &key).await?;
+        read = read_record(&store, &key, on_outage).await?;
     }
 
     if let Some(corruption) = read.corruption {
@@ -128,10 +142,11 @@ pub(crate) async fn read(store: Arc<RecordStore>, name: String, key: Path) -> Re
     Ok(info)
 }
 
-async fn read_record(store: &RecordStore, key: &Path) -> Result<Read> {
+async fn read_record(store: &RecordStore, key: &Path, on_outage: OnOutage) -> Result<Read> {
     // An absent record is an ordinary answer here, so a 404 needs no second look.
     let expect_present = false;
-    store.read(key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await
+    let read = || store.read(key, None, expect_present, DEFAULT_REQUEST_TIMEOUT);
+    store.patience().read(on_outage, read).await
 }
 
 /// Whether what we show of `record` may depend on the store's time.
@@ -152,6 +167,7 @@ async fn deleted_tickets(
     key: &Path,
     record: &Record,
     listed: &[ListedTicket],
+    on_outage: OnOutage,
 ) -> Result<BTreeSet<HolderId>> {
     let listed: BTreeSet<_> = listed.iter().map(|listed| listed.ticket.id).collect();
     let tickets = record.holders.iter().filter_map(|entry| entry.ticket.clone());
@@ -161,7 +177,8 @@ async fn deleted_tickets(
         // A proxy's 404 would make a held lock look free (hazard H67).
         let expect_present = true;
         let key = key::ticket_key(&store.prefix, key, &ticket);
-        match store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await {
+        let read = || store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT);
+        match store.patience().read(on_outage, read).await {
             Ok(read) => Ok(if read.version.is_none() { Some(ticket.id) } else { None }),
             // A reader that may only read records sees the holder as the record has it.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(None),
@@ -257,9 +274,8 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     let store = Arc::clone(&services.store);
     let closing = services.closing();
 
-    // This many records are being read, or wait for the caller. It is more than the share of reads in
-    // the bound, so that the next ones are ready. Renewals have a share of their own.
-    let read_ahead = store.max_requests().unwrap_or(USUAL_MAX_REQUESTS) / 4 * 3;
+    // This many records are being read, or wait for the caller.
+    let read_ahead = store.concurrent_records();
     let messages = stream_from_task(services, read_ahead, |sender| async move {
         send_all(select(&store, selection), to_item, sender).await;
     });

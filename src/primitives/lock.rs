@@ -421,13 +421,24 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// The name is invalid, or the store does not answer. A corrupt record is not an error, but
+    /// The name is invalid, or the store has failed for 30 s. A corrupt record is not an error, but
     /// the state [`Unreadable`](crate::inspect::LockState::Unreadable).
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self) -> Result<LockInfo> {
         self.target.client.inspect(self.target.kind, self.name()).await
+    }
+
+    /// As [`inspect`](Self::inspect), without retries. It suits a caller that polls.
+    ///
+    /// # Errors
+    /// As `inspect`, but at the first failure.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn try_inspect(&self) -> Result<LockInfo> {
+        self.target.client.try_inspect(self.target.kind, self.name()).await
     }
 
     /// Streams the record as it is now, and then whenever its holders or their payload have changed.

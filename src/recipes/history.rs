@@ -122,6 +122,8 @@ pub(crate) async fn collect(
             Some((prefix, Part::Group)) => {
                 has_groups.insert(prefix.to_owned(), true);
             }
+            // The markers of scheduled jobs would look like the items of a batch.
+            _ if is_internal_name(&info.name) => {}
             Some((prefix, Part::Item(_))) if info.kind == Some(Kind::Once) => {
                 *keys_in.entry(prefix.to_owned()).or_default() += 1;
             }

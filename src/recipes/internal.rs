@@ -1,6 +1,6 @@
 //! Tells the records that the recipes keep for themselves from those of the user.
 
-use leaselock::once::JOB_MARKER;
+use leaselock::once::JOBS_FOLDER;
 
 use crate::recipes::each::Part;
 use crate::recipes::output;
@@ -9,7 +9,8 @@ use crate::recipes::output;
 /// should leave it out.
 ///
 /// Its last part is then `=batch` or begins with `=group-` for a [batch](crate::each), or is `=output`
-/// for [kept output](crate::output), or the [marker](JOB_MARKER) of a scheduled job. No [escaped](crate::escape) text looks like that.
+/// for [kept output](crate::output). Or it is the marker of a scheduled job, in the folder
+/// [`=jobs/`](JOBS_FOLDER). No [escaped](crate::escape) text looks like that.
 ///
 /// ```
 /// assert!(leaselock::is_internal_name("etl/nightly/=output"));
@@ -17,6 +18,7 @@ use crate::recipes::output;
 /// ```
 pub fn is_internal_name(name: &str) -> bool {
     let is_of_batch = matches!(Part::of(name), Some((_, Part::Batch | Part::Group)));
-    let is_marker = name.rsplit_once('/').is_some_and(|(_, last)| last == JOB_MARKER);
+    // A store that lies inside this one has such a folder too.
+    let is_marker = name.split_inclusive('/').any(|part| part == JOBS_FOLDER);
     is_of_batch || is_marker || name.ends_with(output::SUFFIX)
 }

@@ -70,7 +70,7 @@ use futures::TryFutureExt;
 use futures::stream::BoxStream;
 use leaselock_check::Depth;
 use object_store::ObjectMeta;
-use object_store::path::Path;
+use object_store::path::{Path, PathPart};
 use proto::record::{Kind, Mode, Record, RecordError, SalvagedFields, Ticket};
 use proto::storage::{Read, RetryPolicy, StoreTimeBounds, Version, WriteOutcome, is_transient};
 use proto::types::backoff::Backoff;
@@ -93,10 +93,15 @@ use crate::storage::replica::ReplicaWatch;
 use crate::storage::retry::{Found, Retries};
 use crate::storage::transport::error::RequestError;
 use crate::storage::transport::hedge::Class;
+pub(crate) use crate::storage::transport::patience::OnOutage;
+use crate::storage::transport::patience::Patience;
 pub(crate) use crate::storage::transport::queue::Priority;
 use crate::storage::transport::{FetchedObject, Transport, uncached};
 use crate::storage::version::version_of;
 pub(crate) use crate::storage::version::{last_modified, to_condition};
+
+/// The bound on requests that we assume for a store without one. It is the default on most hosts.
+const USUAL_MAX_REQUESTS: usize = 128;
 
 /// The records below one prefix of an object store.
 #[derive(Debug)]
@@ -325,9 +330,9 @@ impl RecordStore {
     }
 
     /// Lists all objects below `folder`, also those in its subfolders and those that are no
-    /// records. The stream ends after its first error.
+    /// records. It bears a short outage, and ends after any other error.
     pub(crate) fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.transport.list(folder)
+        self.transport.list_matching(folder, &PathPart::default(), OnOutage::Retry)
     }
 
     /// The records whose names start with `prefix`. See [`records::list`].
@@ -372,9 +377,15 @@ impl RecordStore {
         outcome
     }
 
-    /// How many requests may be in flight. `None` if there is no bound.
-    pub(crate) fn max_requests(&self) -> Option<usize> {
-        self.transport.max_requests()
+    /// How many listed records to work on at a time. It is more than the share of reads in the bound on
+    /// requests, so that the next ones are ready. Renewals have a share of their own.
+    pub(crate) fn concurrent_records(&self) -> usize {
+        self.transport.max_requests().unwrap_or(USUAL_MAX_REQUESTS) / 4 * 3
+    }
+
+    /// The retries of calls that only read.
+    pub(crate) fn patience(&self) -> &Patience {
+        self.transport.patience()
     }
 
     // Tickets, which make up the queue of a lock.

@@ -11,6 +11,7 @@ use proto::types::time::WallTime;
 
 use crate::storage::key;
 use crate::storage::transport::Transport;
+use crate::storage::transport::patience::OnOutage;
 use crate::storage::version::last_modified;
 
 /// What a listing shows of a record. It may be out of date in any way (hazard H33).
@@ -42,7 +43,7 @@ pub(super) fn list(
     }
     let root = transport.prefix().clone();
     let folder: Path = root.parts().chain(folder.parts()).collect();
-    let objects = transport.list_matching(&folder, &PathPart::from(start));
+    let objects = transport.list_matching(&folder, &PathPart::from(start), OnOutage::Retry);
 
     let prefix = prefix.to_owned();
     let records = objects.try_filter_map(move |object| {

@@ -25,7 +25,7 @@ LOAD = 'case $LEASELOCK_ITEM in *17*) echo "$LEASELOCK_ITEM, line 3: no price" >
 
 # For each job: its health, and words of its reason and of its output.
 FAULTS = {
-    "report": ("failing", "exit 2 on web-", "No space left on device"),
+    "report": ("failing", "exit 2 on web-1, web-2", "No space left on device"),
     "sync/orders": ("overdue", "on web-3", ""),
     "cleanup": ("late", "not started", ""),
     "billing": ("paused", "new schema", ""),
@@ -64,7 +64,8 @@ class Night:
         first, second = HOSTS[number % 3], HOSTS[(number + 1) % 3]
         work = f"sleep {self.options.period / 6}"
 
-        self.cron(first, "report", f"{work}; ls -l / >/dev/{'full' if number >= 4 else 'null'}")
+        for host in first, second:
+            self.cron(host, "report", f"{work}; ls -l / >/dev/{'full' if number >= 4 else 'null'}")
         self.cron(first, "sync/orders", "sleep 3600" if number == 2 else work)
         if number < 3:
             self.cron(second, "cleanup", work)

@@ -171,6 +171,7 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
         let next_in = Some(Duration::MAX);
         let all = Renewal { reserve: RESERVE, next_in, ..Renewal::default() };
         let result = Completion {
+            schedule: None,
             result: StoredResult::Value(payload()),
             fingerprint: Some("f".repeat(64)),
             retention: Some(Duration::from_secs(1)),

@@ -7,6 +7,7 @@
 //! that checks a store share much with small tests, so they are in `tests/it`, marked `slow`.
 
 mod hand_offs;
+mod large_store;
 mod lock_all;
 mod payments;
 mod turns;

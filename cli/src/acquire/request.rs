@@ -237,17 +237,18 @@ impl AcquireRequest {
     }
 
     /// Reads the records of all locks of this request. It takes no lock. A failed read fails the
-    /// whole call, except that a quorum leaves out single stores that do not answer.
+    /// whole call, except that a quorum leaves out single stores that do not answer. There are no
+    /// retries, because the acquisition has its own, within the user's timeout.
     pub(crate) async fn records(&self) -> leaselock::Result<Records> {
         let record = match self {
-            Self::Lock(lock, _) => lock.inspect().await?,
-            Self::Once(once) => once.inspect().await?,
+            Self::Lock(lock, _) => lock.try_inspect().await?,
+            Self::Once(once) => once.try_inspect().await?,
             Self::Locks(_, each) => {
-                let records = try_join_all(each.iter().map(Lock::inspect)).await?;
+                let records = try_join_all(each.iter().map(Lock::try_inspect)).await?;
                 return Ok(Records { records, needed_to_block: 1 });
             }
             Self::Quorum(lock) => {
-                let members = lock.inspect().await?.members;
+                let members = lock.try_inspect().await?.members;
                 let majority = members.len() / 2 + 1;
                 // The majority is one of all stores. One that has not answered is left out of the
                 // records, so it never counts as blocking us.
@@ -352,12 +353,12 @@ impl AcquireRequest {
     /// and is only for display.
     pub(crate) async fn summary(&self) -> leaselock::Result<String> {
         match self {
-            Self::Quorum(lock) => Ok(format::quorum_summary(&lock.inspect().await?)),
+            Self::Quorum(lock) => Ok(format::quorum_summary(&lock.try_inspect().await?)),
             Self::Locks(_, each) => {
                 // The locks are acquired in this order, so the first that another process has is
                 // normally the one that we are waiting for.
                 for lock in each {
-                    let info = lock.inspect().await?;
+                    let info = lock.try_inspect().await?;
                     if is_held_by_another_process(&info) {
                         return Ok(format::lock_summary(&info));
                     }

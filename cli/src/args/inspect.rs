@@ -91,8 +91,9 @@ pub(crate) struct StatusArgs {
     pub(crate) grace: Option<Duration>,
     /// How old the last success of each NAME may be
     ///
-    /// A job without a schedule needs this. Allow for how often the job runs and for how much its length varies, such as 26h for a daily
-    /// job. For a key of --once, a plain `run` of its name is no success.
+    /// Only this age then decides, so a scheduled job may fail now and then. A job without a schedule
+    /// needs it. Allow for how often the job runs and for how much its length varies, such as 26h for
+    /// a daily job. For a key of --once, a plain `run` of its name is no success.
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
     pub(crate) succeeded_within: Option<Duration>,
     /// Print a line of JSON for each job

@@ -157,7 +157,16 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
             LockState::Unreadable => exit::CONFIGURATION,
             _ => exit::REFUSED,
         };
-        let message = format!("{} has no success to forget: it is {}", info.name, info.state);
+        let why = match info.run() {
+            Some(run) if info.state == LockState::Expired => {
+                format!(
+                    "the run of {} died or was cut off",
+                    format::printable(&run.owner.to_string())
+                )
+            }
+            _ => format!("it is {}", info.state),
+        };
+        let message = format!("{} has no success to forget: {why}", info.name);
         return Err(CliError::new(code, message).hint(hint_without_success(&info)));
     };
 
@@ -173,6 +182,9 @@ fn hint_without_success(info: &LockInfo) -> &'static str {
         // does.
         LockState::Held if info.run().is_some() => {
             "nothing was changed; `leaselock break KEY` stops a run that hangs"
+        }
+        LockState::Expired if info.run().is_some() => {
+            "nothing was changed; the next call takes over, or `leaselock break KEY` removes that run"
         }
         // `forget` cannot edit a record that it cannot parse.
         LockState::Unreadable => "`leaselock break KEY --force` replaces the record",

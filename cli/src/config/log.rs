@@ -19,6 +19,8 @@ const STORE_CHECK_TARGET: &str = "leaselock::store_check";
 const SCHEDULE_TARGET: &str = "leaselock::schedule";
 /// The target of its warning that `--limit` is out of date, and another limit applies.
 const RESIZED_TARGET: &str = "leaselock::resized";
+/// The target of its warning that a read keeps failing. The read may yet succeed, so `-q` hides this one.
+const OUTAGE_TARGET: &str = "leaselock::outage";
 
 /// Starts the log if it is asked for, or else only the alerts.
 ///
@@ -30,7 +32,7 @@ pub(crate) fn start(global: &GlobalArgs) {
         (Ok(filter), _) if !filter.is_empty() => filter,
         // Without the variable, each `-v` adds a level, and three or more also show the store's
         // client. With none, there is no log.
-        (_, 0) => return start_alerts(),
+        (_, 0) => return start_alerts(global.quiet),
         (_, 1) => "leaselock=info".to_owned(),
         (_, 2) => "leaselock=debug".to_owned(),
         (_, _) => "leaselock=trace,object_store=debug".to_owned(),
@@ -49,12 +51,13 @@ pub(crate) fn start(global: &GlobalArgs) {
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// Prints the events of the targets above like the command's own messages, even with `-q`.
-fn start_alerts() {
+/// Prints the events of the targets above like the command's own messages, most of them even with `-q`.
+fn start_alerts(is_quiet: bool) {
     let filter = Targets::new()
         .with_target(STORE_CHECK_TARGET, LevelFilter::WARN)
         .with_target(SCHEDULE_TARGET, LevelFilter::WARN)
-        .with_target(RESIZED_TARGET, LevelFilter::WARN);
+        .with_target(RESIZED_TARGET, LevelFilter::WARN)
+        .with_target(OUTAGE_TARGET, if is_quiet { LevelFilter::OFF } else { LevelFilter::WARN });
     let layer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_level(false)

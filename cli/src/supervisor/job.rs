@@ -80,6 +80,17 @@ impl Job<'_> {
         !(does_item_name_program && matches!(error.code, exit::NOT_FOUND | exit::NOT_EXECUTABLE))
     }
 
+    /// The reason for the history, if the child has not started because of `error`.
+    pub(crate) fn why_not_started(&self, error: &CliError) -> String {
+        let word = self.args.command.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+        // People put a variable or a whole line for a shell there by mistake, and these may have secrets.
+        let program = match word.find(|sign: char| sign == '=' || sign.is_whitespace()) {
+            Some(end) => format!("{}...", &word[..end]),
+            None => word.into_owned(),
+        };
+        format!("cannot start {program}: exit {}", error.code)
+    }
+
     /// Adds advice to the `error` of a child that has not started, if we can guess the mistake.
     pub(crate) fn advise_on_start(&self, mut error: CliError) -> CliError {
         if error.code == exit::NOT_FOUND

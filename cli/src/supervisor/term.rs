@@ -141,7 +141,7 @@ impl Term<'_> {
                     // An ordinary release would hide from the next holder that the work is still to
                     // be done, and so may a repair be.
                     guard => {
-                        let reason = format!("not started: exit {}", error.code);
+                        let reason = self.job.why_not_started(&error);
                         self.release(guard, WorkEnd::Failed(reason)).await;
                     }
                 }

@@ -157,8 +157,7 @@ fn unreachable_proxy_is_reported_as_such() {
     let url = format!("s3://bucket?aws_endpoint=https://store.invalid{KEYS}");
     let home = TempDir::new().unwrap();
     let mut command = newcomer(&home, &url, &[("HTTPS_PROXY", "http://127.0.0.1:1")]);
-    // `run` would wait for the proxy.
-    let output = finish(command.args(["show", "x"]));
+    let output = finish(command.args(["run", "-n", "x", "--", "true"]));
     let printed = stderr(&output);
     assert!(printed.contains("the proxy 127.0.0.1:1 cannot be reached"), "{printed}");
     assert!(printed.contains("store.invalid") && printed.contains("NO_PROXY"), "{printed}");

@@ -204,14 +204,19 @@ fn url_with_one_slash_is_corrected() {
 fn first_waiting_line_names_a_wrong_port() {
     let url = "s3://b?aws_endpoint=http://127.0.0.1:1&allow_http=true&aws_skip_signature=true";
     let sandbox = Sandbox::new();
-    let mut command =
-        sandbox.leaselock(&["--store", url, "run", "--wait", "2m", "x", "--", "true"]);
-    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let run = ["run", "--wait", "2m", "x", "--", "true"];
+    for (arguments, start) in [(&run[..], "waiting"), (&["ls"], "trying for up to 30s")] {
+        let mut command = sandbox.leaselock(&[&["--store", url], arguments].concat());
+        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
 
-    let mut line = String::new();
-    BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap();
-    child.kill().unwrap();
-    child.wait().unwrap();
+        let mut line = String::new();
+        BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
 
-    assert!(line.contains("waiting: no connection to 127.0.0.1:1: nothing listens"), "{line}");
+        assert!(
+            line.contains(&format!("{start}: no connection to 127.0.0.1:1: nothing listens")),
+            "{line}"
+        );
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 use serde_json::Value;
 
 use crate::schema::Schema;
@@ -69,9 +70,6 @@ fn run_scheduled(sandbox: &Sandbox, name: &str, code: i32) {
 #[test]
 fn status_lists_what_needs_attention_first_until_it_is_retired() {
     let sandbox = Sandbox::new();
-    let empty = sandbox.output(&["status"]);
-    assert_code(&empty, 0);
-    assert!(stderr(&empty).contains("no scheduled job"), "{}", stderr(&empty));
     run_scheduled(&sandbox, "backup", 0);
     run_scheduled(&sandbox, "report", 3);
     run(&sandbox, &["--once", "payments/42"], 1);
@@ -94,7 +92,46 @@ fn status_lists_what_needs_attention_first_until_it_is_retired() {
     assert_code(&sandbox.output(&["retire", "report"]), 0);
     assert_code(&sandbox.output(&["status"]), 0);
     assert_code(&sandbox.output(&["retire", "payments/42"]), 1);
-    assert!(!stdout(&sandbox.output(&["ls", "--all"])).contains("=job"));
+    for listing in [&["ls", "--all"][..], &["ls", "--names"], &["history", "--since", "1h"]] {
+        let printed = stdout(&sandbox.output(listing));
+        assert!(printed.contains("backup") && !printed.contains("=jobs"), "{printed}");
+    }
+}
+
+#[test]
+fn status_that_finds_no_job_fails_and_says_where_it_has_looked() {
+    let sandbox = Sandbox::new();
+    for option in ["-q", "--json", "--html"] {
+        let output = sandbox.output(&["status", option]);
+        assert_code(&output, 1);
+        assert!(
+            stderr(&output).contains("no scheduled job is listed in file:"),
+            "{}",
+            stderr(&output)
+        );
+        assert!(!stdout(&output).contains("none needs attention"), "{}", stdout(&output));
+    }
+}
+
+#[test]
+fn status_and_forget_describe_a_crash_alike() {
+    let sandbox = Sandbox::new();
+    let job = ["run", "--once-per", "3650d", "--zone", "UTC", "--ttl", SHORT_TTL_ARG, "job", "--"];
+    let script = ["sh", "-c", "echo >begun; exec sleep 60"];
+    let running = Running::start(&mut sandbox.leaselock(&[&job[..], &script].concat()));
+    line_of(&sandbox.file("begun"));
+    running.kill_with_watchdog();
+    wait_until("the expiry", || {
+        unfolded(&sandbox.output(&["status"])).contains("died or was cut off")
+    });
+
+    let refused = sandbox.output(&["forget", "--force", "job"]);
+
+    assert_code(&refused, 1);
+    let said = stderr(&refused);
+    assert!(said.contains("died or was cut off") && said.contains("leaselock break"), "{said}");
+    assert_code(&sandbox.output(&["break", "--force", "job"]), 0);
+    assert_code(&sandbox.output(&["forget", "--force", "job"]), 0);
 }
 
 #[test]

@@ -71,7 +71,15 @@ fn job_whose_work_in_the_background_is_stopped_was_interrupted() {
 fn job_that_cannot_start_has_failed() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["run", "a", "--", "./missing"]), 127);
-    assert_eq!(next_is_told(&sandbox, &[]), "failed: not started: exit 127");
+    assert_eq!(next_is_told(&sandbox, &[]), "failed: cannot start ./missing: exit 127");
+
+    for (word, kept) in [("PASSWORD=hush", "PASSWORD"), ("curl -u hush http://a/b", "curl")] {
+        assert_code(&sandbox.output(&["run", "a", "--", word]), 127);
+        assert_eq!(
+            next_is_told(&sandbox, &[]),
+            format!("failed: cannot start {kept}...: exit 127")
+        );
+    }
 }
 
 #[test]

@@ -48,6 +48,24 @@ fn job_is_told_its_period_and_runs_once_in_it() {
 }
 
 #[test]
+fn call_that_is_skipped_for_another_schedule_says_so_whoever_began_the_period() {
+    // This has the same firing times.
+    let other = ["87600h", "--zone", "UTC"];
+    for first in [IN_UTC, other] {
+        let sandbox = Sandbox::new();
+        assert_code(&run(&sandbox, &first, "exit 1"), 1);
+        assert_code(&run(&sandbox, &other, "true"), 0);
+
+        let skipped = run(&sandbox, &IN_UTC, "exit 1");
+
+        assert_code(&skipped, 0);
+        let said = stderr(&skipped);
+        assert!(said.contains(r#"under another schedule, "87600h""#), "{said}");
+        assert_eq!(stderr(&run(&sandbox, &other, "exit 1")), "");
+    }
+}
+
+#[test]
 fn run_that_is_killed_in_the_next_period_gives_that_no_success() {
     let sandbox = Sandbox::new();
     let script = r#"touch "$LEASELOCK_DONE_FILE"; date -d $LEASELOCK_PERIOD_END +%s > end

@@ -246,6 +246,23 @@ impl LockInfo {
         self.holders.iter().find(|holder| holder.is_run)
     }
 
+    /// Whether to tell people that the holder has died or was cut off, at the time `now`.
+    ///
+    /// That is so if the state is [`Expired`](LockState::Expired), which takes the store's clock. Without
+    /// that clock, this goes by the holder's own dates. They prove nothing, so never take a lock on this word.
+    pub fn seems_expired(&self, now: SystemTime) -> bool {
+        /// How far the clocks of two hosts may differ without one being wrong.
+        const USUAL_SKEW: Duration = Duration::from_secs(10);
+
+        match self.holders.as_slice() {
+            _ if self.state == LockState::Expired => true,
+            [holder] if holder.remaining.is_none() && holder.ticket.is_none() => {
+                now.duration_since(holder.expires_at).is_ok_and(|time| time > USUAL_SKEW)
+            }
+            _ => false,
+        }
+    }
+
     /// The last hold that [went wrong](record::EndReason::may_be_half_done), also if others have succeeded
     /// since. Of a key, only [runs](PastHolder::is_run) count.
     pub fn last_failure(&self) -> Option<&PastHolder> {

@@ -11,7 +11,7 @@ mod pruner;
 mod report;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::TryStreamExt;
 use object_store::ObjectMeta;
@@ -27,13 +27,6 @@ use crate::driver::client::Client;
 use crate::storage::ListedRecord;
 use crate::storage::key;
 use crate::storage::key::OwnObject;
-
-/// How many objects are dealt with at a time. More would be faster, but would take connections from
-/// the locks of this process.
-const CONCURRENT_OBJECTS: usize = 16;
-/// After this many objects in a row without a clear answer, the store is taken to be down. Each of
-/// the others would only wait for its timeouts.
-const MAX_UNKNOWN_IN_A_ROW: u32 = 2 * CONCURRENT_OBJECTS as u32;
 
 const PERMISSIONS: &str = "pruning needs the permissions to list and read objects, to delete records \
      on the condition of their version, and to write and delete below `.leaselock/`";
@@ -60,7 +53,7 @@ pub(crate) async fn run(
         pruner: Pruner::new(Arc::clone(client), rules, is_dry_run, check, progress.clone()),
         prefix: prefix.to_owned(),
         progress: progress.clone(),
-        unknown_in_a_row: AtomicU32::new(0),
+        unknown_in_a_row: AtomicUsize::new(0),
     };
     client.call_cancellable(Box::pin(walk.run())).await.map_err(explain_denial)?;
 
@@ -77,25 +70,23 @@ struct Walk {
     pruner: Pruner,
     prefix: String,
     progress: PruneProgress,
-    unknown_in_a_row: AtomicU32,
+    unknown_in_a_row: AtomicUsize,
 }
 
 impl Walk {
     async fn run(self) -> Result<()> {
         let store = self.pruner.store();
-
+        let width = store.concurrent_records();
         let is_whole_store = self.prefix.is_empty();
 
         // Tickets come first. One that we ended for the sake of a record would look recent afterwards.
         if is_whole_store {
             let own_objects = store.list(&key::own_folder(&store.prefix));
-            own_objects
-                .try_for_each_concurrent(CONCURRENT_OBJECTS, |it| self.visit_own(it))
-                .await?;
+            own_objects.try_for_each_concurrent(width, |it| self.visit_own(it)).await?;
         }
 
         let records = store.list_records(&self.prefix);
-        records.try_for_each_concurrent(CONCURRENT_OBJECTS, |it| self.visit_record(it)).await?;
+        records.try_for_each_concurrent(width, |it| self.visit_record(it)).await?;
 
         if is_whole_store {
             self.pruner.remove_empty_folders().await;
@@ -143,7 +134,10 @@ impl Walk {
         tracing::debug!(%key, %error, "an object may not have been pruned");
         self.progress.count(Fate::Unknown);
         let in_a_row = self.unknown_in_a_row.fetch_add(1, Ordering::Relaxed) + 1;
-        if in_a_row >= MAX_UNKNOWN_IN_A_ROW { Err(error) } else { Ok(()) }
+        // After two rounds of objects without a clear answer, we take the store to be down. Each of the
+        // others would only wait for its timeouts.
+        let is_down = in_a_row >= 2 * self.pruner.store().concurrent_records();
+        if is_down { Err(error) } else { Ok(()) }
     }
 }
 

@@ -51,11 +51,12 @@ use crate::runtime::clock::WallTime;
 #[cfg(feature = "schedule")]
 use crate::schedule::Schedule;
 
-/// The last part of the name `KEY/=job`, which marks the key of a scheduled job.
+/// The folder of the *markers*: `=jobs/KEY` says that `KEY` is a scheduled job.
 ///
-/// A listing shows only names, so without the marker, it would take a read of every record in the store
-/// to find such jobs. The marker is a key of its own, and counts while it has a result.
-pub const JOB_MARKER: &str = "=job";
+/// Without them, it would take a read of every record in the store to find such jobs. A marker is a key
+/// of its own, and counts while it has a result. The folder is not in `.leaselock/`, where a lifecycle
+/// rule may delete old objects.
+pub const JOBS_FOLDER: &str = "=jobs/";
 
 /// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
 ///
@@ -409,7 +410,7 @@ impl Once {
     }
 
     /// Whether work with a schedule puts itself on the list of [`status`](crate::Store::status), which
-    /// is the default. That costs a read of its [marker](JOB_MARKER) in each call whose period has no
+    /// is the default. That costs a read of its [marker](JOBS_FOLDER) in each call whose period has no
     /// success yet, and two writes at its first use. Turn it off if each of your customers has a key.
     #[cfg(feature = "schedule")]
     #[must_use = "it returns the changed value"]
@@ -679,6 +680,17 @@ impl Once {
         self.target.client.inspect(Kind::Once, self.key()).await
     }
 
+    /// As [`inspect`](Self::inspect), without retries. It suits a caller that polls.
+    ///
+    /// # Errors
+    /// As `inspect`, but at the first failure.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn try_inspect(&self) -> Result<LockInfo> {
+        self.target.client.try_inspect(Kind::Once, self.key()).await
+    }
+
     flush_method!(r#"let once = store.once("payments/42");"#, "once.start()", "once");
 
     /// Stops a run that hangs, as [`Lock::break_lease`](crate::Lock::break_lease) stops a holder.
@@ -818,7 +830,8 @@ impl Once {
             match call.unless_late(round).await {
                 Some(Ok(Round::Acquired(mut guard))) => match call.claim(&mut guard) {
                     Some(start) => {
-                        let settings = self.run_settings(None, Some(start));
+                        let mut settings = self.run_settings(None, Some(start));
+                        settings.schedule = Some(call.schedule_text());
                         return Ok(Start::Run(Run::new(guard, settings)));
                     }
                     None => self.abandon(guard).await,
@@ -831,10 +844,10 @@ impl Once {
         }
     }
 
-    /// Gives the [`JOB_MARKER`] of this key a result, unless it has one or another process is at it.
+    /// Gives the [marker](JOBS_FOLDER) of this key a result, unless it has one or another process is at it.
     #[cfg(feature = "schedule")]
     async fn write_marker(&self) -> Result<()> {
-        let target = self.target.client.target(Kind::Once, format!("{}/{JOB_MARKER}", self.key()));
+        let target = self.target.client.target(Kind::Once, format!("{JOBS_FOLDER}{}", self.key()));
         let marker = Self::new(target, Arc::clone(&self.unrecorded));
         match marker.acquire(Wait::Try, None).await {
             Ok(Round::Acquired(guard)) => {
@@ -903,7 +916,16 @@ impl Once {
         // If the success has to acquire the key again, the caller's `dead_if` could remove a run
         // that came first. That risk is only worth taking for work that is still to be done.
         let options = LockOptions { dead_if: None, ..options };
-        RunSettings { target, options, retention, fingerprint, period, record_timeout, unrecorded }
+        RunSettings {
+            target,
+            options,
+            retention,
+            fingerprint,
+            period,
+            schedule: None,
+            record_timeout,
+            unrecorded,
+        }
     }
 
     /// Refuses a result that was recorded for another request under the same key. The caller would

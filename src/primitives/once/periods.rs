@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime};
 use proto::machine::{Snapshot, Update, Wait, wrong_kind};
 use proto::protocol::period;
 use proto::protocol::period::Position;
-use proto::record::{HolderEntry, Kind, OnceResult, Record};
+use proto::record::{HolderEntry, Kind, OnceResult, Record, cut_to_fit};
 use proto::storage::max_drift;
 use proto::types::error::{Error, ErrorKind, Result};
 
@@ -155,6 +155,7 @@ impl<'a> PeriodCall<'a> {
                 }
                 self.refuse_future(record)?;
                 if let Some(done) = period::success_in(record, &self.span()) {
+                    self.warn_of_other_schedule(done);
                     return Ok(Entered::Done(Box::new(done.clone())));
                 }
                 match period::position(record, &self.span()) {
@@ -248,6 +249,27 @@ impl<'a> PeriodCall<'a> {
             matches!(period::position(&record, &self.span()), Position::Ahead(_))
         };
         self.last_seen().is_some_and(is_ahead)
+    }
+
+    /// The call's schedule, as a record has it.
+    pub(super) fn schedule_text(&self) -> String {
+        cut_to_fit(self.schedule.to_string())
+    }
+
+    /// Two jobs that share a name would otherwise skip each other in silence. The schedule of the record's
+    /// period would not tell, because one of them may begin a period in which the other succeeds.
+    fn warn_of_other_schedule(&self, done: &OnceResult) {
+        let own = self.schedule_text();
+        if let Some(other) = &done.schedule
+            && *other != own
+        {
+            let name = &self.target.name;
+            tracing::warn!(
+                target: WARNINGS,
+                "{name}: not run for {own:?}, because it has succeeded under another schedule, {other:?}; \
+                 if these are two jobs, give each a name of its own"
+            );
+        }
     }
 
     /// Makes the call late if its period is over, and `record` shows that it is held up.

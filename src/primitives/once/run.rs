@@ -30,6 +30,8 @@ pub(super) struct RunSettings {
     pub(super) fingerprint: Option<String>,
     /// The start of the period that the record has during the run, if there is a schedule.
     pub(super) period: Option<WallTime>,
+    /// That schedule, as the record has such texts.
+    pub(super) schedule: Option<String>,
     pub(super) record_timeout: Duration,
     pub(super) unrecorded: Arc<UnrecordedSuccesses>,
 }
@@ -166,6 +168,7 @@ impl Run {
             result,
             fingerprint: self.settings.fingerprint.clone(),
             retention: self.settings.retention,
+            schedule: self.settings.schedule.clone(),
         }
     }
 }

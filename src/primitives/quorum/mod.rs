@@ -46,6 +46,7 @@ use crate::lease::setters::option_methods;
 use crate::primitives::quorum::context::QuorumContext;
 pub use crate::primitives::quorum::view::{QuorumInfo, QuorumMember};
 use crate::runtime::clock::Clock;
+use crate::storage::OnOutage;
 use crate::storage::key;
 
 /// Locks over an odd number of independent stores. A majority decides, so the outage of one store
@@ -195,15 +196,34 @@ impl QuorumLock {
     /// Reads the record of each store once, and compares them.
     ///
     /// # Errors
-    /// The name is invalid, or no majority has answered. Other faults are in
+    /// The name is invalid, or no majority has answered for 30 s. Other faults are in
     /// [`QuorumInfo::members`].
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self) -> Result<QuorumInfo> {
+        // We repeat the whole round and not each read, or one store that is down would delay every answer.
+        let client = &self.quorum.members[0];
+        let mut attempts = client.store.patience().begin(OnOutage::Retry);
+        loop {
+            match self.try_inspect().await {
+                Ok(info) => return Ok(info),
+                Err(error) => client.sleep_until(attempts.on_failure(error)?).await?,
+            }
+        }
+    }
+
+    /// As [`inspect`](Self::inspect), without retries. It suits a caller that polls.
+    ///
+    /// # Errors
+    /// As `inspect`, but at the first failure.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn try_inspect(&self) -> Result<QuorumInfo> {
         self.check_name()?;
         let reads = self.quorum.members.iter().map(|member| async {
-            let answer = member.inspect(Kind::Lock, &self.name).await;
+            let answer = member.try_inspect(Kind::Lock, &self.name).await;
             QuorumMember { url: member.url.clone(), answer }
         });
         QuorumInfo::from_members(&self.name, join_all(reads).await, self.quorum.majority())

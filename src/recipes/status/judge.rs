@@ -3,6 +3,7 @@
 //! A success is dated by the store's clock. By that of its host, one that is a year ahead would keep
 //! the job in good health for a year.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::SignedDuration;
@@ -17,10 +18,13 @@ use crate::recipes::status::verdict::{Health, Verdict};
 
 /// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
 /// whole seconds, and lag by a few.
-pub(super) const USUAL_SKEW: Duration = Duration::from_secs(10);
+const USUAL_SKEW: Duration = Duration::from_secs(10);
 
 /// How far ahead of us the period of a record may begin. A new call of `once_per` has this limit too.
 const MAX_LEAD: Duration = Duration::from_secs(10 * 60);
+
+/// All that we know of a run whose lease has expired.
+const CRASH: &str = "died or was cut off";
 
 /// What the present holder of a job's record is doing.
 #[derive(Clone, Copy)]
@@ -52,12 +56,18 @@ pub(super) fn unreadable(name: &str, error: &Error) -> Verdict {
     }
 }
 
-/// Judges a job without a schedule. Only the age of its last success decides whether it needs attention,
-/// because such a job may be tried often, and fail now and then.
+/// Judges a job by the age of its last success alone, so that it may be tried often, and fail now and
+/// then.
 pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> Verdict {
     let mut verdict = facts(info, now);
     verdict.within = within;
     verdict.is_ok = verdict.age.is_some_and(|age| age <= within);
+
+    // A schedule decides nothing here, so one that we cannot read is only missing from the display.
+    let periods = info.period.as_ref().and_then(|recorded| Periods::new(info, recorded, None).ok());
+    if let Some(periods) = &periods {
+        verdict.periods = periods.latest(now).unwrap_or_default();
+    }
 
     let activity = Activity::of(info);
     let has_failed = open_failure(info).is_some() || matches!(activity, Activity::Crashed(_));
@@ -72,7 +82,7 @@ pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> Verd
     let lateness = format!("has not succeeded within {}", describe_duration(within));
     verdict.why = join([
         (verdict.health == Health::Late).then_some(lateness),
-        open_failure(info).map(describe_failure),
+        open_failure(info).map(|last| describe_failures(last, periods.as_ref())),
         activity.describe(now),
     ]);
     verdict
@@ -104,20 +114,23 @@ fn by_periods(
     }
     let periods = Periods::new(info, recorded, grace)?;
     let mut verdict = facts(info, now);
-    verdict.schedule = Some(recorded.schedule.clone());
     verdict.periods = periods.latest(now)?;
+
+    // A store without dates leaves us with those of the hosts. One in the future would excuse every firing.
+    let succeeded_at = verdict.last_success.as_ref().map(PastHolder::ended_at);
+    let next_due = periods.next_due(succeeded_at.filter(|&at| between(now, at) <= USUAL_SKEW))?;
 
     // A run has time until the end of its period. Otherwise the next one has to begin.
     let activity = Activity::of(info);
     let is_running = matches!(activity, Activity::Running(_));
-    let due = if is_running { recorded.end } else { periods.next_due()? };
+    let due = if is_running { recorded.end } else { next_due };
     let deadline = periods.after_grace(due)?;
     let is_late = now > deadline;
 
     // A second attempt is the normal answer to a failure, so it raises no alarm while it runs. But a job
     // that fails in each period must not look well whenever it is running.
     let failure = open_failure(info);
-    let has_missed_a_period = recorded.missed > 0;
+    let has_missed_a_period = next_due < recorded.start;
     let is_retrying = is_running && !has_missed_a_period;
     let is_failing =
         (failure.is_some() && !is_retrying) || matches!(activity, Activity::Crashed(_));
@@ -138,7 +151,7 @@ fn by_periods(
     let lateness = format!("not started, {} late", describe_duration(between(due, now)));
     verdict.why = join([
         (is_late && !is_running && !is_failing).then_some(lateness),
-        failure.map(describe_failure),
+        failure.map(|last| describe_failures(last, Some(&periods))),
         activity.describe(now),
     ]);
 
@@ -148,8 +161,8 @@ fn by_periods(
         && verdict.periods.first().is_some_and(|oldest| failure.from >= oldest.start)
     {
         let ago = describe_duration(between(failure.ended_at(), now));
-        verdict.why =
-            Some(format!("recovered after a run {ago} ago: {}", describe_failure(failure)));
+        let failures = describe_failures(failure, Some(&periods));
+        verdict.why = Some(format!("recovered after a run {ago} ago: {failures}"));
     }
     Ok(verdict)
 }
@@ -173,6 +186,7 @@ fn facts(info: &LockInfo, now: SystemTime) -> Verdict {
         name: info.name.clone(),
         kind: info.kind,
         state: info.state,
+        schedule: info.period.as_ref().map(|recorded| recorded.schedule.clone()),
         succeeded_at,
         age: succeeded_at.map(|at| between(at, now)),
         last_success: success.cloned(),
@@ -203,7 +217,7 @@ impl<'a> Activity<'a> {
                 let time = describe_duration(between(holder.acquired_at, now));
                 Some(format!("has been running for {time} on {}", place(&holder.owner)))
             }
-            Self::Crashed(holder) => Some(describe_crash(&holder.owner)),
+            Self::Crashed(holder) => Some(format!("{CRASH} on {}", place(&holder.owner))),
             Self::Paused(HolderInfo { owner, .. }) => {
                 let note = owner.note.as_ref().map(|note| format!(": {note}")).unwrap_or_default();
                 Some(format!("held by {} on {}{note}", owner.label, place(owner)))
@@ -213,7 +227,7 @@ impl<'a> Activity<'a> {
 }
 
 /// The time from `earlier` to `later`, or zero if the clocks disagree about their order.
-pub(super) fn between(earlier: SystemTime, later: SystemTime) -> Duration {
+fn between(earlier: SystemTime, later: SystemTime) -> Duration {
     later.duration_since(earlier).unwrap_or_default()
 }
 
@@ -222,19 +236,36 @@ fn join<const COUNT: usize>(phrases: [Option<String>; COUNT]) -> Option<String> 
     if phrases.is_empty() { None } else { Some(phrases.join("; ")) }
 }
 
-/// Such as `exit 1 on web-3`.
-fn describe_failure(hold: &PastHolder) -> String {
-    let place = place(&hold.owner);
-    match (&hold.ended, &hold.reason) {
-        (EndReason::Expired, _) => describe_crash(&hold.owner),
-        (EndReason::Failed, Some(reason)) => format!("{reason} on {place}"),
-        (ended, Some(reason)) => format!("{ended} on {place}: {reason}"),
-        (ended, None) => format!("{ended} on {place}"),
+/// Describes the failure `last` and the others of its period, as in `exit 1 on web-2, web-3`. One host
+/// alone would send the reader there, although the fault may be on all.
+fn describe_failures(last: &PastHolder, periods: Option<&Periods<'_>>) -> String {
+    let of_period = periods.and_then(|periods| periods.failures_up_to(last).ok());
+
+    let mut hosts_by_cause: Vec<(String, BTreeSet<&str>)> = Vec::new();
+    for failure in of_period.unwrap_or_else(|| vec![last]) {
+        let cause = describe_cause(failure);
+        let host = place(&failure.owner);
+        if let Some((_, hosts)) = hosts_by_cause.iter_mut().find(|(known, _)| *known == cause) {
+            hosts.insert(host);
+        } else {
+            hosts_by_cause.push((cause, BTreeSet::from([host])));
+        }
     }
+
+    let mut phrases = Vec::new();
+    for (cause, hosts) in hosts_by_cause {
+        phrases.push(format!("{cause} on {}", Vec::from_iter(hosts).join(", ")));
+    }
+    phrases.join("; ")
 }
 
-fn describe_crash(owner: &Owner) -> String {
-    format!("died or was cut off on {}", place(owner))
+fn describe_cause(failure: &PastHolder) -> String {
+    match (&failure.ended, &failure.reason) {
+        (EndReason::Expired, _) => CRASH.to_owned(),
+        (EndReason::Failed, Some(reason)) => reason.clone(),
+        (ended, Some(reason)) => format!("{ended} ({reason})"),
+        (ended, None) => ended.to_string(),
+    }
 }
 
 fn place(owner: &Owner) -> &str {

@@ -1,9 +1,9 @@
 //! How all scheduled jobs are doing: see [`Store::status`](crate::Store::status). It needs
 //! the feature `schedule`.
 //!
-//! A store may have millions of payments and items, so we only list their names. A scheduled job shows
-//! there by the [marker](crate::once::JOB_MARKER) that its calls write.
-//! Only these are read, and each is judged from its one record.
+//! A store may have millions of payments and items, so we never list its keys. The calls of a scheduled
+//! job write a marker into [one folder](crate::once::JOBS_FOLDER). We list only that, and judge each job
+//! from its one record.
 
 mod judge;
 mod periods;
@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::inspect::{Kind, LockInfo, LockState};
-use leaselock::once::{Forget, JOB_MARKER};
+use leaselock::once::{Forget, JOBS_FOLDER};
 use leaselock::{Error, ErrorKind, Result, Store};
 
 use crate::recipes::each::Each;
@@ -26,7 +26,7 @@ pub use crate::recipes::status::verdict::{
 };
 
 /// How many jobs are read at a time.
-const CONCURRENT_JOBS: usize = 32;
+const CONCURRENT_JOBS: usize = 64;
 
 /// A question about jobs. Make one with [`Store::status`](crate::Store::status).
 #[derive(Clone)]
@@ -68,6 +68,8 @@ impl Status {
     /// How old the last success of each [named](Self::of) job may be. A job without a schedule needs this.
     /// A name then stands for one job, and not for those below it.
     ///
+    /// Only this age then decides, also for a scheduled job, which may therefore fail now and then.
+    ///
     /// The success of a lock is a release that has reported no trouble, so call
     /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error. That of a key is
     /// a run whose result was recorded and not forgotten, and never a plain hold.
@@ -78,11 +80,10 @@ impl Status {
 
     /// Judges the jobs, and writes nothing.
     ///
-    /// It sends a few requests for each job. Without an [age](Self::succeeded_within) it also lists
-    /// names, which takes a request for each thousand, so in a large store ask about a prefix.
+    /// It sends one listing, and two or three reads for each job, however many keys the store has.
     ///
     /// # Errors
-    /// A job that needs attention is no error: look at [`Overview::is_ok`].
+    /// A job that needs attention is no error, nor is a store without jobs: look at [`Overview::is_ok`].
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a named job needs
     ///   [`succeeded_within`](Self::succeeded_within), or that is zero, or is given for a prefix. Or a
     ///   name is that of a batch, which [`Each::inspect`] shows.
@@ -104,7 +105,7 @@ impl Status {
             }
             if self.succeeded_within.is_none() {
                 let folder = if is_prefix(name) { name.clone() } else { format!("{name}/") };
-                found.extend(self.judge_folder(folder).await?);
+                found.extend(self.judge_folder(&folder).await?);
             }
             if found.is_empty() && !name.is_empty() {
                 self.refuse_batch(name).await?;
@@ -115,7 +116,9 @@ impl Status {
 
         let mut jobs: Vec<_> = jobs.into_values().collect();
         jobs.sort_by_key(rank);
-        Ok(Overview { is_ok: jobs.iter().all(|job| job.is_ok), jobs })
+        // A monitor with a mistyped address would otherwise stay calm for ever.
+        let is_ok = !jobs.is_empty() && jobs.iter().all(|job| job.is_ok);
+        Ok(Overview { is_ok, jobs })
     }
 
     fn check_age(&self, names: &[String]) -> Result<()> {
@@ -157,10 +160,7 @@ impl Status {
 
     async fn judge_named_record(&self, info: &LockInfo, now: SystemTime) -> Result<Verdict> {
         if let Some(within) = self.succeeded_within {
-            let by_age = judge::by_age(info, within, now);
-            if info.period.is_none() || !by_age.is_ok {
-                return Ok(by_age);
-            }
+            return Ok(judge::by_age(info, within, now));
         }
         // `forget` erases the schedule of a job until its next call, but not its marker.
         if info.period.is_some() || is_marked(&self.store, &info.name).await? {
@@ -173,16 +173,10 @@ impl Status {
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
 
-    async fn judge_folder(&self, folder: String) -> Result<Vec<Verdict>> {
-        let mut names = self.store.listing(&folder).names();
-        let mut found = Vec::new();
-        while let Some(listed) = names.try_next().await? {
-            if let Some((name, JOB_MARKER)) = listed.name.rsplit_once('/')
-                && name.starts_with(&folder)
-            {
-                found.push(name.to_owned());
-            }
-        }
+    async fn judge_folder(&self, folder: &str) -> Result<Vec<Verdict>> {
+        let markers = self.store.listing(marker_of(folder)).names();
+        let names = markers.map_ok(|marker| marker.name[JOBS_FOLDER.len()..].to_owned());
+        let found: Vec<_> = names.try_collect().await?;
 
         let judge = |name: String| {
             let status = self.clone();
@@ -223,13 +217,7 @@ impl Status {
         // If we have had to use our own clock, it may be behind.
         let now = info.last_modified.map_or(now, |written| now.max(written));
 
-        // Without the store's time, no reader is told that a lease has expired. The clocks of the hosts
-        // prove nothing, but they are good enough to tell people of a crash.
-        if let [holder] = info.holders.as_slice()
-            && holder.remaining.is_none()
-            && holder.ticket.is_none()
-            && judge::between(holder.expires_at, now) > judge::USUAL_SKEW
-        {
+        if info.seems_expired(now) {
             info.state = LockState::Expired;
         }
         Ok((info, now))
@@ -271,7 +259,7 @@ fn is_prefix(name: &str) -> bool {
 }
 
 fn marker_of(name: &str) -> String {
-    format!("{name}/{JOB_MARKER}")
+    format!("{JOBS_FOLDER}{name}")
 }
 
 /// Whether `name` is that of a scheduled job that has not been retired.

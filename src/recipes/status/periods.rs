@@ -1,6 +1,6 @@
 //! [`Periods`]: what the record of a scheduled job says about its periods, and when the job is due.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leaselock::Result;
 use leaselock::inspect::{EndReason, LockInfo, LockState, PastHolder, PeriodInfo};
@@ -36,16 +36,37 @@ impl<'a> Periods<'a> {
         Ok(Self { info, recorded, schedule: Schedule::parse(expression, Some(zone))?, grace })
     }
 
-    /// The start of the first period after the last success.
-    pub(super) fn next_due(&self) -> Result<SystemTime> {
+    /// The first firing that is still owed a success. `succeeded_at` is the end of the last one.
+    pub(super) fn next_due(&self, succeeded_at: Option<SystemTime>) -> Result<SystemTime> {
+        // The calls that came during a long run may have left, and cannot be blamed for that.
+        let after_success = match succeeded_at {
+            Some(end) => self.schedule.period_at(end)?.end(),
+            None => UNIX_EPOCH,
+        };
         if self.info.done.is_some() {
-            return Ok(self.recorded.end);
+            return Ok(self.recorded.end.max(after_success));
         }
-        // The recorded period has had no success. If earlier ones had none either, we have to go back.
-        match self.info.last_success() {
-            Some(success) if self.recorded.missed > 0 => Ok(self.period_of(success)?.end()),
-            _ => Ok(self.recorded.start),
+        if self.recorded.missed > 0 && succeeded_at.is_some() {
+            return Ok(after_success);
         }
+
+        // Calls move the period on even while the job is paused, which must not renew its grace.
+        let mut first_missed = self.recorded.start;
+        for _ in 0..u64::from(self.recorded.missed).min(Schedule::MAX_COUNT) {
+            first_missed = self.schedule.period_at(first_missed - Duration::from_secs(1))?.start();
+        }
+        Ok(first_missed.max(after_success))
+    }
+
+    /// The runs that went wrong in the period of the failure `last`, oldest first.
+    pub(super) fn failures_up_to(&self, last: &PastHolder) -> Result<Vec<&'a PastHolder>> {
+        // A call chooses its period by the later of two clocks: that of its host, and the store's.
+        let time_of = |run: &PastHolder| run.from.max(run.ended_at());
+        let since = self.schedule.period_at(time_of(last).min(self.recorded.start))?.start();
+        Ok(self
+            .runs()
+            .filter(|run| run.ended.may_be_half_done() && time_of(run) >= since)
+            .collect())
     }
 
     /// The end of the grace after `firing`.
@@ -105,9 +126,5 @@ impl<'a> Periods<'a> {
 
     fn runs(&self) -> impl Iterator<Item = &'a PastHolder> + Clone {
         self.info.history.iter().filter(|hold| hold.is_run)
-    }
-
-    fn period_of(&self, run: &PastHolder) -> Result<Period> {
-        self.schedule.period_at(run.from.min(self.recorded.start))
     }
 }

@@ -13,7 +13,8 @@ use crate::recipes::json::{ms, rfc3339_or_null};
 #[non_exhaustive]
 #[must_use = "`is_ok` says whether a job needs attention"]
 pub struct Overview {
-    /// Whether no job needs attention.
+    /// Whether there are jobs, and none needs attention. If there are none, the address of the store may
+    /// be wrong, or the scheduler may never have worked.
     #[serde(rename = "ok")]
     pub is_ok: bool,
     /// First the jobs that need attention, then those that are running or paused, and then the rest.
@@ -41,12 +42,12 @@ pub struct Verdict {
     pub kind: Option<Kind>,
     /// The state of that record.
     pub state: LockState,
-    /// The schedule by which it was judged, followed by its time zone unless that is UTC.
+    /// Its schedule, followed by its time zone unless that is UTC.
     pub schedule: Option<String>,
     /// Up to eight of the latest periods of that schedule, oldest first.
     pub periods: Vec<PeriodVerdict>,
     /// How old the last success may become before the job needs attention, or without a success, the
-    /// time since 1970. It is zero if a scheduled job needs attention now.
+    /// time since 1970. It is zero if the job's schedule says that it needs attention now.
     #[serde(rename = "within_ms", serialize_with = "ms")]
     pub within: Duration,
     /// The end of the last success that counts, by the store's clock if it dates its objects.

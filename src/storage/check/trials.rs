@@ -22,6 +22,7 @@ use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::check::features::{self, Support, Trials};
 use crate::storage::key;
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::patience::OnOutage;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
 use crate::storage::version::last_modified;
 
@@ -176,7 +177,11 @@ impl RecordStore {
         name.pop();
         let name = &PathPart::from(name);
         let is_listed = self.with_retries(|_| {
-            let listing = self.transport.list_matching(&self.transport.scratch_folder(), name);
+            let listing = self.transport.list_matching(
+                &self.transport.scratch_folder(),
+                name,
+                OnOutage::Fail,
+            );
             listing.try_any(|listed| std::future::ready(listed.location == *scratch))
         });
         if !is_listed.await? {
@@ -187,7 +192,8 @@ impl RecordStore {
 
     /// Asks for the first page of a listing.
     async fn start_listing(&self, folder: &Path) -> Result<()> {
-        self.with_retries(|_| async move { self.list(folder).try_next().await.map(drop) }).await
+        self.with_retries(|_| async move { self.transport.list(folder).try_next().await.map(drop) })
+            .await
     }
 
     /// Deletes the object at `scratch`, and a `ticket` that does not exist.

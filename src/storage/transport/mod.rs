@@ -24,6 +24,7 @@ pub(super) mod hedge;
 pub(super) mod hints;
 mod pacer;
 mod pages;
+pub(super) mod patience;
 pub(super) mod queue;
 pub(super) mod response;
 pub(super) mod rtt;
@@ -54,6 +55,8 @@ use crate::storage::key::SCRATCH;
 use crate::storage::transport::error::{BoxError, MissingETag, MissingLastModified, RequestError};
 use crate::storage::transport::hedge::{Budget, Certainty, Class, Leg};
 use crate::storage::transport::pacer::Pacer;
+use crate::storage::transport::pages::Pages;
+use crate::storage::transport::patience::{OnOutage, Patience};
 use crate::storage::transport::queue::{Access, RequestQueue, Slot};
 use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
 use crate::storage::transport::rtt::RttEstimator;
@@ -66,7 +69,7 @@ pub(super) const CHECK_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// There is a limit because the raised estimate also applies to later requests. One very patient
 /// caller would otherwise make them all slow to notice a lost packet.
 const MAX_READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a listing waits for its next page. A page is large, and a timeout ends the listing, so
+/// How long a listing waits for its next page. A page is large, so
 /// it is several times the usual timeout of a request.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many `Server` headers we tell apart. A store that has more puts something else into them.
@@ -96,6 +99,7 @@ pub(super) struct Transport {
     /// One for each [`Class`], so that listings which are always slow leave the reads their copies.
     hedge_budgets: [Budget; 3],
     pacer: Pacer,
+    patience: Patience,
     /// The `Server` headers of acknowledged writes, each once.
     servers: Mutex<Vec<String>>,
     /// See [`take_new_server`](Self::take_new_server).
@@ -175,6 +179,7 @@ impl Transport {
             backend,
             listing,
             prefix,
+            patience: Patience::new(Arc::clone(&clock), Arc::clone(&rng)),
             clock,
             rng,
             read_rtt: Mutex::default(),
@@ -574,9 +579,9 @@ impl Transport {
         }
     }
 
-    /// Lists all objects below `folder`. An error is the last item.
+    /// Lists all objects below `folder`, without retries. An error is the last item.
     pub(super) fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.list_matching(folder, &PathPart::default())
+        self.list_matching(folder, &PathPart::default(), OnOutage::Fail)
     }
 
     /// As [`list`](Self::list), but may leave out the objects whose next part of the key does not
@@ -585,8 +590,9 @@ impl Transport {
         &self,
         folder: &Path,
         start: &PathPart<'_>,
+        on_outage: OnOutage,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.list_pages(folder, start, None)
+        self.list_pages(folder, start, None, on_outage)
     }
 
     /// As [`list`](Self::list), but may leave out the objects up to the key `offset`.
@@ -595,7 +601,7 @@ impl Transport {
         folder: &Path,
         offset: Option<&Path>,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.list_pages(folder, &PathPart::default(), offset)
+        self.list_pages(folder, &PathPart::default(), offset, OnOutage::Fail)
     }
 
     /// A listing may be of any length, so the timeout applies to each page and not to the whole.
@@ -604,28 +610,21 @@ impl Transport {
         folder: &Path,
         start: &PathPart<'_>,
         offset: Option<&Path>,
+        on_outage: OnOutage,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
         let bucket = self.listing.as_ref();
-        let pages = pages::list(&*self.objects, &self.backend, bucket, folder, start, offset);
-        let state = (pages, Arc::clone(&self.clock), self.queue.clone());
-        let pages = stream::try_unfold(state, |(mut pages, clock, queue)| async move {
-            // Only the first page waits for a slot, or a listing in a busy process would wait once
-            // more just to learn that it has ended. To keep the slot could deadlock, because the
-            // caller reads the objects while it lists them.
-            let slot = wait_for_slot(queue.as_deref(), Access::Read, &*clock, LISTING_TIMEOUT);
-            let _slot = slot.await?;
-
-            let next = clock::timeout(&*clock, LISTING_TIMEOUT, pages.try_next()).await;
-            match next {
-                Ok(Ok(Some(page))) => Ok(Some((page, (pages, clock, None)))),
-                Ok(Ok(None)) => Ok(None),
-                Ok(Err(error)) => Err(RequestError::classify_unobserved(error)),
-                Err(timed_out) => Err(RequestError::Indeterminate(timed_out.into())),
-            }
+        let reader = PageReader {
+            pages: pages::list(&self.objects, &self.backend, bucket, folder, start, offset),
+            folder: folder.clone(),
+            on_outage,
+            clock: Arc::clone(&self.clock),
+            patience: self.patience.clone(),
+            queue: self.queue.clone(),
+        };
+        let pages = stream::try_unfold(reader, |mut reader| async move {
+            let page = reader.next_page().await?;
+            Ok::<_, Error>(page.map(|page| (page, reader)))
         });
-
-        let folder = folder.clone();
-        let pages = pages.map_err(move |error| error.into_error(&folder));
         pages.map_ok(|page| stream::iter(page).map(Ok)).try_flatten().boxed()
     }
 
@@ -827,9 +826,54 @@ impl Transport {
         Backoff::new(RETRYING.at_least(self.usual_read_time()), Arc::clone(&self.rng))
     }
 
+    pub(super) fn patience(&self) -> &Patience {
+        &self.patience
+    }
+
     /// Sleeps between two requests.
     pub(super) async fn pause_until(&self, resume: BootTime) {
         self.clock.sleep_until(resume).await;
+    }
+}
+
+/// Adds timeouts and retries to a listing, which may outlive a borrow of its transport.
+struct PageReader {
+    pages: Pages,
+    folder: Path,
+    on_outage: OnOutage,
+    clock: Arc<dyn Clock>,
+    patience: Patience,
+    /// Only the first page waits for a slot, or a listing in a busy process would wait once more just
+    /// to learn that it has ended. To keep the slot could deadlock, because the caller reads the
+    /// objects while it lists them.
+    queue: Option<Arc<RequestQueue>>,
+}
+
+impl PageReader {
+    async fn next_page(&mut self) -> Result<Option<Vec<ObjectMeta>>> {
+        let on_outage = if self.pages.can_repeat() { self.on_outage } else { OnOutage::Fail };
+        let patience = self.patience.clone();
+        let mut attempts = patience.begin(on_outage);
+        loop {
+            let error = match self.request_page().await {
+                Ok(page) => {
+                    self.queue = None;
+                    return Ok(page);
+                }
+                Err(error) => error.into_error(&self.folder),
+            };
+            self.clock.sleep_until(attempts.on_failure(error)?).await;
+        }
+    }
+
+    async fn request_page(&mut self) -> Result<Option<Vec<ObjectMeta>>, RequestError> {
+        let clock = &*self.clock;
+        let _slot =
+            wait_for_slot(self.queue.as_deref(), Access::Read, clock, LISTING_TIMEOUT).await?;
+        match clock::timeout(clock, LISTING_TIMEOUT, self.pages.next()).await {
+            Ok(answer) => answer.map_err(RequestError::classify_unobserved),
+            Err(timed_out) => Err(RequestError::Indeterminate(timed_out.into())),
+        }
     }
 }
 

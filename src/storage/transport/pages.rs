@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use futures::stream::{self, BoxStream};
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use object_store::list::PaginatedListOptions;
 use object_store::path::{Path, PathPart};
@@ -15,29 +15,73 @@ use object_store::{ObjectMeta, ObjectStore, Result};
 
 use crate::storage::backend::{Backend, Bucket, BucketListing};
 
-/// Each page takes at most one request, or a few file operations. A page may be empty.
-pub(super) type Pages = BoxStream<'static, Result<Vec<ObjectMeta>>>;
+type PageStream = BoxStream<'static, Result<Vec<ObjectMeta>>>;
+
+/// A listing in progress. Each page takes at most one request, or a few file operations.
+pub(super) struct Pages(Source);
+
+enum Source {
+    Bucket(BucketPages),
+    /// A stream that has not yielded a page, and so can be opened again.
+    Unopened(Box<dyn Fn() -> PageStream + Send>),
+    Opened(PageStream),
+}
+
+impl Pages {
+    /// The next page, which may be empty, or `None` after the last.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<ObjectMeta>>> {
+        match &mut self.0 {
+            Source::Bucket(pages) => pages.next().await,
+            Source::Opened(stream) => stream.try_next().await,
+            Source::Unopened(open) => {
+                let mut stream = open();
+                let page = stream.try_next().await?;
+                self.0 = Source::Opened(stream);
+                Ok(page)
+            }
+        }
+    }
+
+    /// Whether [`next`](Self::next) asks for the same page again after it has failed or was dropped.
+    ///
+    /// A stream may simply end after its error, which would look like a complete listing. Nor can we
+    /// open another after its last key, because it need not be sorted.
+    pub(super) fn can_repeat(&self) -> bool {
+        !matches!(self.0, Source::Opened(_))
+    }
+
+    fn from_stream(open: impl Fn() -> PageStream + Send + 'static) -> Self {
+        Self(Source::Unopened(Box::new(open)))
+    }
+}
 
 /// Lists the objects below `folder`, in any order. If the store is able to, it leaves out those
 /// whose next part of the key does not begin with `start`, and those up to the key `offset`.
 pub(super) fn list(
-    objects: &dyn ObjectStore,
+    objects: &Arc<dyn ObjectStore>,
     backend: &Backend,
     bucket: Option<&BucketListing>,
     folder: &Path,
     start: &PathPart<'_>,
     offset: Option<&Path>,
 ) -> Pages {
+    let folder = folder.clone();
     if let Backend::Directory(directory) = backend {
-        return directory.list_pages(folder, start.as_ref());
+        let directory = directory.clone();
+        let start = start.as_ref().to_owned();
+        return Pages::from_stream(move || directory.list_pages(&folder, &start));
     }
     let Some(listing) = bucket else {
-        let listed = match offset {
-            Some(offset) => objects.list_with_offset(Some(folder), offset),
-            None => objects.list(Some(folder)),
-        };
-        // We cannot see the pages of memory or of the caller's own store, so each object is one.
-        return listed.map_ok(|object| vec![object]).boxed();
+        let objects = Arc::clone(objects);
+        let offset = offset.cloned();
+        return Pages::from_stream(move || {
+            let listed = match &offset {
+                Some(offset) => objects.list_with_offset(Some(&folder), offset),
+                None => objects.list(Some(&folder)),
+            };
+            // We cannot see the pages of memory or of the caller's own store, so each object is one.
+            listed.map_ok(|object| vec![object]).boxed()
+        });
     };
 
     let mut prefix = folder.to_string();
@@ -48,7 +92,7 @@ pub(super) fn list(
         prefix.push_str(start.as_ref());
     }
     let offset = if listing.takes_offset { offset.map(Path::to_string) } else { None };
-    list_bucket(Arc::clone(&listing.bucket), prefix, None, offset)
+    Pages(Source::Bucket(BucketPages::new(listing, prefix, None, offset)))
 }
 
 /// Whether a bucket that lists in order shows an object at `key`. The cost does not depend on how
@@ -56,8 +100,8 @@ pub(super) fn list(
 pub(super) async fn shows(listing: &BucketListing, key: &Path) -> Result<bool> {
     // Of all keys that begin like this one, it comes first. We ask for two, because MinIO may answer
     // a listing of one by a read, and it is a read that the caller doubts.
-    let mut pages = list_bucket(Arc::clone(&listing.bucket), key.to_string(), Some(2), None);
-    while let Some(page) = pages.try_next().await? {
+    let mut pages = BucketPages::new(listing, key.to_string(), Some(2), None);
+    while let Some(page) = pages.next().await? {
         if let Some(first) = page.first() {
             return Ok(first.location == *key);
         }
@@ -74,38 +118,45 @@ enum NextPage {
     None,
 }
 
-fn list_bucket(
-    bucket: Arc<dyn Bucket>,
-    prefix: String,
-    max_keys: Option<usize>,
-    offset: Option<String>,
-) -> Pages {
-    let fetch = move |next| fetch_page(Arc::clone(&bucket), prefix.clone(), max_keys, next);
-    stream::try_unfold(NextPage::First(offset), fetch).boxed()
-}
-
-/// Returns the page and what follows it, or `None` after the last page.
-async fn fetch_page(
+struct BucketPages {
     bucket: Arc<dyn Bucket>,
     prefix: String,
     max_keys: Option<usize>,
     next: NextPage,
-) -> Result<Option<(Vec<ObjectMeta>, NextPage)>> {
-    let (offset, page_token) = match next {
-        NextPage::First(offset) => (offset, None),
-        NextPage::After(token) => (None, Some(token)),
-        NextPage::None => return Ok(None),
-    };
-    let prefix = if prefix.is_empty() { None } else { Some(prefix.as_str()) };
-    let options =
-        PaginatedListOptions { offset, page_token, max_keys, ..PaginatedListOptions::default() };
-    let page = bucket.list_paginated(prefix, options).await?;
+}
 
-    // Only the token tells whether there is more, because a store may send short and empty pages.
-    // An empty token would ask for the first page again.
-    let next = match page.page_token {
-        Some(token) if !token.is_empty() => NextPage::After(token),
-        _ => NextPage::None,
-    };
-    Ok(Some((page.result.objects, next)))
+impl BucketPages {
+    fn new(
+        listing: &BucketListing,
+        prefix: String,
+        max_keys: Option<usize>,
+        offset: Option<String>,
+    ) -> Self {
+        Self {
+            bucket: Arc::clone(&listing.bucket),
+            prefix,
+            max_keys,
+            next: NextPage::First(offset),
+        }
+    }
+
+    /// Only a page that has arrived moves the listing on.
+    async fn next(&mut self) -> Result<Option<Vec<ObjectMeta>>> {
+        let mut options = PaginatedListOptions { max_keys: self.max_keys, ..Default::default() };
+        match &self.next {
+            NextPage::First(offset) => options.offset.clone_from(offset),
+            NextPage::After(token) => options.page_token = Some(token.clone()),
+            NextPage::None => return Ok(None),
+        }
+        let prefix = if self.prefix.is_empty() { None } else { Some(self.prefix.as_str()) };
+        let page = self.bucket.list_paginated(prefix, options).await?;
+
+        // Only the token tells whether there is more, because a store may send short and empty pages.
+        // An empty token would ask for the first page again.
+        self.next = match page.page_token {
+            Some(token) if !token.is_empty() => NextPage::After(token),
+            _ => NextPage::None,
+        };
+        Ok(Some(page.result.objects))
+    }
 }

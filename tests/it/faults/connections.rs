@@ -110,13 +110,13 @@ async fn dead_connection_of_http2_is_replaced() {
         lock.inspect().await.expect("reads");
     }
     assert_eq!(relay.forget(), 1, "a connection that works is kept");
-    lock.inspect().await.expect("a new connection works");
+    lock.try_inspect().await.expect("a new connection works");
 }
 
 #[tokio::test]
 async fn connection_that_dies_within_a_body_is_replaced() {
     let store = over_http2(empty_bucket(1).await).await;
-    store.lock("x").inspect().await.expect("a new connection works");
+    store.lock("x").try_inspect().await.expect("a new connection works");
 }
 
 #[tokio::test]

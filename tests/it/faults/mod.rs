@@ -20,6 +20,7 @@ mod late_renewals;
 mod newcomers;
 mod once_recording;
 mod pause;
+mod readers;
 mod regressions;
 mod renewal;
 mod restored_bucket;

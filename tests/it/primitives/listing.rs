@@ -1,5 +1,6 @@
 //! What listings select, and which requests that takes.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -87,7 +88,7 @@ mod requests {
 
 #[tokio::test]
 #[ignore = "needs an emulator"]
-async fn long_listing_takes_one_request_for_each_page() {
+async fn long_listing_takes_one_request_for_each_page_and_repeats_one_that_fails() {
     let test_store = TestStore::on(Backend::Ministack);
     let objects = test_store.object_store();
     let folder = test_store.path("pay");
@@ -103,6 +104,16 @@ async fn long_listing_takes_one_request_for_each_page() {
     // This is the last name, so it is on the second page of its folder.
     assert_eq!(names(store.listing("pay/999")).await, ["pay/999"]);
     assert_eq!(requests(), 3);
+
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    let refused = Mutex::new(BTreeSet::new());
+    proxy.plan(move |request| {
+        let is_new_page = refused.lock().expect("is not poisoned").insert(request.query.clone());
+        if is_new_page { Fault::Status(503) } else { Fault::Pass }
+    });
+    let store = Store::builder(url).open().await.expect("opens");
+    assert_eq!(names(store.listing("")).await.len(), 1_001);
+    assert!(proxy.log().iter().filter(|entry| entry.status == Some(503)).count() >= 2);
 }
 
 /// S3 Express refuses a prefix that does not end in a slash.

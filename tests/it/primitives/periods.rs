@@ -1,6 +1,7 @@
 //! Work that runs once in each period: early and late calls, long runs, and wrong clocks.
 
 mod hosts;
+mod month;
 mod status;
 mod year;
 

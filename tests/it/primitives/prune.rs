@@ -225,7 +225,7 @@ async fn process_that_remembers_a_pruned_record_gets_a_larger_token() {
 
 #[tokio::test]
 async fn dropped_run_stops_and_the_next_one_deletes_the_rest() {
-    let world = world_with_old_locks(40).await;
+    let world = world_with_old_locks(120).await;
     let store = new_process(&world).await;
     world.bucket.hold_deletes(true);
     let progress = PruneProgress::new();
@@ -233,16 +233,16 @@ async fn dropped_run_stops_and_the_next_one_deletes_the_rest() {
 
     tokio::select! {
         _ = store.prune("", &options) => panic!("its deletes are held"),
-        () = until(|| world.bucket.counts().deletes >= 16) => {}
+        () = until(|| world.bucket.counts().deletes >= 96) => {}
     }
     run_ready_tasks().await;
     world.bucket.hold_deletes(false);
     run_ready_tasks().await;
 
-    assert_eq!(world.bucket.counts().deletes, 16, "no more are in flight together");
-    assert_eq!(keys(&world).len(), 40);
+    assert_eq!(world.bucket.counts().deletes, 96, "no more are in flight together");
+    assert_eq!(keys(&world).len(), 120);
     store.prune("", &options).await.expect("prunes");
-    assert_eq!(progress.report().deleted, counts([(PrunedKind::Lock, 40)]));
+    assert_eq!(progress.report().deleted, counts([(PrunedKind::Lock, 120)]));
     assert_eq!(keys(&world), [""; 0]);
 }
 

@@ -75,7 +75,7 @@ fn amazon(endpoint: &str, variables: &[(&str, &str)]) -> StoreBuilder {
 
 /// Opens the store, and sends one request.
 async fn read(builder: StoreBuilder) -> leaselock::Result<()> {
-    builder.open().await?.lock("x").inspect().await.map(drop)
+    builder.open().await?.lock("x").try_inspect().await.map(drop)
 }
 
 fn text(path: &Path) -> &str {

@@ -9,12 +9,13 @@ use futures::TryStreamExt;
 use leaselock::diagnosis::{Feature, Status};
 use leaselock::inspect::LockState;
 use leaselock::prune::{PruneOptions, PruneReport};
+use leaselock::schedule::Schedule;
 use leaselock::{Break, ErrorKind, LockGuard, Store};
 use leaselock_test_support::bucket::{Bucket, Cloud};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::permissions::{Operation, Policy, folder, shipped, strings};
-use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
@@ -68,6 +69,9 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
     store.election("APP/leader").campaign().await?.resign().await?;
     let once = store.once("APP/close").run(async |_| Ok::<_, ()>(7)).await?;
     assert!(matches!(once, leaselock::once::Outcome::Ran(7)));
+    let job = store.once_per("APP/job", Schedule::parse("3650d", Some("UTC"))?);
+    drop(job.run(async |_| Ok::<_, ()>(())).await?);
+    assert!(store.status().of(["APP/"]).read().await?.is_ok, "the job has its marker");
     under_ticket(store.rwlock("APP/under").reader()).await.release().await?;
     store.shutdown().await;
     Ok(())
@@ -106,12 +110,12 @@ async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     assert!(locks.len() > 5, "there are locks to see: {}", locks.len());
     let below: Vec<_> =
         store.listing("APP/").names().map_ok(|listed| listed.name).try_collect().await?;
-    assert_eq!(below.len(), locks.len());
+    assert_eq!(below.len(), locks.len() - 1, "only the marker is elsewhere");
     store.lock("APP/nightly").inspect().await?;
     store.lock("APP/never-used").inspect().await?;
     store.once("APP/close").inspect().await?;
     assert!(store.status().of(["APP/nightly"]).succeeded_within(Duration::MAX).read().await?.is_ok);
-    drop(store.status().read().await?);
+    assert!(store.status().read().await?.is_ok);
     assert!(store.election("APP/leader").leader().await?.is_none());
     Ok(())
 }
@@ -127,6 +131,7 @@ async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()
     store.lock("APP/table").break_lease(Break::force()).await?;
     drop(held);
     store.once("APP/close").forget(leaselock::once::Forget::force()).await?;
+    store.retire("APP/job").await?;
     assert!(store.diagnose().await?.is_fit());
     store.shutdown().await;
     Ok(())
@@ -346,6 +351,18 @@ async fn locks_work_without_permission_to_delete() {
     let scratch = left.iter().filter(|key| key.starts_with("PREFIX/.leaselock/"));
     assert!(scratch.count() > 1, "{left:?}");
     assert!(policy.denied().iter().all(|(denied, _)| *denied == Operation::Delete), "{left:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holder_cannot_write_the_markers_of_another_application() {
+    for role in ["holder", "holder-prefix"] {
+        let objects = policy_of(Cloud::S3, role).connect(&Bucket::in_memory());
+        let write = async |key: &str| {
+            objects.put_opts(&key.into(), "{}".into(), PutMode::Create.into()).await
+        };
+        write("PREFIX/=jobs/APP/job.lock").await.expect("is its own");
+        write("PREFIX/=jobs/other/job.lock").await.expect_err("is denied");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -35,7 +35,7 @@ fn builder(proxy: &RecordingProxy, url: &str) -> StoreBuilder {
 
 /// The decoded URL from which a store reads the record of the lock `x`.
 async fn requested(proxy: &RecordingProxy, store: StoreBuilder) -> Result<String, Error> {
-    let refused = store.open().await?.lock("x").inspect().await.expect_err("is refused");
+    let refused = store.open().await?.lock("x").try_inspect().await.expect_err("is refused");
     let urls = proxy.take_urls();
     let url = urls.first().unwrap_or_else(|| panic!("no request was sent: {refused:#}"));
     Ok(percent_decode_str(url).decode_utf8().expect("is UTF-8").into_owned())

@@ -337,13 +337,14 @@ async fn redirect_is_not_followed() {
         let answer: &'static str = answer.leak();
         let store = s3_at(&stub(move |_| answer)).await;
 
-        let of_read = store.lock("x").try_acquire().await.expect_err("is elsewhere");
-        assert!(elsewhere.accept().is_err(), "{status} was followed");
-        let mut records = store.listing("").records();
-        let of_listing = records.try_next().await.expect_err("is elsewhere");
+        let mut errors = vec![store.lock("x").try_acquire().await.expect_err("is elsewhere")];
+        // A listing would bear an outage for half a minute.
+        if kind != Unavailable {
+            errors.push(store.listing("").records().try_next().await.expect_err("is elsewhere"));
+        }
         assert!(elsewhere.accept().is_err(), "{status} was followed");
 
-        for error in [of_read, of_listing] {
+        for error in errors {
             assert_says(&error, kind, &[words]);
             assert!(!format!("{error:?}").contains("secret"), "{error:?}");
         }
@@ -442,7 +443,7 @@ async fn redirect_from_an_address_that_has_worked_is_an_outage() {
     .await;
     store.lock("first").inspect().await.expect("reads");
 
-    let error = store.lock("second").inspect().await.expect_err("is redirected");
+    let error = store.lock("second").try_inspect().await.expect_err("is redirected");
 
     assert_says(&error, ErrorKind::Unavailable, &["login page"]);
 }
@@ -649,7 +650,7 @@ async fn record_that_minio_lists_but_does_not_find_is_not_absent() {
     .await;
     store.lock("#new").inspect().await.expect("is absent");
 
-    let error = store.lock("#held").inspect().await.expect_err("is unclear");
+    let error = store.lock("#held").try_inspect().await.expect_err("is unclear");
 
     assert_says(&error, ErrorKind::Unavailable, &["lists this object"]);
 }
@@ -662,10 +663,10 @@ async fn missing_version_is_an_outage_only_if_the_store_has_sent_one_before() {
     }))
     .await;
 
-    let error = store.lock("x").inspect().await.expect_err("has no version");
+    let error = store.lock("x").try_inspect().await.expect_err("has no version");
     assert_says(&error, ErrorKind::UnfitStore, &["ETag"]);
 
     store.lock("versioned").inspect().await.expect("reads");
-    let error = store.lock("x").inspect().await.expect_err("has no version");
+    let error = store.lock("x").try_inspect().await.expect_err("has no version");
     assert_says(&error, ErrorKind::Unavailable, &["ETag"]);
 }

@@ -171,7 +171,8 @@ impl<'a> Listing<'a> {
     /// Returns the record if the options ask for it, and counts it if it is only too idle.
     fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
         // Of our own records, only those of a batch matter, and only while they keep a worker waiting.
-        let is_in_the_way = Part::of(&info.name).is_some() && !is_idle(&info);
+        let is_of_batch = matches!(Part::of(&info.name), Some((_, Part::Batch | Part::Group)));
+        let is_in_the_way = is_of_batch && !is_idle(&info);
         if leaselock::is_internal_name(&info.name) && !is_in_the_way {
             return None;
         }

@@ -17,7 +17,7 @@ pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8,
     let answer = read(global, args).await;
     check_no_name_is_a_file(args, answer.as_ref().map(|(_, overview)| overview))?;
     let (store, overview) = answer?;
-    print_remarks(&overview, &store, global.quiet);
+    print_remarks(&overview, &store);
 
     if args.prometheus {
         let now = store.clock().now().wall.into();
@@ -98,15 +98,16 @@ async fn read(global: &GlobalArgs, args: &StatusArgs) -> Result<(Store, Overview
     Ok((store, overview))
 }
 
-fn print_remarks(overview: &Overview, store: &Store, is_quiet: bool) {
+fn print_remarks(overview: &Overview, store: &Store) {
     for job in &overview.jobs {
         if let Some(warning) = &job.warning {
             format::print_status(&format::printable(&format!("{}: {warning}", job.name)));
         }
     }
     // A wrong store looks just like one in which nothing has started, so we name it.
-    if overview.jobs.is_empty() && !is_quiet {
-        format::print_status(&format!("no scheduled job is listed in {}", store.url()));
+    if overview.jobs.is_empty() {
+        let advice = "check that address, and that a job has been started with --once-per";
+        format::print_status(&format!("no scheduled job is listed in {}; {advice}", store.url()));
     } else if overview.jobs.iter().any(|job| job.health == Health::Absent) {
         format::print_status(&format!("the store is {}", store.url()));
     }

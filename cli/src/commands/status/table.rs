@@ -44,6 +44,7 @@ pub(super) fn cells(job: &Verdict) -> [String; 5] {
 /// Such as `5 of 7 need attention`.
 pub(super) fn tally(needing_attention: usize, total: usize) -> String {
     match needing_attention {
+        0 if total == 0 => "no scheduled job was found".to_owned(),
         0 => format!("{}, none needs attention", format::counted(total, "job", "jobs")),
         1 => format!("1 of {total} needs attention"),
         several => format!("{several} of {total} need attention"),

@@ -149,6 +149,7 @@ fn everything(output: &Output) -> String {
 }
 
 #[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "needs the feature test-clock")]
 fn no_command_shows_a_secret() {
     let commands: [&[&str]; 5] = [
         &["config"],
@@ -172,8 +173,13 @@ fn hidden_by(arguments: &[&str]) -> usize {
     for way in [in_a_url(), in_options(), in_wrong_files()].concat() {
         let name = way.name;
         let home = Home::new();
+        let mut command = way.leaselock(&home);
+        if matches!(arguments[0], "ls" | "show") {
+            // These try for half a minute, so their clock runs a hundred times as fast.
+            command.env("LEASELOCK_TEST_CLOCK", "0 99000000");
+        }
         // More than -vv logs.
-        let output = finish(way.leaselock(&home).arg("-vvv").args(arguments));
+        let output = finish(command.arg("-vvv").args(arguments));
         let message = everything(&output);
         assert_kept(&format!("{name}, {arguments:?}"), &message);
         match arguments[0] {

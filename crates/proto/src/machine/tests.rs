@@ -462,7 +462,8 @@ fn retention_is_not_judged_by_the_time_of_a_read_before_our_own_writes() {
     let runner = HolderEntry::acquired(id(99), token(7), TTL, START.wall, Owner::default());
     let result = StoredResult::Missing("none".to_owned());
     let mut record = Record::free(Kind::Once, 1, token(7));
-    record.done = Some(Box::new(OnceResult::new(&runner, result, None, Some(SECOND), START.wall)));
+    record.done =
+        Some(Box::new(OnceResult::new(&runner, result, None, None, Some(SECOND), START.wall)));
     talk.acquire(1, Wait::Forever);
     talk.expect_read();
     let mut read = talk.read_of(&record);

@@ -27,6 +27,8 @@ pub struct Completion {
     pub result: StoredResult,
     /// The digest of the request for which the work ran.
     pub fingerprint: Option<String>,
+    /// The runner's schedule, if it has one.
+    pub schedule: Option<String>,
     /// How long the result is valid. `None` means forever.
     pub retention: Option<Duration>,
 }
@@ -59,9 +61,10 @@ pub fn finish(
     let runner = current.entry(id)?;
     debug_assert!(runner.is_run, "a plain hold is no success");
 
-    let Completion { result, fingerprint, retention } = completion.clone();
+    let Completion { result, fingerprint, schedule, retention } = completion.clone();
     let mut record = current.clone();
-    record.done = Some(Box::new(OnceResult::new(runner, result, fingerprint, retention, now)));
+    record.done =
+        Some(Box::new(OnceResult::new(runner, result, fingerprint, schedule, retention, now)));
     // This kind of record has at most one holder, which is the runner.
     record.move_holders_to_history(|_| Some(EndReason::Finished), now);
     Some(record)
@@ -132,7 +135,7 @@ mod tests {
 
     fn completion(retention: Option<Duration>) -> Completion {
         let result = StoredResult::Value(Payload::from_json_str("[42]").unwrap());
-        Completion { result, fingerprint: None, retention }
+        Completion { result, fingerprint: None, schedule: None, retention }
     }
 
     /// Decides `watched` after the read, with the store's clock if it is known.

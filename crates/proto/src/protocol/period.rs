@@ -136,7 +136,7 @@ mod tests {
 
     fn completion(json: &str) -> Completion {
         let result = StoredResult::Value(Payload::from_json_str(json).unwrap());
-        Completion { result, fingerprint: None, retention: None }
+        Completion { result, fingerprint: None, schedule: None, retention: None }
     }
 
     fn done(record: &Record, json: &str) -> Record {

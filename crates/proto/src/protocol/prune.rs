@@ -362,6 +362,7 @@ mod tests {
                 &held().holders[0],
                 result,
                 None,
+                None,
                 retention,
                 wall(1000),
             )));

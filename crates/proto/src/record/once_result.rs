@@ -48,6 +48,9 @@ pub struct OnceResult {
     /// caller that uses the same key for another request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
+    /// The runner's schedule, if it had one, as text for people. It reveals two jobs that share a key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
     /// When the result was recorded, by the runner's wall clock.
     pub at: WallTime,
     /// The `Last-Modified` time of an earlier version of the record that had this result already. Only
@@ -76,12 +79,14 @@ impl OnceResult {
         runner: &HolderEntry,
         result: StoredResult,
         fingerprint: Option<String>,
+        schedule: Option<String>,
         retention: Option<Duration>,
         at: WallTime,
     ) -> Self {
         Self {
             result,
             fingerprint,
+            schedule,
             at,
             stamped_at: None,
             token: runner.token,
@@ -123,6 +128,7 @@ impl OnceResult {
         Ok(Self {
             result,
             fingerprint: fields.optional("fingerprint", Fields::word)?,
+            schedule: fields.optional("schedule", Fields::free_text)?,
             at: fields.time("at")?,
             stamped_at: fields.optional("stamped_at", Fields::time)?,
             token: fields.token_up_to("token", counter)?,

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use leaselock::ErrorKind;
 use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::schedule::Schedule;
@@ -119,7 +119,7 @@ async fn failure_alarms_unless_it_is_being_retried_in_its_period() {
     assert_eq!(row(&world).await, (Health::Failing, false, "x>".into()));
     next.finish(&()).await.expect("records");
     assert_eq!(row(&world).await, (Health::Ok, true, "x+".into()));
-    assert!(verdict(&world).await.why.expect("remembers").contains("ago: exit 2 on "));
+    assert!(verdict(&world).await.why.expect("remembers").contains("ago: exit 1 on "));
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,6 +133,9 @@ async fn crash_alarms_before_anybody_has_taken_over() {
 
     assert_eq!(row(&world).await, (Health::Failing, false, "x".into()));
     assert!(verdict(&world).await.why.expect("has a reason").starts_with("died or was cut off"));
+    let refused =
+        new_job(&world, "@daily").await.forget(Forget::force()).await.expect_err("has a run");
+    assert!(refused.to_string().contains("died or was cut off"), "{refused}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +165,7 @@ async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs(
 
     store.retire("job").await.expect("retires");
     let list = overview(&world).await;
-    assert!(list.is_ok && list.jobs.is_empty(), "{list:?}");
+    assert!(list.jobs.is_empty(), "{list:?}");
     assert_eq!(store.retire("job").await.expect_err("is retired").kind(), ErrorKind::NotHeld);
 
     succeed(&job).await;
@@ -224,7 +227,7 @@ async fn job_runs_although_its_marker_is_refused_and_the_next_call_writes_it() {
     let world = world_at("2026-10-01T00:00:05Z");
     let process = new_process(&world).await;
     process.connection.on_request(|request| match request.key.as_ref() {
-        "job/=job.lock" => Fate::DENIED,
+        "=jobs/job.lock" => Fate::DENIED,
         _ => Fate::Plain,
     });
     succeed(&process.job("@hourly")).await;
@@ -253,6 +256,10 @@ async fn only_jobs_are_read_and_one_bad_record_hides_none() {
     let read = Arc::clone(&keys);
     observer.connection.on_request(move |request| {
         assert!(matches!(request.verb, Verb::Get | Verb::List), "status only reads");
+        assert!(
+            request.verb == Verb::Get || request.key.as_ref().starts_with("=jobs"),
+            "{request:?}"
+        );
         read.lock().expect("no panic").push(request.key.to_string());
         Fate::Plain
     });
@@ -269,5 +276,111 @@ async fn only_jobs_are_read_and_one_bad_record_hides_none() {
     assert!(keys.iter().any(|key| key == "etl2.lock"), "{keys:?}");
     for key in keys.iter().filter(|key| !key.ends_with("=output.lock")) {
         assert!(!["payments", "digest", "file"].iter().any(|word| key.contains(word)), "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_without_jobs_is_no_all_clear() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    succeed(&new_process(&world).await.store.once("payments/42")).await;
+
+    let overview = overview(&world).await;
+
+    assert!(!overview.is_ok && overview.jobs.is_empty(), "{overview:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn firing_during_a_run_that_succeeds_is_not_owed() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    let job = new_job(&world, "10m").await;
+    let run = start(&job).await;
+    world.clock.pass(16 * MINUTE).await;
+    run.finish(&()).await.expect("records");
+
+    pass_until(&world, time("2026-10-01T00:24:55Z")).await;
+    assert_eq!(row(&world).await, (Health::Ok, true, "+.".into()));
+    pass_until(&world, time("2026-10-01T00:25:05Z")).await;
+    assert_eq!(verdict(&world).await.why.as_deref(), Some("not started, 5m 5s late"));
+
+    // Nor does that firing turn the next accident into a lasting fault.
+    fail(&job).await;
+    let _retry = start(&job).await;
+    assert_eq!(row(&world).await, (Health::Running, true, "+.>".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_never_run_the_job_do_not_renew_its_grace() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    let _pause = new_process(&world).await.store.lock("job").acquire().await.expect("is free");
+    for is_ok in [true, false, false] {
+        new_job(&world, "10m").await.try_start().await.expect_err("is paused");
+        assert_eq!(verdict(&world).await.is_ok, is_ok);
+        world.clock.pass(10 * MINUTE).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn age_alone_decides_about_a_scheduled_job() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    let job = new_job(&world, "5m").await;
+    let status = new_process(&world).await.store.status().of(["job"]).succeeded_within(HOUR);
+    succeed(&job).await;
+    world.clock.pass(5 * MINUTE).await;
+    fail(&job).await;
+
+    for (minutes, health) in [(0, Health::Ok), (54, Health::Ok), (2, Health::Failing)] {
+        world.clock.pass(minutes * MINUTE).await;
+        let job = status.read().await.expect("reads").jobs.remove(0);
+        assert_eq!((job.health, job.is_ok, job.within), (health, health == Health::Ok, HOUR));
+        assert!(job.why.expect("has a reason").starts_with("exit 1") && !job.periods.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reason_names_all_hosts_that_have_failed_in_the_period() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    let fail_on = async |host: &str, reason: &str| {
+        start(&new_job(&world, "@hourly").await).await.fail(reason).await.expect("releases");
+        // All processes of a test have the same host, so we change it in the record.
+        let mut record = serde_json::to_value(world.record("job")).expect("is JSON");
+        let last = record["history"].as_array_mut().and_then(|holds| holds.last_mut());
+        last.expect("has the run")["owner"]["host"] = host.into();
+        world.bucket.put(&"job.lock".into(), record.to_string().into()).await.expect("writes");
+    };
+    fail_on("web-9", "exit 1").await;
+    world.clock.pass(HOUR).await;
+    for (host, reason) in
+        [("web-3", "exit 1"), ("web-1", "exit 2"), ("web-2", "exit 1"), ("web-3", "exit 1")]
+    {
+        fail_on(host, reason).await;
+    }
+
+    let expected = "exit 1 on web-2, web-3; exit 2 on web-1";
+    assert_eq!(verdict(&world).await.why.as_deref(), Some(expected));
+    succeed(&new_job(&world, "@hourly").await).await;
+    let why = verdict(&world).await.why.expect("remembers");
+    assert!(why.starts_with("recovered") && why.ends_with(expected), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn our_crontab_allows_no_run_that_would_be_overdue() {
+    let crontab = include_str!("../../../../docs/recipes/crontab");
+    let lines: Vec<_> = crontab.lines().filter(|line| line.contains(" --once-per ")).collect();
+    assert!(!lines.is_empty());
+    for line in lines {
+        let words: Vec<_> = line.split_whitespace().collect();
+        let limit = words.iter().position(|word| *word == "--max-hold").expect("limits its run");
+        let limit: SignedDuration = words[limit + 1].parse().expect("is a duration");
+        let schedule = words[..5].join(" ");
+
+        let world = world_at("2026-10-01T00:00:05Z");
+        let job = new_job(&world, &schedule).await.ttl(HOUR);
+        succeed(&job).await;
+        // The next run starts just before the job would be late.
+        world.clock.pass(verdict(&world).await.within.saturating_sub(Duration::from_secs(1))).await;
+        let _run = start(&job).await;
+        world.clock.pass(limit.unsigned_abs()).await;
+
+        assert_eq!(verdict(&world).await.health, Health::Running, "{line}");
     }
 }

@@ -185,7 +185,8 @@ async fn delete_without_any_answer_counts_as_unknown() {
 async fn first_denial_ends_the_run_with_a_hint() {
     let test_store = used_today(Backend::Ministack, 24).await;
     let fault = |request: &RequestView| deletes_a_record(request).then_some(Fault::Status(403));
-    let (proxy, store) = open_tomorrow(&test_store, fault).await;
+    let (proxy, builder) = builder_for_tomorrow(&test_store, fault);
+    let store = builder.max_requests(16).open().await.expect("opens");
     let progress = PruneProgress::new();
 
     let error = store.prune("", &options().progress(&progress)).await.expect_err("is denied");
@@ -194,7 +195,7 @@ async fn first_denial_ends_the_run_with_a_hint() {
     assert!(error.hint().expect("has one").contains("to delete records"), "{error:?}");
     assert_eq!(progress.report().total_deleted(), 0);
     let denied = proxy.log().iter().filter(|entry| entry.status == Some(403)).count();
-    assert!(denied <= 16, "{denied} is more than were in flight together");
+    assert!(denied <= 12, "{denied} is more than were in flight together");
 }
 
 #[tokio::test]

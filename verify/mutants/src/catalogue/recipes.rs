@@ -43,4 +43,96 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[skip("src/recipes/status/mod.rs", "info.state = LockState::Expired")],
     },
+    Mutant {
+        name: "no-job-is-all-clear",
+        mistake: "a monitor with a mistyped address stays calm for ever",
+        caught_by: Rust("it", "primitives::periods::status::store_without_jobs_is_no_all_clear"),
+        edits: &[replace("src/recipes/status/mod.rs", "!jobs.is_empty()", "true")],
+    },
+    Mutant {
+        name: "late-at-its-success",
+        mistake: "a job is late for a firing that came during its own run",
+        caught_by: Rust("it", "primitives::periods::month::monitor_is_right_for_a_night"),
+        edits: &[replace(
+            "src/recipes/status/periods.rs",
+            "self.recorded.end.max(after_success)",
+            "self.recorded.end",
+        )],
+    },
+    Mutant {
+        name: "retry-after-long-run-alarms",
+        mistake: "a firing that came during a run counts as a period that has failed",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::status::firing_during_a_run_that_succeeds_is_not_owed",
+        ),
+        edits: &[replace(
+            "src/recipes/status/judge.rs",
+            "next_due < recorded.start",
+            "recorded.missed > 0",
+        )],
+    },
+    Mutant {
+        name: "each-call-renews-grace",
+        mistake: "a job that has never run looks well after each call",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::status::calls_that_never_run_the_job_do_not_renew_its_grace",
+        ),
+        edits: &[replace(
+            "src/recipes/status/periods.rs",
+            "first_missed.max(after_success)",
+            "self.recorded.start",
+        )],
+    },
+    Mutant {
+        name: "failure-overrides-age",
+        mistake: "a frequent job cannot fail once without an alarm",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::status::age_alone_decides_about_a_scheduled_job",
+        ),
+        edits: &[replace(
+            "src/recipes/status/judge.rs",
+            "age <= within",
+            "age <= within && open_failure(info).is_none()",
+        )],
+    },
+    Mutant {
+        name: "only-last-host-is-named",
+        mistake: "a fault of all hosts looks like that of one",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::status::reason_names_all_hosts_that_have_failed_in_the_period",
+        ),
+        edits: &[replace(
+            "src/recipes/status/periods.rs",
+            "time_of(run) >= since",
+            "run.token == last.token",
+        )],
+    },
+    Mutant {
+        name: "reader-fails-at-first-error",
+        mistake: "a single 503 raises the alarm",
+        caught_by: Rust("it", "faults::readers::errors_at_any_request_change_no_answer"),
+        edits: &[replace("src/storage/transport/patience.rs", "!has_time", "true")],
+    },
+    Mutant {
+        name: "broken-listing-looks-complete",
+        mistake: "a stream that has ended with its error is asked again, and has no more jobs",
+        caught_by: Rust(
+            "it",
+            "faults::readers::long_listing_bears_an_outage_once_and_never_ends_early_in_silence",
+        ),
+        edits: &[replace("src/storage/transport/mod.rs", "self.pages.can_repeat()", "true")],
+    },
+    Mutant {
+        name: "shared-name-skips-in-silence",
+        mistake: "two jobs with one name take each other's success for their own",
+        caught_by: Rust(
+            "cli",
+            "periods::call_that_is_skipped_for_another_schedule_says_so_whoever_began_the_period",
+        ),
+        edits: &[skip("src/primitives/once/periods.rs", "self.warn_of_other_schedule(done)")],
+    },
 ];
