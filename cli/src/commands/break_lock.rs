@@ -48,7 +48,7 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
     // `--force` breaks all holders, but the outcome names only one, so we count them beforehand. The
     // number is only for our message, so `--quiet` saves the read, and an error does not matter.
     let holders_before = if args.force && !global.quiet {
-        store.lock(&args.lock).inspect().await.map_or(0, |info| info.holders.len())
+        store.lock(&args.lock).try_inspect().await.map_or(0, |info| info.holders.len())
     } else {
         0
     };
@@ -78,7 +78,7 @@ async fn explain_failure(error: leaselock::Error, store: &Store, args: &BreakArg
         }
         ErrorKind::NotHeld => {
             // This read only chooses the hint, so its failure must not hide the refusal.
-            let info = store.lock(&args.lock).inspect().await.unwrap_or_default();
+            let info = store.lock(&args.lock).try_inspect().await.unwrap_or_default();
             add_hint_if_done(failure, &info)
         }
         _ => failure,
@@ -147,7 +147,7 @@ fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
 /// Says what the lock is like after the break. We have to read it, because it need not be free:
 /// there may be other holders, or a waiter that was next in the queue.
 async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
-    match store.lock(&args.lock).inspect().await {
+    match store.lock(&args.lock).try_inspect().await {
         Ok(info) if info.state == LockState::Held => format::lock_summary(&info),
         // A holder that has expired counts as gone from here on, since anyone may take over.
         Ok(info) if info.kind == Some(Kind::Once) && info.done.is_none() => {

@@ -76,7 +76,7 @@ async fn forget_key(
         // Here this kind means that there is no success to forget. Its usual hint is about holders.
         Err(error) if error.kind() == ErrorKind::NotHeld => {
             // A failure of this read must not hide the refusal.
-            let info = once.inspect().await.unwrap_or_default();
+            let info = once.try_inspect().await.unwrap_or_default();
             // A plain lock has nothing else to forget.
             let may_have_output = info.run().is_none() && info.last_failure().is_some();
             if args.force && may_have_output && store.output(once.key()).erase().await? {
