@@ -114,7 +114,7 @@ describe("webpack", () => {
   }
 
   test("without a recipe, the build fails", async (t) => {
-    await assert.rejects(bundle(t, {}), /ERROR in .*leaselock\.node/);
+    await assert.rejects(bundle(t, {}), /leaselock\.node.*\nModule parse failed/);
   });
 });
 

@@ -25,7 +25,7 @@ test("fake timers neither hold up a lock or a timeout, nor end a lease", async (
     expect(await lock.acquire().catch(({ code }) => code)).toBe("Deadlock");
 
     const caller = new AbortController();
-    const waiting = lock.acquire({ signal: caller.signal });
+    const waiting = lock.acquire({ signal: caller.signal, timeoutMs: 600_000 });
     caller.abort(new Error("no longer needed"));
     await expect(waiting).rejects.toThrow("no longer needed");
   });
