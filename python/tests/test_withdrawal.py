@@ -1,54 +1,34 @@
 """A cancelled coroutine leaves the queue before it ends, because its process may be frozen right then."""
 
 import asyncio
-import contextlib
-import re
-import socket
-import socketserver
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
 import leaselock
 from conftest import PATIENCE, eventually, url_on
-
-
-class Link(socketserver.BaseRequestHandler):
-    """Passes a connection on to the store, slowly, and only while `is_up` is set."""
-
-    def handle(self):
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.server.store_port)) as store:
-            threading.Thread(target=self.pass_answers, args=[store], daemon=True).start()
-            while data := self.request.recv(65536):
-                # Without this delay, a cleanup in the background would often be over before the test looks.
-                time.sleep(0.1)
-                self.server.is_up.wait(PATIENCE)
-                store.sendall(data)
-
-    def pass_answers(self, store):
-        with contextlib.suppress(OSError):
-            while data := store.recv(65536):
-                self.request.sendall(data)
-            self.request.shutdown(socket.SHUT_RDWR)
+from slow_link import slow_link
 
 
 @pytest.fixture
 def link(tmp_path):
-    """One prefix, opened as `near` directly and as `far` through a slow link."""
+    """One prefix, opened as `near` directly, and as `far` through a slow link that works while `is_up` is set."""
+    is_up = threading.Event()
+    is_up.set()
+
+    def hold_up(request):
+        # Without this delay, a cleanup in the background would often be over before the test looks.
+        time.sleep(0.1)
+        is_up.wait(PATIENCE)
+
     url = url_on("ministack", tmp_path)
-    address = re.search(r"127\.0\.0\.1:(\d+)", url)
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Link) as link:
-        link.daemon_threads = True
-        link.store_port, link.is_up = int(address[1]), threading.Event()
-        link.is_up.set()
-        link.near = leaselock.open(url, check=False)
-        link.far = leaselock.open(url.replace(address[0], f"127.0.0.1:{link.server_address[1]}"), check=False)
-        threading.Thread(target=link.serve_forever, args=[0.01]).start()
-        yield link
-        link.is_up.set()
-        link.far.shutdown()
-        link.shutdown()
+    with slow_link(url, hold_up) as far_url:
+        far = leaselock.open(far_url, check=False)
+        yield SimpleNamespace(near=leaselock.open(url, check=False), far=far, is_up=is_up)
+        is_up.set()
+        far.shutdown()
 
 
 def waiters(link):

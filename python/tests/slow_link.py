@@ -1,0 +1,39 @@
+"""A link to an emulator, on which a test can hold requests up."""
+
+import contextlib
+import re
+import socket
+import socketserver
+import threading
+
+
+@contextlib.contextmanager
+def slow_link(url, hold_up):
+    """Yields another URL of the same store. `hold_up` gets each piece of a request before the store does."""
+    address = re.search(r"127\.0\.0\.1:(\d+)", url)
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Connection) as server:
+        # The check of a store opens more connections at once than the default queue takes.
+        server.socket.listen(128)
+        server.daemon_threads = True
+        server.store_port = int(address[1])
+        server.hold_up = hold_up
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield url.replace(address[0], f"127.0.0.1:{server.server_address[1]}")
+        finally:
+            server.shutdown()
+
+
+class Connection(socketserver.BaseRequestHandler):
+    def handle(self):
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.server.store_port)) as store:
+            threading.Thread(target=self.pass_answers, args=[store], daemon=True).start()
+            while data := self.request.recv(65536):
+                self.server.hold_up(data)
+                store.sendall(data)
+
+    def pass_answers(self, store):
+        with contextlib.suppress(OSError):
+            while data := store.recv(65536):
+                self.request.sendall(data)
+            self.request.shutdown(socket.SHUT_RDWR)
