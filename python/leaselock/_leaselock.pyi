@@ -11,6 +11,7 @@ from typing_extensions import NotRequired, ParamSpec, Self, Unpack
 from ._decorators import TakesGuardFirst
 from ._each import Each
 from ._once import Once
+from .status import Overview, Owner
 
 __version__: str
 first_import: dict[str, Any]
@@ -89,14 +90,6 @@ class BatchInfo(TypedDict):
     succeeded: int
     running: list[RunningItem]
     failures: list[ItemFailure]
-
-class Owner(TypedDict):
-    """A holder's description of itself."""
-
-    label: str
-    host: str
-    pid: Optional[int]
-    note: Optional[str]
 
 class Leader(TypedDict):
     """The leader of an election."""
@@ -484,10 +477,10 @@ class Store:
     def list_once(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[dict[str, Any]]: ...
     def status(
         self, *names: str, grace: Optional[Seconds] = None, succeeded_within: Optional[Seconds] = None
-    ) -> dict[str, Any]: ...
+    ) -> Overview: ...
     async def status_async(
         self, *names: str, grace: Optional[Seconds] = None, succeeded_within: Optional[Seconds] = None
-    ) -> dict[str, Any]: ...
+    ) -> Overview: ...
     def _status(self, names: Sequence[str], grace: Optional[Seconds], succeeded_within: Optional[Seconds]) -> Call: ...
     def retire(self, name: str) -> None: ...
     async def retire_async(self, name: str) -> None: ...

@@ -6,11 +6,13 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from typing import Literal, Union, get_args, get_origin
 
 import pytest
 
 import leaselock
 from conftest import PATIENCE, eventually
+from leaselock.status import Overview, Verdict
 
 
 def test_status_is_false_until_the_job_has_succeeded(store):
@@ -34,6 +36,38 @@ def test_status_finds_a_scheduled_job_until_it_is_retired(store):
 
     store.retire("report")
     assert not store.status() and store.status()["jobs"] == []
+
+
+def assert_has_type(value, kind):
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is Literal:
+        assert value in arguments
+    elif origin is Union:  # Each of ours is an `Optional`.
+        if value is not None:
+            assert_has_type(value, arguments[0])
+    elif origin is list:
+        for item in value:
+            assert_has_type(item, arguments[0])
+    elif issubclass(kind, dict):
+        assert kind.__required_keys__ <= value.keys() <= kind.__annotations__.keys()
+        for name, field in value.items():
+            assert_has_type(field, kind.__annotations__[name])
+    else:
+        assert type(value) is kind
+
+
+def test_status_returns_what_its_types_declare(store):
+    job = store.once_per("report", "3650d", zone="UTC")
+    job.start().fail("first")
+    with job.start() as run:
+        [running] = store.status()["jobs"]
+        run.finish(None)
+    store.lock("plain").acquire().release()
+    overview = store.status("report", "plain", "absent", succeeded_within=3600)
+
+    assert running["holders"] and running["history"] and running["periods"]
+    assert isinstance(overview, Overview) and set(overview) == {"ok", "jobs"}
+    assert_has_type([running, *overview["jobs"]], list[Verdict])
 
 
 def test_lock_on_the_name_of_a_key_holds_its_work_back_and_is_no_success(store):

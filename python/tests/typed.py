@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 import leaselock
+from leaselock.status import Verdict
 
 
 def work(store: leaselock.Store) -> int:
@@ -135,6 +136,19 @@ def decorators_keep_the_types_of_arguments(store: leaselock.Store) -> int:
     guard_first("7")  # type: ignore[arg-type]
     locked("7")  # type: ignore[arg-type]
     return guard_first(order=7) + locked(7) + guard_last(7)
+
+
+async def status_has_types(store: leaselock.Store) -> str:
+    overview = store.status()
+    if not overview:
+        # mypy reports these comments as unused if it accepts the keys.
+        overview["job"]  # type: ignore[call-overload]
+        overview["jobs"][0]["helth"]  # type: ignore[typeddict-item]
+        return overview["jobs"][0]["health"]
+
+    job: Verdict = (await store.status_async())["jobs"][0]
+    failure = job["last_failure"]
+    return failure["owner"]["host"] if failure else job["name"]
 
 
 def several(stores: list[leaselock.Store]) -> dict[str, int]:
