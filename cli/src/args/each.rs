@@ -36,7 +36,7 @@ pub(crate) struct EachArgs {
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_failures: Option<u32>,
 
-    /// Exit with 75 when other calls are running all remaining items
+    /// Exit with 75 if others run all remaining items
     ///
     /// At least one call has to wait, or nobody takes over from a worker that dies.
     #[arg(long)]
