@@ -76,6 +76,8 @@ test("a warning of the library's own thread arrives without a further call", asy
 
 test("the warnings are those that the command prints with -q", () => {
   const targetsIn = (path) => readFileSync(new URL(path, import.meta.url), "utf8").match(/"leaselock::\w+"/g);
+  // -q hides this one, because a read that fails for good has an error of its own.
+  const ofCommand = targetsIn("../../cli/src/config/log.rs").filter((target) => target !== '"leaselock::outage"');
 
-  assert.deepEqual(targetsIn("../src/warnings.rs").toSorted(), targetsIn("../../cli/src/config/log.rs").toSorted());
+  assert.deepEqual(targetsIn("../src/warnings.rs").toSorted(), ofCommand.toSorted());
 });

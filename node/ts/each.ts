@@ -150,11 +150,11 @@ export class Each {
     options?: BatchOptions,
   ): Promise<BatchReport<T>> {
     checkWork(work, "the work of run()");
-    const { concurrency = 1, wait = true, signal } = checkOptions(
-      options,
-      { concurrency: checkCount, wait: checkBoolean, signal: checkSignal },
-      "run()",
-    );
+    const {
+      concurrency = 1,
+      wait = true,
+      signal,
+    } = checkOptions(options, { concurrency: checkCount, wait: checkBoolean, signal: checkSignal }, "run()");
     const byText = checkItems(items);
     const texts = [...byText.keys()];
 

@@ -111,7 +111,10 @@ async fn retries_end_with_their_caller_and_delay_no_shutdown() {
     let lock = store.lock("x");
     connection.fail_gets(true);
 
-    tokio::time::timeout(SECOND, lock.inspect()).await.expect_err("is still trying");
+    tokio::select! {
+        outcome = lock.inspect() => panic!("it should still be trying: {outcome:?}"),
+        () = world.clock.pass(SECOND) => {}
+    }
     connection.reset();
     world.clock.pass(10 * SECOND).await;
     assert_eq!(connection.counts().total(), 0);
