@@ -35,7 +35,8 @@ def each(self: Store, prefix: str, **options: Any) -> Each:
       together, crashes included. Later calls leave it alone too, unless
       they have a higher limit or you `forget` its key. A worker whose
       attempts fail leaves the last one to others. Without a limit, a failed
-      item gets one more attempt from another worker, and then waits for a
+      item gets one attempt from each worker whose items succeed, and then
+      waits for a
       later call.
     - max_failures: begin no further item once this many attempts of one
       call have gone wrong. The call then raises `ItemsFailed`.

@@ -20,7 +20,7 @@ PAGE = (Path(__file__).resolve().parents[2] / "docs/tools/each.md").read_text()
 NIGHTLY, AFTERWARDS = re.findall(r"nightly_batch\.py -->\n```sh\n(.*?)```", PAGE, re.DOTALL)
 LATE_REPAIR, PRUNE = AFTERWARDS.splitlines()
 #: The night that the page repairs.
-PAGE_NIGHT = "2027-01-04T00:00:00Z"
+PAGE_NIGHT = "2027-01-04T00:00:00+00:00"
 LEASELOCK = Path(sys.argv.pop(1)).resolve()
 #: Seconds.
 PATIENCE = 120
@@ -42,7 +42,7 @@ class WithKeys(unittest.TestCase):
         now = datetime.now(UTC)
         first_night = now.replace(hour=0, minute=5) + timedelta(days=1)
         self.clock.skip(first_night - now)
-        self.first_period = first_night.strftime("%Y-%m-%dT00:00:00Z")
+        self.first_period = first_night.strftime("%Y-%m-%dT00:00:00+00:00")
 
     def host(self, name, work='[ ! -e "bad-$1" ]'):
         """The working folder of a host, with the two programs of the page."""

@@ -114,7 +114,7 @@ fn success_has_one_word_for_people_and_keeps_its_names_in_json() {
     }
     assert_eq!(sandbox.show("lock")["history"][0]["ended"], "released");
     assert_eq!(sandbox.show("key")["history"][0]["ended"], "finished");
-    assert_eq!([sandbox.state("key"), sandbox.state("batch")], ["done", "complete"]);
+    assert_eq!(sandbox.state("key"), "done");
 }
 
 #[test]

@@ -509,7 +509,12 @@ impl Batch {
                     return Err(deadlock(&info.name));
                 }
                 (ErrorKind::Busy, Some(info)) if !info.holders.is_empty() => Finding::Held,
-                (ErrorKind::Busy, _) => Finding::Busy,
+                (ErrorKind::Busy, Some(info)) if info.retry_in.is_some() => Finding::Busy,
+                // Another worker has won a race for it, and may have ended since.
+                (ErrorKind::Busy, _) => {
+                    self.blame.on_others_acting(Others::Working, self.settings.now());
+                    Finding::Busy
+                }
                 // One bad record must not keep the other items from running.
                 (ErrorKind::UnreadableRecord | ErrorKind::WrongKind, _) => {
                     self.given_up.insert(index, self.failure(index, 0, format!("{error:#}")));

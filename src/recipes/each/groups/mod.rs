@@ -34,6 +34,10 @@ use crate::recipes::each::run::{Ending, GroupRun, deadlock};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::readable::inspect_readable;
 
+/// A worker needs some requests to get from one group to the next. For this long, others may thus be at
+/// work although no group is held.
+const BETWEEN_TURNS: Duration = Duration::from_secs(1);
+
 pub(super) struct Groups {
     settings: Settings,
     items: Items,
@@ -51,6 +55,8 @@ pub(super) struct Groups {
 
     /// How many free groups in a row a doubtful worker has left to the others.
     spared: usize,
+    /// When it last found a group held by another.
+    found_held_at: Option<BootTime>,
     /// Until when it takes groups all the same, because it has found no other worker. This needs less
     /// patience than [`Blame`] has, since a first attempt gives no item up.
     deserted_until: Option<BootTime>,
@@ -95,6 +101,7 @@ impl Groups {
             width: 1,
             turn: None,
             spared: 0,
+            found_held_at: None,
             deserted_until: None,
             yields_turn: true,
             done_in: HashMap::new(),
@@ -238,6 +245,7 @@ impl Groups {
             }
             blame.on_others_acting(Others::Working, now);
             has_found_held = true;
+            self.found_held_at = Some(now);
             self.busy.push_back(group);
             // If the store does not tell its time, only attempts to acquire show that a holder is dead.
             let is_try_due = is_leaving || info.holders.iter().all(|holder| waited >= holder.ttl);
@@ -264,6 +272,9 @@ impl Groups {
             self.spared = if self.busy.is_empty() { self.spared + free.len() } else { 0 };
             if self.spared >= self.queue.len() && self.busy.is_empty() {
                 self.spared = 0;
+                if self.found_held_at.is_some_and(|time| now.since(time) < BETWEEN_TURNS) {
+                    return Ok(Step::Wait);
+                }
                 self.deserted_until = Some(now.plus(PATIENCE));
             }
         }

@@ -90,11 +90,13 @@ async fn broken_worker_that_is_started_again_and_again_uses_up_no_item() {
         let process = fleet.process().await;
         let healthy =
             fleet.worker(&process, options(process.store.each("job")), &items, |_| End::Succeeds);
+        // It would otherwise wait for the healthy worker's groups, and fail no item twice.
+        let part = if is_in_groups { &items[27..] } else { &items[..] };
         let restarted = async {
             for _ in 0..12 {
                 let each = options(fleet.process().await.store.each("job")).max_failures(10);
                 let _ =
-                    each.run(&items, async |_, _| Err("no mount")).await.expect("the store works");
+                    each.run(part, async |_, _| Err("no mount")).await.expect("the store works");
             }
         };
         let (report, ()) = fleet.run(async { tokio::join!(healthy, restarted) }).await;
@@ -181,7 +183,8 @@ async fn fail_every_attempt(workers: usize, is_in_groups: bool) {
 async fn workers_share_the_retries_after_an_outage_of_their_work() {
     let fleet = Fleet::new();
     let start = fleet.world.clock.now();
-    let end = |_: &str| match fleet.world.clock.now().since(start) < 40 * SECOND {
+    // The first attempts take 32 s. Workers that then see nobody for 5 s may take the last ones.
+    let end = |_: &str| match fleet.world.clock.now().since(start) < 36 * SECOND {
         true => End::Fails,
         false => End::Succeeds,
     };

@@ -69,13 +69,15 @@ async fn failing_worker_stays_until_another_has_taken_the_last_attempt() {
     let fleet = Fleet::new();
     let _other = begin_slow_item(&fleet, false).await;
     let items = slow_item_and_files(1);
-    let broken = fleet.workers(1, |each| each.max_attempts(2).wait(false), &items, |_| End::Fails);
+    let broken = async {
+        let options = |each: Each| each.max_attempts(2).wait(false);
+        let reports = fleet.workers(1, options, &items, |_| End::Fails).await;
+        assert_eq!((reports[0].failures.len(), fleet.attempts_of("f0000")), (0, vec![1, 2]));
+    };
     let sound = async {
         fleet.world.clock.pass(60 * SECOND).await;
         assert!(fleet.take_requests() < 150, "it has polled without pauses");
         fleet.workers(1, |each| each.max_attempts(2), &files(2), |_| End::Succeeds).await
     };
-    let (reports, _) = tokio::join!(broken, sound);
-
-    assert_eq!((reports[0].done, reports[0].open), (1, 1));
+    tokio::join!(broken, sound);
 }
