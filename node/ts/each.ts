@@ -21,8 +21,8 @@ export type Item = string | number | bigint;
 export interface EachOptions extends AttemptOptions {
   /**
    * Give an item up after this many attempts of all workers together, crashes included. Later calls leave it alone too.
-   * A worker whose attempts fail leaves the last one to others. Without a limit, an item whose work has thrown gets one
-   * attempt from each worker whose items succeed, and then waits for a later call.
+   * A worker whose attempts fail leaves the last one to others. Without a limit, an item whose work has thrown is tried
+   * by each call whose items succeed, and then waits for a later call.
    */
   maxAttempts?: number | undefined;
   /** Begin no further item once this many attempts of one call have gone wrong. It then throws an `ItemsFailedError`. */

@@ -35,19 +35,19 @@ def each(self: Store, prefix: str, **options: Any) -> Each:
       together, crashes included. Later calls leave it alone too, unless
       they have a higher limit or you `forget` its key. A worker whose
       attempts fail leaves the last one to others. Without a limit, a failed
-      item gets one attempt from each worker whose items succeed, and then
-      waits for a
+      item is tried by each call whose items succeed, and then waits for a
       later call.
     - max_failures: begin no further item once this many attempts of one
       call have gone wrong. The call then raises `ItemsFailed`.
     - groups: claim some hundreds of items with one lease, which is much
       cheaper and faster for a long list of short items. A crash then
       repeats some seconds of finished items. Every call of a batch has to
-      pass it, or none.
+      pass it, or none. The batch ends with its `retention`, which must be the
+      same in all calls.
     - `Store.once` and `Store.lock` explain the other options. `trust_key`
       concerns only the prefix, because items may have any words.
     """
-    for name in ("items", "work", "concurrency"):
+    for name in ("items", "work", "concurrency", "wait"):
         if name in options:
             raise TypeError(f"{name} belongs to run, as in store.each(prefix).run(items, work, concurrency=4)")
     return Each(self, prefix, **options)

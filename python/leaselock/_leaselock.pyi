@@ -55,7 +55,7 @@ class PruneReport(TypedDict):
     unfit: Optional[str]
 
 class ItemFailure(TypedDict):
-    """An item of a batch that was given up."""
+    """An item of a batch whose last attempt has gone wrong."""
 
     item: Any
     key: str

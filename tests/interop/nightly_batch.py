@@ -17,8 +17,7 @@ from pathlib import Path
 from shifted_clock import ShiftedClock
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/tools/each.md").read_text()
-NIGHTLY, AFTERWARDS = re.findall(r"nightly_batch\.py -->\n```sh\n(.*?)```", PAGE, re.DOTALL)
-LATE_REPAIR, PRUNE = AFTERWARDS.splitlines()
+NIGHTLY, LATE_REPAIR, PRUNE = re.findall(r"nightly_batch\.py -->\n```sh\n(.*?)\n```", PAGE, re.DOTALL)
 #: The night that the page repairs.
 PAGE_NIGHT = "2027-01-04T00:00:00+00:00"
 LEASELOCK = Path(sys.argv.pop(1)).resolve()

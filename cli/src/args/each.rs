@@ -25,8 +25,8 @@ pub(crate) struct EachArgs {
     /// Give an item up after N attempts, over all calls
     ///
     /// Attempts count if they fail, crash or are interrupted, on any host. A worker whose attempts
-    /// fail leaves the last one to others. Without a limit, a failed item gets one attempt from each
-    /// worker whose items succeed, and then waits for the next call.
+    /// fail leaves the last one to others. Without a limit, a failed item is tried by each
+    /// call whose items succeed, and then waits for a later call.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 

@@ -7,7 +7,7 @@ use leaselock::FencingToken;
 
 use super::values::token;
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
 pub(crate) struct BreakArgs {
     /// The name of the lock or key
@@ -39,7 +39,7 @@ pub(crate) struct BreakArgs {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
 pub(crate) struct ForgetArgs {
-    /// A key of `run --once` or `hold --once`, or a batch of `each`
+    /// A key of `run --once` or `hold --once`, or PREFIX/ITEM of `each`
     #[arg(value_name = "KEY")]
     pub(crate) key: String,
     /// Erase only the run with this token, from `show`

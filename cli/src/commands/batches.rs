@@ -119,6 +119,10 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
     }
     for failure in failures {
         lines.push(field("failed", &format::printable(&failure.to_string())));
+        // Items that were cut may look alike, and other commands do not know them by that name.
+        if failure.item.ends_with('…') {
+            lines.push(field("  key", &format::printable(&failure.key)));
+        }
     }
     lines
 }

@@ -12,6 +12,7 @@ use leaselock::inspect::{HolderInfo, Kind, LockInfo, LockState};
 use leaselock::{Break, BreakOutcome, ErrorKind, FencingToken, Store};
 
 use crate::args::{BreakArgs, GlobalArgs};
+use crate::commands::batches::{self, Named};
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
@@ -28,10 +29,27 @@ const WITHOUT_RENEWALS: &str =
 /// holder to stop, so the exit code 0 does not mean that the lock is free.
 pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
+    let outcome = break_record(global, args, &store).await;
+
+    // `show` names a running item of `each` as it was written, which need not be the name of its key.
+    if outcome.as_ref().is_err_and(|error| matches!(error.code, exit::REFUSED | exit::USAGE))
+        && let Ok(Named::Record(info)) = batches::resolve(&store, &args.lock).await
+        && info.name != args.lock
+    {
+        return break_record(global, &BreakArgs { lock: info.name, ..args.clone() }, &store).await;
+    }
+    outcome
+}
+
+async fn break_record(
+    global: &GlobalArgs,
+    args: &BreakArgs,
+    store: &Store,
+) -> Result<u8, CliError> {
     let request = match args.expect_token {
         Some(token) => Break::expecting(token),
         None if args.force => Break::force(),
-        None => match confirm(&store, args).await? {
+        None => match confirm(store, args).await? {
             Some(token) => Break::expecting(token),
             // The user has answered no.
             None => return Ok(exit::REFUSED),
@@ -55,11 +73,11 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
 
     let outcome = match store.lock(&args.lock).break_lease(request).await {
         Ok(outcome) => outcome,
-        Err(error) => return Err(explain_failure(error, &store, args).await),
+        Err(error) => return Err(explain_failure(error, store, args).await),
     };
 
     if !global.quiet {
-        let state = describe_current_state(&store, args).await;
+        let state = describe_current_state(store, args).await;
         stdout::print(&describe_outcome(&args.lock, &outcome, holders_before, &state))?;
     }
     Ok(0)

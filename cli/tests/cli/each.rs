@@ -649,6 +649,25 @@ fn long_item_is_shortened_only_where_the_list_is_not_at_hand() {
 }
 
 #[test]
+fn running_item_can_be_broken_as_it_was_written() {
+    let sandbox = Sandbox::new();
+    let _parent = Running::start(&mut each(&sandbox, &["--ttl", "1h"], "a b", WAIT));
+    child(&sandbox, "a b");
+
+    assert_code(&sandbox.output(&["break", "--force", "job/a b"]), 0);
+    assert_eq!(sandbox.show("job/a=20b")["holders"][0]["broken"], true);
+}
+
+#[test]
+fn jobs_of_one_call_do_not_all_try_a_bad_item() {
+    let sandbox = Sandbox::new();
+    // No item ends before each job has begun one, so three jobs have a success.
+    let script = r#"touch "began.$1"; until [ "$(ls began.* | wc -l)" = 4 ]; do sleep 0.1; done; [ "$1" != 1 ]"#;
+    let output = run_each(&sandbox, &["-j4"], "1\n2\n3\n4", script);
+    assert_eq!(report(&output)["failures"][0]["attempts"], 2, "{output:?}");
+}
+
+#[test]
 fn no_wait_leaves_the_items_of_other_calls_and_a_failure_wins() {
     let sandbox = Sandbox::new();
     let other = Running::start(&mut each(&sandbox, &[], "slow", WAIT));

@@ -229,7 +229,8 @@ impl Agenda {
         match finding {
             Finding::Busy => true,
             Finding::Held => self.waits,
-            // The worker has passed a held item without a pause in order to leave, and now cannot.
+            // A worker that does not wait makes no pause after a held item. If another item keeps it from
+            // leaving, it has to pause there, or it would poll the two without rest.
             Finding::Left => !self.waits && self.held_in_a_row > 0,
             _ => false,
         }

@@ -63,6 +63,8 @@ pub struct Batch {
     done: usize,
     ran_here: usize,
     given_up: BTreeMap<Index, Failure>,
+    /// Those of them that we have given up before our first success, when we might have been broken.
+    given_up_in_doubt: Vec<Index>,
     /// The items that have failed here, and are neither done nor given up.
     failed_here: BTreeMap<Index, Failure>,
     failed_attempts: usize,
@@ -144,6 +146,7 @@ impl Batch {
             done: 0,
             ran_here: 0,
             given_up: BTreeMap::new(),
+            given_up_in_doubt: Vec::new(),
             failed_here: BTreeMap::new(),
             failed_attempts: 0,
             is_halted: false,
@@ -331,6 +334,14 @@ impl Batch {
 
     /// Ends the worker when its agenda has nothing more to try.
     async fn conclude(&mut self) {
+        if self.blame.has_succeeded() && !self.given_up_in_doubt.is_empty() {
+            for index in self.given_up_in_doubt.drain(..) {
+                self.given_up.remove(&index);
+                self.agenda.add([index]);
+            }
+            return;
+        }
+
         let has_held_groups = self.groups.iter().flat_map(Groups::held_items).count() > 0;
         if has_held_groups && self.are_groups_stale {
             // Their holders may have died since, and we must not leave an item that nobody holds.
@@ -345,8 +356,10 @@ impl Batch {
         self.end_work();
     }
 
-    /// Notes in the batch's record that we have reached the end of the list. It is written once in each
-    /// call that has run something, because that is also how `history` knows a few keys to be items.
+    /// Notes in the batch's record that we have reached the end of the list.
+    ///
+    /// A call that has run something writes the record even if the note is unchanged. `history` reads only
+    /// what was written recently, and would otherwise not know that these keys belong to a batch.
     async fn note_end(&self) -> Result<()> {
         if self.progress().ran_here == 0 && self.given_up.is_empty() {
             return Ok(());
@@ -415,7 +428,7 @@ impl Batch {
         self.failed_here.insert(running.index, failure);
         self.failed_attempts += 1;
         if let Some(team) = &self.team {
-            team.count_failure();
+            team.count_failure(running.index as usize);
         }
         self.blame.on_failure(running.has_failed_earlier, self.settings.now());
     }
@@ -497,6 +510,9 @@ impl Batch {
             }
             Ok(Tried::Refused(Verdict::GiveUp, info)) => {
                 self.given_up.insert(index, self.failure(index, info.attempts, last_reason(&info)));
+                if self.settings.max_attempts.is_none() && !self.blame.has_succeeded() {
+                    self.given_up_in_doubt.push(index);
+                }
                 if was_polled && !self.blame.is_deserted() {
                     self.blame.on_others_acting(Others::Working, self.settings.now());
                 }
@@ -576,11 +592,14 @@ impl Batch {
         }
 
         let failures = info.history.iter().filter(|it| it.is_run && it.ended == EndReason::Failed);
+        let was_tried_here = self.agenda.was_claimed(index);
+        let has_failed_in_team = self.team.as_ref().is_some_and(|it| it.has_failed(index as usize));
         let past = Past {
             attempts: info.attempts,
             recent_failures: failures.filter(|hold| self.is_during_call(hold.to)).count(),
             has_crashed: info.last_failure().is_some_and(|hold| hold.ended != EndReason::Failed),
-            was_tried_here: self.agenda.was_claimed(index),
+            was_tried_here,
+            was_tried_in_call: was_tried_here || has_failed_in_team,
         };
         if past.recent_failures > 0 && !past.was_tried_here {
             self.blame.on_trace_of(Others::Working);

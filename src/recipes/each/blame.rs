@@ -17,7 +17,7 @@
 //! then, so a further failure of one says nothing about the worker, until another worker succeeds.
 //!
 //! Without a limit, a worker tries an item at most once. If it has had a success, it gives up no item that
-//! it has not tried, because any number of failures may have come from one broken worker that is restarted.
+//! its call has not tried, because any number of failures may have come from one broken worker that is restarted.
 //!
 //! A crash is no verdict either, because it ends all items of a [team](super::Team). An item that has
 //! crashed therefore makes its last attempt alone.
@@ -51,6 +51,8 @@ pub(super) struct Past {
     pub(super) has_crashed: bool,
     /// Whether one of them was this worker's.
     pub(super) was_tried_here: bool,
+    /// Whether one of them was that of any worker of this call.
+    pub(super) was_tried_in_call: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,15 +146,15 @@ impl Blame {
             return match past {
                 // A crash is always taken over.
                 Past { was_tried_here: false, has_crashed: true, .. } => Verdict::Try,
+                Past { was_tried_in_call: true, recent_failures: 2.., .. } => Verdict::GiveUp,
                 Past { was_tried_here: false, .. } if is_trusted => Verdict::Try,
-                Past { was_tried_here: true, recent_failures: 2.., .. } => Verdict::GiveUp,
                 // A new item may still show that we are sound.
                 Past { was_tried_here: false, .. } if !self.has_succeeded && may_find_new => {
                     Verdict::Leave
                 }
                 // A sound worker may still come to it, also after we have left.
                 _ if self.waits && !self.is_deserted() => Verdict::Leave,
-                // None has, so we try unless we have no reason to expect another outcome.
+                // Nobody else will try it. We do so only if we might fare better than the earlier attempts.
                 Past { was_tried_here: true, .. } => Verdict::GiveUp,
                 Past { recent_failures: 0, .. } => Verdict::Try,
                 Past { recent_failures: 1, .. } if is_untested => Verdict::Try,
@@ -162,9 +164,15 @@ impl Blame {
         };
 
         let is_last = past.attempts + 1 == limit;
+        // The others may be busy for hours, and one bad item must not keep a worker that wants to leave.
+        let is_in_a_hurry = !self.waits && self.has_succeeded && !self.is_doubtful();
         if is_last && past.has_crashed && self.is_in_company {
             Verdict::RunAlone
-        } else if is_trusted || self.is_deserted() || !(is_last || self.must_spare(now)) {
+        } else if is_trusted
+            || is_in_a_hurry
+            || self.is_deserted()
+            || !(is_last || self.must_spare(now))
+        {
             Verdict::Try
         } else {
             Verdict::Leave
@@ -173,7 +181,11 @@ impl Blame {
 
     /// Whether the worker is doubtful, and no probe is due.
     pub(super) fn must_spare(&self, now: BootTime) -> bool {
-        self.streak.as_ref().is_some_and(|it| it.failures >= DOUBTFUL_AFTER && now < it.next_probe)
+        self.is_doubtful() && self.streak.as_ref().is_some_and(|it| now < it.next_probe)
+    }
+
+    pub(super) fn has_succeeded(&self) -> bool {
+        self.has_succeeded
     }
 
     pub(super) fn on_success(&mut self) {
@@ -235,6 +247,10 @@ impl Blame {
 
     pub(super) fn is_deserted(&self) -> bool {
         self.is_deserted || (self.others == Others::Unseen && self.patience().is_zero())
+    }
+
+    fn is_doubtful(&self) -> bool {
+        self.streak.as_ref().is_some_and(|it| it.failures >= DOUBTFUL_AFTER)
     }
 
     fn is_sound(&self) -> bool {

@@ -144,8 +144,8 @@ impl Each {
     /// If it sees nobody, it takes that attempt after about 5 s. An item that has crashed makes its
     /// last attempt while no other item of [its call](Self::run_concurrently) is running.
     ///
-    /// Without a limit, a worker tries each item at most once, and one whose items succeed gives up none
-    /// that it has not tried. So a bad item gets an attempt from each of them, one after the other. Workers
+    /// Without a limit, a worker tries each item at most once, and a call whose items succeed gives up none
+    /// that it has not tried. So a bad item gets an attempt or two from each such call, in turn. Workers
     /// still take over after a crash or an interruption, and a later call tries the failed items again.
     #[must_use = "it returns the changed value"]
     pub fn max_attempts(mut self, limit: u32) -> Self {
@@ -165,8 +165,10 @@ impl Each {
     /// Whether a worker waits when others hold all remaining items, or their groups. Default: yes.
     ///
     /// Without that, it ends, and its report says how many are [open](Report::open). It still stays for an
-    /// item that nobody holds, such as one whose next attempt is not due, or is left to others. At least
-    /// one worker has to wait, or nobody takes over from one that dies.
+    /// item that nobody holds, such as one whose next attempt is not due. It leaves a
+    /// [last attempt](Self::max_attempts) to others only if it has had no success, or three failures since.
+    ///
+    /// At least one worker has to wait, or nobody takes over from one that dies.
     #[must_use = "it returns the changed value"]
     pub fn wait(mut self, on: bool) -> Self {
         self.settings.waits = on;
@@ -349,7 +351,10 @@ impl Each {
         let start = |team| Batch::new(self.settings.clone(), items.clone(), team);
         Ok(match count.min(items.len()) {
             0 | 1 => vec![start(None)],
-            size => Member::team_of(size).into_iter().map(|it| start(Some(Box::new(it)))).collect(),
+            size => {
+                let team = Member::team_of(size, items.len());
+                team.into_iter().map(|member| start(Some(Box::new(member)))).collect()
+            }
         })
     }
 

@@ -125,20 +125,24 @@ impl BatchRecord {
             time_left = Some(end.since(self.settings.store.time_of_read(info).await?.into()));
         }
 
-        let problem = if time_left == Some(Duration::ZERO) {
-            "has ended, because its retention is over".to_owned()
-        } else if plan.groups.is_some() != self.settings.is_in_groups {
-            // Items in groups and items with keys do not see each other, so all would run again.
-            let how = if plan.groups.is_some() { "in" } else { "without" };
-            format!("has begun {how} groups, and all its calls must do the same")
-        } else if plan.retention_ms != self.retention_ms() {
-            let (first, own) = (describe(plan.retention_ms), describe(self.retention_ms()));
-            format!("has begun with {first}, and so cannot be called with {own}")
-        } else {
-            return Ok(time_left);
+        let refuse = |problem: &str, hint: &str| {
+            let message = format!("the batch {:?} {problem}", self.settings.prefix);
+            Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint.to_owned()))
         };
-        let message = format!("the batch {:?} {problem}", self.settings.prefix);
-        Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(NEW_PREFIX_HINT))
+        if time_left == Some(Duration::ZERO) {
+            return refuse("has ended, because its retention is over", NEW_PREFIX_HINT);
+        }
+        // Items in groups and items with keys do not see each other, so all would run again.
+        match (plan.groups, self.settings.is_in_groups) {
+            (Some(_), false) => refuse("has begun in groups", "add the option for groups"),
+            (None, true) => refuse("has begun without groups", "leave out the option for groups"),
+            _ if plan.retention_ms != self.retention_ms() => {
+                let (first, own) = (describe(plan.retention_ms), describe(self.retention_ms()));
+                let problem = format!("has begun with {first}, and so cannot be called with {own}");
+                refuse(&problem, &format!("to go on with this batch, pass {first}"))
+            }
+            _ => Ok(time_left),
+        }
     }
 
     /// Takes the record for a change of its payload. `None` if another worker has it.
@@ -180,8 +184,8 @@ impl Notes {
 }
 
 fn describe(retention_ms: Option<u64>) -> String {
-    match retention_ms.map(Duration::from_millis) {
-        Some(time) => format!("a retention of {time:?}"),
-        None => "no retention".to_owned(),
-    }
+    let Some(time) = retention_ms else { return "no retention".to_owned() };
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
+    let (size, unit) = units.into_iter().find(|(size, _)| time % size == 0).unwrap_or((1, "ms"));
+    format!("a retention of {}{unit}", time / size)
 }

@@ -1,6 +1,6 @@
 //! What a worker tells about its batch while it runs and at its end.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use leaselock::inspect::{EndReason, LockInfo, PastHolder};
@@ -32,7 +32,7 @@ pub struct Report {
     pub done: usize,
     /// How many of those this worker has run.
     pub ran_here: usize,
-    /// The items that were given up, in the order of the list.
+    /// The items that were given up. A worker that waits has them in the order of the list.
     pub failures: Vec<Failure>,
     /// The items that others were running when the worker left, because it does not
     /// [wait](super::Each::wait). Otherwise 0.
@@ -55,6 +55,11 @@ impl Report {
     /// The report of two workers with the same list, both of which have ended.
     pub fn merge(self, other: Self) -> Self {
         let ran_here = self.ran_here + other.ran_here;
+        // One worker may have seen a later attempt at an item than the other.
+        let mut seen = [&self.failures[..], &other.failures[..]].concat();
+        seen.sort_by_key(|failure| failure.attempts);
+        let latest: HashMap<_, _> = seen.iter().map(|failure| (&failure.key, failure)).collect();
+
         let mut merged = match (self.is_halted, other.is_halted) {
             (false, false) => self.intersect(other),
             // A worker that has seen the end of every item knows more than one that has halted.
@@ -70,6 +75,7 @@ impl Report {
             }
         };
         merged.ran_here = ran_here;
+        merged.failures = merged.failures.iter().map(|it| latest[&it.key].clone()).collect();
         merged
     }
 
@@ -108,10 +114,12 @@ pub struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { item, attempts, reason, .. } = self;
+        // The debug form would also escape backslashes, and the accents of many scripts.
+        let item = item.replace(char::is_control, "\u{fffd}");
         match attempts {
-            0 => write!(f, "{item:?}: {reason}"),
-            1 => write!(f, "{item:?} after 1 attempt: {reason}"),
-            _ => write!(f, "{item:?} after {attempts} attempts: {reason}"),
+            0 => write!(f, "\"{item}\": {reason}"),
+            1 => write!(f, "\"{item}\" after 1 attempt: {reason}"),
+            _ => write!(f, "\"{item}\" after {attempts} attempts: {reason}"),
         }
     }
 }

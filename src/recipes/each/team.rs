@@ -1,17 +1,22 @@
 //! [`Team`]: the workers of one call, which live and die together.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 /// One worker's link to the others of its call.
 ///
-/// Workers share their items through the store, and need a team for only two things: to count their
-/// [failures](super::Each::max_failures) together, and to find out which item has killed them all.
+/// Workers share their items through the store, and need a team for only three things: to count their
+/// [failures](super::Each::max_failures) together, to spare each other an item that fails on their host,
+/// and to find out which item has killed them all.
 /// [`Each::start_many`](super::Each::start_many) makes one for workers in this process. Implement it
 /// for workers that are processes of their own. A worker drops it when it ends.
 pub trait Team: Send + Sync {
-    /// Notes that an attempt of this worker has gone wrong.
-    fn count_failure(&self);
+    /// Notes that an attempt of this worker has gone wrong. `item` is a number below the
+    /// [length of the list](super::Items::len), and the same for all workers.
+    fn count_failure(&self, item: usize);
+
+    /// Whether a failure was counted for `item`, by any worker of the team.
+    fn has_failed(&self, item: usize) -> bool;
 
     /// How many attempts of the whole team have gone wrong.
     fn failures(&self) -> usize;
@@ -30,13 +35,16 @@ pub(super) struct Member {
 
 struct Counts {
     failures: AtomicUsize,
+    /// One for each item.
+    has_failed: Vec<AtomicBool>,
     /// The workers that have neither ended nor are waiting to run alone.
     working: AtomicUsize,
 }
 
 impl Member {
-    pub(super) fn team_of(size: usize) -> Vec<Self> {
-        let counts = Arc::new(Counts { failures: 0.into(), working: size.into() });
+    pub(super) fn team_of(size: usize, items: usize) -> Vec<Self> {
+        let has_failed = (0..items).map(|_| AtomicBool::new(false)).collect();
+        let counts = Arc::new(Counts { failures: 0.into(), has_failed, working: size.into() });
         (0..size).map(|_| Self { counts: Arc::clone(&counts), is_working: true }).collect()
     }
 
@@ -49,8 +57,13 @@ impl Member {
 }
 
 impl Team for Member {
-    fn count_failure(&self) {
+    fn count_failure(&self, item: usize) {
         self.counts.failures.fetch_add(1, SeqCst);
+        self.counts.has_failed[item].store(true, SeqCst);
+    }
+
+    fn has_failed(&self, item: usize) -> bool {
+        self.counts.has_failed[item].load(SeqCst)
     }
 
     fn failures(&self) -> usize {

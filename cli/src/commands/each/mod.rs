@@ -96,7 +96,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
     let count = usize::from(args.jobs).min(items.len()).max(1);
     let has_bar = !global.quiet && Spinner::is_possible();
     let relay = (has_bar || count > 1).then(|| Relay::new(count, job.keeps_stderr));
-    match fork_workers(count, relay).map_err(start_error)? {
+    match fork_workers(count, items.len(), relay).map_err(start_error)? {
         Role::Parent(workers) => run_parent(&job, workers, has_bar, items.len()),
         Role::Worker(parent) => worker::run(job, options, &items, &parent),
     }
@@ -136,7 +136,7 @@ struct Workers {
     _lifeline: PipeWriter,
 }
 
-fn fork_workers(count: usize, relay: Option<Relay>) -> io::Result<Role> {
+fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Result<Role> {
     // If the items were typed, stdin is a terminal, and several children would fight over it.
     dup2_stdin(File::open("/dev/null")?)?;
 
@@ -146,7 +146,7 @@ fn fork_workers(count: usize, relay: Option<Relay>) -> io::Result<Role> {
     let _ = setrlimit(Resource::RLIMIT_NOFILE, needed, most_files);
 
     let (lifeline, kept_open) = io::pipe()?;
-    let board = Board::new(count)?;
+    let board = Board::new(count, item_count)?;
     let mut workers =
         Workers { pids: Vec::new(), pipes: Vec::new(), relay, board, _lifeline: kept_open };
     for number in 0..count {

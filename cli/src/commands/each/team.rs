@@ -18,6 +18,8 @@ const ENDED: usize = 2;
 pub(super) struct Board {
     failures: &'static AtomicUsize,
     states: &'static [AtomicUsize],
+    /// 1 for each item that has failed. Only the pages that are touched take memory.
+    has_failed: &'static [AtomicUsize],
 }
 
 struct Member {
@@ -27,9 +29,10 @@ struct Member {
 
 impl Board {
     /// Call it before the workers are forked.
-    pub(super) fn new(workers: usize) -> io::Result<Self> {
-        let numbers = process::shared_numbers(NonZeroUsize::MIN.saturating_add(workers))?;
-        Ok(Self { failures: &numbers[0], states: &numbers[1..] })
+    pub(super) fn new(workers: usize, items: usize) -> io::Result<Self> {
+        let numbers = process::shared_numbers(NonZeroUsize::MIN.saturating_add(workers + items))?;
+        let (states, has_failed) = numbers[1..].split_at(workers);
+        Ok(Self { failures: &numbers[0], states, has_failed })
     }
 
     /// The team of a worker. `None` if it is the only one.
@@ -44,8 +47,13 @@ impl Board {
 }
 
 impl Team for Member {
-    fn count_failure(&self) {
+    fn count_failure(&self, item: usize) {
         self.board.failures.fetch_add(1, SeqCst);
+        self.board.has_failed[item].store(1, SeqCst);
+    }
+
+    fn has_failed(&self, item: usize) -> bool {
+        self.board.has_failed[item].load(SeqCst) == 1
     }
 
     fn failures(&self) -> usize {

@@ -108,6 +108,37 @@ async fn broken_worker_that_is_started_again_and_again_uses_up_no_item() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn worker_tries_what_it_has_given_up_before_its_first_success() {
+    let fleet = Fleet::new();
+    let items = files(5);
+    fleet.workers(1, |each| each, &items[4..], |_| End::Fails).await;
+    fleet.world.clock.pass(SECOND).await;
+
+    // While the sound worker is at its one bad item, a broken one fails all that are new.
+    let mut sound = fleet.process().await.store.each("job").start(&items).expect("is valid");
+    let bad = sound.next().await.expect("the store works").expect("is free");
+    fleet.workers(1, |each| each, &items[1..4], |_| End::Fails).await;
+    bad.run.fail("bad input").await.expect("is held");
+    while let Some(claim) = sound.next().await.expect("the store works") {
+        claim.run.finish().await.expect("is held");
+    }
+    assert_eq!(failures(&sound.report()), [("f0000", 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_of_one_call_do_not_all_try_a_bad_item() {
+    let fleet = Fleet::new();
+    let each = fleet.process().await.store.each("job").max_failures(3);
+    let work = async |item: &str, _: &_| {
+        fleet.world.clock.pass(SECOND).await;
+        if item == "f0005" { Err("bad input") } else { Ok(()) }
+    };
+    let report =
+        fleet.run(each.run_concurrently(files(16), 6, work)).await.expect("the store works");
+    assert_eq!((report.done, failures(&report)), (15, vec![("f0005", 2)]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn repair_takes_the_last_attempt_without_waiting_for_others() {
     for repaired in [files(5), vec!["f0003".to_owned()]] {
         let fleet = Fleet { work_time: Duration::ZERO, ..Fleet::new() };

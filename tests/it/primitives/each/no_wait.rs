@@ -53,6 +53,17 @@ async fn item_whose_holder_has_died_meanwhile_is_not_left() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_bad_item_does_not_keep_a_worker_that_has_had_a_success() {
+    let fleet = Fleet::new();
+    let _other = begin_slow_item(&fleet, false).await;
+    let options = |each: Each| each.max_attempts(3).wait(false);
+    let reports =
+        fleet.workers(1, options, &slow_item_and_files(2), ends_if("f0001", End::Fails)).await;
+
+    assert_eq!((failures(&reports[0]), reports[0].open), (vec![("f0001", 3)], 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn worker_stays_for_an_attempt_that_is_not_due() {
     let fleet = Fleet::new();
     let _other = begin_slow_item(&fleet, false).await;

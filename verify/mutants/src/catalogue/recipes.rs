@@ -12,6 +12,45 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("it", "primitives::each::items_run_again_after_their_retention"),
         edits: &[replace("src/recipes/each/survey.rs", "!may_have_expired", "true")],
     },
+    Mutant {
+        name: "batch-outlives-its-end",
+        mistake: "a worker goes on after the end of its batch, whose successes then expire",
+        caught_by: Rust(
+            "it",
+            "primitives::each::groups::worker_starts_no_item_after_the_end_of_its_batch",
+        ),
+        edits: &[replace(
+            "src/recipes/each/batch.rs",
+            "known.time_left / 2",
+            "known.time_left * 2",
+        )],
+    },
+    Mutant {
+        name: "stale-key-counted",
+        mistake: "an item that has succeeded in its group is also shown as failed",
+        caught_by: Rust(
+            "it",
+            "primitives::each::groups::worker_that_has_lost_its_group_leaves_the_success_of_another_alone",
+        ),
+        edits: &[replace(
+            "src/recipes/each/inspect.rs",
+            "!succeeded.contains(&digest_of(&failure.key[folder.len()..]))",
+            "true",
+        )],
+    },
+    Mutant {
+        name: "dead-group-left",
+        mistake: "a worker that does not wait leaves a group whose holder has died",
+        caught_by: Rust(
+            "it",
+            "primitives::each::no_wait::item_whose_holder_has_died_meanwhile_is_not_left",
+        ),
+        edits: &[replace(
+            "src/recipes/each/batch.rs",
+            "has_held_groups && self.are_groups_stale",
+            "false",
+        )],
+    },
     // Undoes 99f67c7c.
     Mutant {
         name: "campaign-ends-in-outage",
