@@ -30,6 +30,7 @@
 //! With `--on-lost warn`, for which `policy.stops_child()` is false, the deadlines never come.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -171,6 +172,15 @@ impl Enforcer {
             enforcer.child_exit = Some(ChildExit { status: ChildStatus::Killed(SIGTERM), at: now });
         }
         enforcer
+    }
+
+    /// Warns at once if the child's `command` starts work that we could not stop.
+    pub(super) fn check_command(&mut self, command: &[OsString]) {
+        if self.policy.stops_child()
+            && let Some(warning) = self.unstoppable.check_command(command)
+        {
+            self.events.push(FromWatchdog::Warning(warning));
+        }
     }
 
     /// Replaces the deadlines after a renewal or a loss. The next [`step`](Self::step) acts on

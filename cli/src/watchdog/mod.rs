@@ -243,7 +243,9 @@ impl Watchdog {
             move |pid: Pid| protocol::send(&to_supervisor, &FromWatchdog::Forked(pid.as_raw()));
 
         let child = child::start(command, setup, self.child_stderr.as_ref(), report_pid)?;
-        Ok(Enforcer::new(policy, tree, child, deadlines))
+        let mut enforcer = Enforcer::new(policy, tree, child, deadlines);
+        enforcer.check_command(command);
+        Ok(enforcer)
     }
 
     /// Tells the supervisor. If that is dead, the event is lost silently, and `serve` learns of the

@@ -6,7 +6,9 @@
 //! while the lease is still healthy.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::clock::Timestamp;
@@ -38,6 +40,21 @@ impl UnstoppableProcesses {
         }
     }
 
+    /// The warning about the child's own command line. A client that only submits its job, as
+    /// `sbatch` does, has ended before the first check of the tree.
+    pub(super) fn check_command(&mut self, command: &[OsString]) -> Option<String> {
+        let (program, arguments) = command.split_first()?;
+        let name = Path::new(program).file_name()?.to_str()?;
+        let has_any = |words: &[&str]| words.iter().any(|word| arguments.contains(&word.into()));
+        if !is_client(name, has_any) {
+            return None;
+        }
+
+        let warning = warning_about_client(name);
+        self.reported.insert(warning.clone());
+        Some(warning)
+    }
+
     /// Checks the tree if a check is due, and returns the warnings that are new.
     pub(super) fn poll_warnings(&mut self, tree: &ProcessTree, now: Timestamp) -> Vec<String> {
         if !self.next_check.reached(now) {
@@ -63,10 +80,14 @@ fn warning_about(process: &ProcessInfo) -> Option<String> {
     if process.belongs_to_another_user() {
         Some(format!("{name} runs as another user and cannot be stopped: it may outlive the lease"))
     } else if uses_a_service(process) {
-        Some(format!("{name} starts processes through a service: they may outlive the lease"))
+        Some(warning_about_client(&name))
     } else {
         None
     }
+}
+
+fn warning_about_client(name: &str) -> String {
+    format!("{name} starts processes through a service: they may outlive the lease")
 }
 
 /// Whether it is safe to pause this process with SIGSTOP, and to continue it later. If not, the
@@ -81,14 +102,20 @@ pub(super) fn may_be_paused(process: &ProcessInfo) -> bool {
 
 /// Whether this process is a known client of a service, whose work goes on without it.
 pub(super) fn uses_a_service(process: &ProcessInfo) -> bool {
+    is_client(&process.name, |words| has_any_argument(process, words))
+}
+
+/// Whether the program `name` is such a client. `has_any` looks for words among its arguments.
+fn is_client(name: &str, has_any: impl Fn(&[&str]) -> bool) -> bool {
     // We look at the name first, and read the arguments only of these few programs. That read
     // touches the memory of the process and can hang if its disk does, and the watchdog with it.
-    match process.name.as_str() {
+    match name {
         // These subcommands, with `compose up`, start work in a container. Others, such as `docker
         // ps`, should neither cause a warning nor prevent a pause.
-        "docker" | "nerdctl" => has_any_argument(process, &["run", "exec", "start", "up"]),
+        "docker" | "docker-compose" | "nerdctl" => has_any(&["run", "exec", "start", "up"]),
+        "kubectl" => has_any(&["run", "exec"]),
         // With `--scope`, it runs the command itself, so the command stays in our tree.
-        "systemd-run" => !has_any_argument(process, &["--scope"]),
+        "systemd-run" => !has_any(&["--scope"]),
         // The clients of batch schedulers, beginning with Slurm.
         "srun" | "sbatch" | "salloc" => true,
         // PBS, Grid Engine and Cray's launcher.
@@ -97,6 +124,9 @@ pub(super) fn uses_a_service(process: &ProcessInfo) -> bool {
         "bsub" | "bwait" | "blaunch" | "lsrun" | "jsrun" => true,
         // HTCondor and OAR.
         "condor_submit" | "condor_run" | "condor_wait" | "oarsub" => true,
+        // Flux, whose `flux run` turns into `flux-job attach` while it waits.
+        "flux" => has_any(&["run", "submit", "bulksubmit", "batch", "alloc", "exec"]),
+        "flux-job" => has_any(&["attach"]),
         // Any other program is taken to do its own work. A client that we do not know is therefore
         // paused, and causes no warning.
         _ => false,

@@ -173,6 +173,30 @@ fn chain_of_short_processes_is_stopped() {
 }
 
 #[test]
+fn client_that_ends_at_once_causes_a_warning() {
+    let sandbox = Sandbox::new();
+    for client in ["sbatch", "docker-compose", "kubectl", "flux", "mpirun"] {
+        std::os::unix::fs::symlink("/usr/bin/true", sandbox.file(client)).unwrap();
+    }
+    for (line, warnings) in [
+        ("run a -- ./sbatch job", 1),
+        ("run --on-lost warn a -- ./sbatch job", 0),
+        ("run a -- ./docker-compose up -d", 1),
+        ("run a -- ./docker-compose ps", 0),
+        ("run a -- ./kubectl -n shop exec pod", 1),
+        ("run a -- ./kubectl get pods", 0),
+        ("run a -- ./flux submit job", 1),
+        ("run a -- ./flux jobs", 0),
+        ("run a -- ./mpirun job", 0),
+    ] {
+        let output = sandbox.output(&line.split(' ').collect::<Vec<_>>());
+
+        assert_code(&output, 0);
+        assert_eq!(stderr(&output).matches("through a service").count(), warnings, "{line}");
+    }
+}
+
+#[test]
 fn unstoppable_processes_cause_a_warning() {
     let sandbox = Sandbox::new();
     let docker = "#!/bin/sh\nwhile ! [ -e done ]; do sleep 0.1; done";
