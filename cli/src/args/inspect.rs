@@ -74,7 +74,7 @@ pub(crate) struct HistoryArgs {
     /// Print one JSON object
     ///
     /// Its fields are name, state, history and holders, or with --since they are since, ended,
-    /// current and incomplete.
+    /// current, incomplete and batches.
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -7,11 +7,11 @@
 use std::env;
 use std::fs::{self, DirBuilder};
 use std::io::{self, PipeReader, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use nix::unistd::getpid;
+use nix::unistd::{geteuid, getpid};
 
 use crate::clock::Timestamp;
 use crate::output::format;
@@ -109,6 +109,13 @@ impl Drop for DoneFile {
 
 /// Errors are expected, since the file or the directory may never have been created.
 fn remove(directory: &Path) {
-    let _ = fs::remove_file(directory.join(FILE_NAME));
+    // Anybody can take a name that we have not used, or whose directory was cleaned away. A link
+    // there would make us delete a file somewhere else.
+    let is_ours = fs::symlink_metadata(directory)
+        .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw());
+    if is_ours {
+        let _ = fs::remove_file(directory.join(FILE_NAME));
+    }
+    // This follows no link, and removes only an empty directory.
     let _ = fs::remove_dir(directory);
 }

@@ -217,10 +217,18 @@ impl Term<'_> {
         let fate =
             if self.job.args.once { "not recorded" } else { "no success for the outer --once" };
         self.job.alert(&format!("{fate}, because the work may be unfinished ({reason})"));
-        format::print_status(
-            "hint: a command whose work is complete can say so with \
-             sh -c ': \"${LEASELOCK_DONE_FILE:?}\"; CMD && touch \"$LEASELOCK_DONE_FILE\"'",
-        );
+
+        // A command that leaves processes behind never succeeds without the file. If it could not
+        // create that, every call would repeat its work, so it had better not begin.
+        let check = if child.left_work_behind {
+            r#"test -w "${LEASELOCK_DONE_FILE%/*}" || exit; "#
+        } else {
+            ""
+        };
+        let work = r#"CMD && { touch "$LEASELOCK_DONE_FILE" || true; }"#;
+        format::print_status(&format!(
+            "hint: a command whose work is complete can say so with sh -c '{check}{work}'"
+        ));
     }
 
     /// Tells the user that the release has found the lease lost, unless they know that already.

@@ -1,6 +1,7 @@
 //! Where `LEASELOCK_DONE_FILE` is, and what happens if there is no place for it.
 
 use std::fs;
+use std::os::unix::fs::{chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
@@ -8,7 +9,7 @@ use nix::sys::signal::Signal;
 
 use crate::container::first_process;
 use crate::support::{
-    Running, Sandbox, assert_code, finish, line_of, stderr, stdout, under, wait_until,
+    Running, Sandbox, assert_code, finish, line_of, require_root, stderr, stdout, under, wait_until,
 };
 
 #[test]
@@ -44,6 +45,112 @@ fn watchdog_removes_the_directory_after_a_crash() {
     wait_until("the removal", || !file.parent().unwrap().exists());
 }
 
+/// Kills a run after `occupy` has taken the name of its directory in a folder that it has not used.
+fn assert_crash_spares(occupy: impl FnOnce(&Path)) {
+    let sandbox = Sandbox::new();
+    let unused = sandbox.file("unused");
+    fs::create_dir(&unused).unwrap();
+    let script = r#"echo "${LEASELOCK_DONE_FILE%/*}" > path; exec sleep 600"#;
+    let mut command = sandbox.leaselock(&["run", "--once", "a", "--", "sh", "-c", script]);
+    let run = Running::start(command.env("XDG_RUNTIME_DIR", &unused));
+    let used = PathBuf::from(line_of(&sandbox.file("path")));
+    let foreign = unused.join(used.file_name().unwrap());
+    occupy(&foreign);
+    fs::write(foreign.join("done"), "").unwrap();
+
+    run.signal(Signal::SIGKILL);
+
+    // The watchdog frees the key after it has cleaned up.
+    assert_code(&sandbox.output(&["run", "--once", "a", "--", "true"]), 0);
+    assert!(!used.exists());
+    assert!(foreign.join("done").exists());
+}
+
+#[test]
+fn watchdog_deletes_nothing_through_a_link() {
+    assert_crash_spares(|path| symlink(".", path).unwrap());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn watchdog_deletes_no_file_in_the_directory_of_another_user() {
+    require_root();
+    assert_crash_spares(|path| {
+        fs::create_dir(path).unwrap();
+        chown(path, Some(65534), None).unwrap();
+    });
+}
+
+const REMOVE_DIRECTORY: &str = r#"rmdir "${LEASELOCK_DONE_FILE%/*}""#;
+
+/// The page and the help that explain the file.
+fn documents() -> [String; 2] {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/tools/once.md");
+    [fs::read_to_string(page).unwrap(), stdout(&Sandbox::new().output(&["run", "--help"]))]
+}
+
+/// The messages about a script that exits with 0 and has not succeeded.
+fn messages_about(script: &str) -> String {
+    let run = ["run", "--once", "--kill-grace=10ms", "a", "--", "sh", "-c", script];
+    stderr(&Sandbox::new().output(&run))
+}
+
+/// The script that `text` recommends, with `work` as its program.
+fn recommended(text: &str, work: &str) -> String {
+    let line = text.lines().find(|line| line.contains("touch \"$LEASELOCK_DONE_FILE"));
+    let script = line.expect(text).split('\'').nth(1).unwrap();
+    let program = ["./pay.sh", "./pay", "CMD"].into_iter().find(|name| script.contains(name));
+    script.replace(program.expect(script), &format!("{{ {work}; }}"))
+}
+
+/// What two calls of one key print, if `starter` starts their script.
+fn call_twice(starter: &[&str], script: &str) -> String {
+    let sandbox = Sandbox::new();
+    let run = [&["run", "--once", "--kill-grace=10ms", "a", "--"], starter, &["sh", "-c", script]]
+        .concat();
+    let first = stdout(&sandbox.output(&run));
+    let second = stdout(&sandbox.output(&run));
+    first + &second
+}
+
+#[test]
+fn documented_form_fails_only_if_its_work_does() {
+    for text in documents() {
+        let pay = recommended(&text, "echo paid");
+        assert_eq!(call_twice(&["env", "LEASELOCK_DONE_FILE="], &pay), "paid\n");
+
+        let cleaned = recommended(&text, &format!("echo paid; {REMOVE_DIRECTORY}"));
+        assert_eq!(call_twice(&[], &cleaned), "paid\n");
+
+        let failing = recommended(&text, "echo declined; false");
+        assert_eq!(call_twice(&[], &failing), "declined\ndeclined\n");
+    }
+}
+
+#[test]
+fn form_for_a_job_that_leaves_processes_does_not_begin_without_the_directory() {
+    let script = recommended(&messages_about("sleep 600 &"), "sleep 600 & echo paid");
+    let (check, _) = script.split_once(';').unwrap();
+    assert!(documents().iter().all(|text| text.contains(check)), "{check}");
+
+    assert_eq!(call_twice(&[], &script), "paid\n");
+    assert_eq!(call_twice(&["env", "LEASELOCK_DONE_FILE="], &script), "");
+    assert_eq!(call_twice(&[], &format!("{REMOVE_DIRECTORY}; {script}")), "");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn no_documented_form_pays_twice_as_another_user() {
+    require_root();
+    let other_user = ["setpriv", "--reuid=65534", "--clear-groups"];
+    for text in documents() {
+        assert_eq!(call_twice(&other_user, &recommended(&text, "echo paid")), "paid\n");
+    }
+
+    let script = recommended(&messages_about("sleep 600 &"), "sleep 600 & echo paid");
+    assert_eq!(call_twice(&other_user, &script), "");
+}
+
 /// Runs the command with nine items on stdin, in a container in which `folders` are read-only.
 fn with_read_only(sandbox: &Sandbox, folders: &str, arguments: &[&str]) -> Output {
     // The store may be below one of the folders, and stays writable as a mount of its own.
@@ -62,27 +169,13 @@ fn with_read_only(sandbox: &Sandbox, folders: &str, arguments: &[&str]) -> Outpu
 
 #[test]
 #[ignore = "needs a PID namespace"]
-fn no_documented_form_fails_after_its_payment() {
+fn directory_falls_back_to_shared_memory() {
+    let script = r#"touch "$LEASELOCK_DONE_FILE"; exit 1"#;
     let sandbox = Sandbox::new();
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/tools/once.md");
-    let unfinished = ["run", "--once", "--kill-grace=10ms", "a", "--", "sh", "-c", "sleep 600 &"];
-    for (text, program) in [
-        (fs::read_to_string(page).unwrap(), "./pay.sh"),
-        (stdout(&sandbox.output(&["run", "--help"])), "./pay"),
-        (stderr(&sandbox.output(&unfinished)), "CMD"),
-    ] {
-        let line = text.lines().find(|line| line.contains("touch \"$LEASELOCK_DONE_FILE"));
-        let script = line.expect(&text).split('\'').nth(1).unwrap().replace(program, "echo paid");
-        let run = ["run", "--once", "a", "--", "sh", "-c", &script];
-        let sandbox = Sandbox::new();
 
-        let refused = with_read_only(&sandbox, "/tmp /dev/shm", &run);
-        assert!(!refused.status.success() && refused.stdout.is_empty(), "{refused:?}");
+    with_read_only(&sandbox, "/tmp", &["run", "--once", "a", "--", "sh", "-c", script]);
 
-        let paid = with_read_only(&sandbox, "/tmp", &run);
-        assert_code(&paid, 0);
-        assert_eq!(stdout(&paid), "paid\n");
-    }
+    assert_code(&sandbox.output(&["run", "--once", "a", "--", "false"]), 0);
 }
 
 #[test]
