@@ -157,6 +157,10 @@ test("an integer that JavaScript would round is no result", { skip }, async (t) 
   await python(url, "store.once('a').run(lambda: {'id': 2**53 + 1})");
 
   await assert.rejects(open(url).once("a").run(never), withCode("ResultMissing", /integer 9007199254740993/));
+
+  await python(url, "store.once_per('job', '3650d', zone='UTC').run(lambda: 2**53 + 1)");
+  const job = open(url).oncePer("job", "3650d", { zone: "UTC" });
+  await assert.rejects(job.run(never), withCode("ResultMissing", /integer 9007199254740993/));
 });
 
 test("an item of each has the same key in all three", { skip }, async (t) => {

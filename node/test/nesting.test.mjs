@@ -131,3 +131,11 @@ test("a task that the work does not await needs a timeout, unless it begins afte
   await refused;
   assert.deepEqual(await Promise.all([early, late]), ["early", "late"]);
 });
+
+test("the hint for each suggests no timeoutMs, which it lacks", async () => {
+  const store = open("memory:///");
+
+  await store.lock("job/a").run(async () => {
+    await assert.rejects(exclusive.each(store, never), withCode("Deadlock", /this call, make the call after the work/));
+  });
+});

@@ -33,6 +33,21 @@ test("missed periods are reported before the work begins, and a loss only by its
   assert.match(warnings[0], /^LeaselockWarning LEASELOCK_SCHEDULE: job: no success in the 2 periods before/);
 });
 
+test("a scheduled job warns of a result that is not stored only if that looks like a mistake", async (t) => {
+  const warnings = collectWarnings(t);
+  const { store } = fakeStore(t);
+  const job = (key, codec) => store.oncePer(key, "3650d", { zone: "UTC", ...codec });
+
+  await job("date").run(() => new Date());
+  await assert.rejects(store.once("unscheduled").run(() => Date.now));
+  assert.equal(await job("function").run(() => Date.now), Date.now);
+  assert.equal(await job("codec", { encode: () => assert.fail("no date"), decode: String }).run(() => 7), 7);
+
+  await until(() => warnings.length >= 2);
+  assert.match(warnings[0], /^LeaselockWarning LEASELOCK_RESULT: function: .*parentheses/);
+  assert.match(warnings[1], /^LeaselockWarning LEASELOCK_RESULT: codec: .*encode has failed.*no date/);
+});
+
 test("a call that is skipped for the success of another schedule says so", async (t) => {
   const warnings = collectWarnings(t);
   const { store } = fakeStore(t);

@@ -98,7 +98,7 @@ export interface ItemFailure<T extends Item = Item> {
   error?: unknown;
 }
 
-/** Some items of an `Each` were given up, and all others are done. Its `cause` is the first error of their work. */
+/** Some items of an `Each` were given up. Its `cause` is the first error of their work. */
 export class ItemsFailedError extends LeaselockError {
   override readonly code = "ItemsFailed";
   /** What `Each.run` would have returned, with the `failures`. */
@@ -137,7 +137,7 @@ export class Each {
    * a crash can repeat it, and work that gives up must throw. But its result is not stored. If the work throws, the other
    * items go on.
    *
-   * @throws {ItemsFailedError} Some items were given up, and all others are done, or `maxFailures` was reached.
+   * @throws {ItemsFailedError} Some items were given up, or `maxFailures` was reached.
    * @throws {UnavailableError} The store has failed for too long. Repeat the call to go on.
    * @throws {UnconfirmedError} The store has not confirmed the success of an item. Repeat the call on the same `Store`.
    * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then. With "Deadlock"
@@ -276,7 +276,10 @@ class Team {
   /** Returns the JSON text of the worker's report. */
   async #runItems(batch: NativeBatch): Promise<string> {
     for (;;) {
-      const claim = await waitFor(this.#target, () => batch.claim(), { signal: this.#claiming.signal });
+      const claim = await waitFor(this.#target, () => batch.claim(), {
+        signal: this.#claiming.signal,
+        acceptsTimeout: false,
+      });
       if (typeof claim === "string") return claim;
 
       const current = new Attempt(claim.attempt, this.#store, this.#signal);

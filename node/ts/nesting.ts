@@ -58,11 +58,19 @@ export async function runAsHolder<T>(target: Target, lease: Lease, work: () => P
   }
 }
 
+/** What can end a wait early. */
+interface Wait {
+  signal: AbortSignal | undefined;
+  timeoutMs?: number | undefined;
+  /** Whether the user's call has the option `timeoutMs`, so that a hint may suggest it. */
+  acceptsTimeout?: boolean;
+}
+
 /** As `call`, for an operation that waits for `target`. It fails with the code "Deadlock" if that might never end. */
 export async function waitFor<T>(
   target: Target,
   start: () => NativeCall<T>,
-  { signal, timeoutMs }: { signal: AbortSignal | undefined; timeoutMs?: number | undefined },
+  { signal, timeoutMs, acceptsTimeout = true }: Wait,
 ): Promise<T> {
   // Work that calls its own key is a mistake in any case, because the inner work could never be the one that runs.
   const attempts = enclosingHolders().filter((holder) => holder.target.kind === "key");
@@ -71,7 +79,8 @@ export async function waitFor<T>(
 
   const name = timeoutMs === undefined ? blockedName(target, enclosingHolders()) : undefined;
   if (name !== undefined) {
-    throw deadlock(name, `${USE_ANOTHER_NAME}; if the work does not await this call, give the call a finite timeoutMs`);
+    const remedy = acceptsTimeout ? "give the call a finite timeoutMs" : "make the call after the work has ended";
+    throw deadlock(name, `${USE_ANOTHER_NAME}; if the work does not await this call, ${remedy}`);
   }
   return await call(start, { signal });
 }

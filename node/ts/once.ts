@@ -1,6 +1,6 @@
 // Work that runs once for each key, or once in each period of a schedule.
 
-import { isAsyncFunction, isUint8Array } from "node:util/types";
+import { isAsyncFunction, isNativeError, isUint8Array } from "node:util/types";
 import { type Checked, checkFunction, checkOptions, checkText, checkTimeout, nativeTimeout } from "./arguments.js";
 import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run, type ScheduledRun } from "./attempt.js";
 import { call } from "./call.js";
@@ -10,6 +10,7 @@ import { findInexactInteger, fingerprintJson, NotJson, type Plain, resultJson } 
 import { type NativeAttempt, type NativeOnce, type NativeStore, native } from "./native.js";
 import { type Target, waitFor } from "./nesting.js";
 import { CALL_OPTIONS, type CallOptions, FORGET_OPTIONS, type ForgetOptions, optionsJson } from "./options.js";
+import { warn } from "./warnings.js";
 import { checkWork } from "./work.js";
 
 /** The options of `Store.once`. */
@@ -113,7 +114,10 @@ export interface Forgotten extends Partial<Completed> {
 
 /** A scheduled job, which `Store.oncePer` makes. */
 export interface OncePer extends Omit<Once, "run"> {
-  /** As `Once.run`, but a result that cannot be stored is no error. Later calls of that period get `undefined`. */
+  /**
+   * As `Once.run`, but a result that cannot be stored is no error. Later calls of that period get `undefined`. You get a
+   * warning if that result is a function, or if `encode` has failed.
+   */
   run<T>(
     work: (run: ScheduledRun) => T | PromiseLike<T>,
     options?: CallOptions,
@@ -122,7 +126,7 @@ export interface OncePer extends Omit<Once, "run"> {
 
 /** A `Once` or `OncePer` with `encode` and `decode`, whose work returns a `T`. */
 export interface CodedOnce<T, R extends Run = Run> extends Omit<Once, "run"> {
-  /** As their `run`. */
+  /** As `Once.run` or `OncePer.run`, but the result is stored through `encode`. */
   run(work: (run: R) => T | PromiseLike<T>, options?: CallOptions): Promise<R extends ScheduledRun ? T | undefined : T>;
 }
 
@@ -203,11 +207,11 @@ export class AnyOnce implements CodedOnce<unknown> {
     let started: NativeAttempt | string;
     try {
       started = await waitFor(target, () => this.#native.start(limitMs), { signal, timeoutMs: limitMs });
-      if (typeof started === "string") return this.#fromRecord(started);
     } catch (error) {
       if (this.#isHarmless(error)) return undefined;
       throw error;
     }
+    if (typeof started === "string") return this.#fromRecord(started);
 
     const current = new Attempt(started, this.#store, signal);
     const result = await current.perform(work, this.#keepsOutput);
@@ -244,12 +248,24 @@ export class AnyOnce implements CodedOnce<unknown> {
       const fault = cause instanceof NotJson ? cause.message : "its conversion has thrown an exception";
       const reason = `${fault} (hint: return plain data, or convert it with the options encode and decode)`;
       return await current.recordWithoutResult(reason.toWellFormed()).catch((error) => {
+        if (this.#isHarmless(error)) this.#warnOfMistake(result, cause);
         throw error instanceof ResultMissingError && !(cause instanceof NotJson)
           ? Object.assign(error, { cause })
           : error;
       });
     }
     await current.record(json);
+  }
+
+  /** A scheduled job gets no error for a result that was not stored, so nothing else would show these two mistakes. */
+  #warnOfMistake(result: unknown, cause: unknown): void {
+    const start = `${this.key}: the job counts as done, but`;
+    if (typeof result === "function") {
+      warn(`${start} it has returned a function: are the parentheses of a call missing?`, "LEASELOCK_RESULT");
+    } else if (this.#encode) {
+      const details = isNativeError(cause) ? `: ${cause.message}` : "";
+      warn(`${start} encode has failed, so its result is not stored${details}`, "LEASELOCK_RESULT");
+    }
   }
 
   #fromRecord(json: string): unknown {

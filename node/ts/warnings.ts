@@ -4,10 +4,15 @@ import { native } from "./native.js";
 
 let isListening = false;
 
+/** Emits one warning. Programs tell the kinds apart by `code`. */
+export function warn(message: string, code: string): void {
+  process.emitWarning(message, { type: "LeaselockWarning", code });
+}
+
 /** Emits the warnings that have come since the last call, and returns whether there were any. */
 export function emitWarnings(): boolean {
   const warnings = native.takeWarnings();
-  for (const { message, code } of warnings) process.emitWarning(message, { type: "LeaselockWarning", code });
+  for (const { message, code } of warnings) warn(message, code);
   return warnings.length > 0;
 }
 
