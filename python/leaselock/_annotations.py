@@ -132,7 +132,8 @@ def _is_number_of_numpy(cls: type) -> bool:
     import sys
 
     numpy = sys.modules.get("numpy")
-    if numpy is None or issubclass(cls, numpy.timedelta64):
+    # The first would lose its unit, and the second its last digits.
+    if numpy is None or issubclass(cls, (numpy.timedelta64, numpy.longdouble)):
         return False
     return issubclass(cls, (numpy.bool_, numpy.integer, numpy.floating))
 

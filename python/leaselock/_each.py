@@ -93,8 +93,8 @@ class Each(NativeEach):
         items of the other threads have ended.
 
         Raises:
-        - `ItemsFailed`: some items were given up, and all others are done, or
-          `max_failures` was reached.
+        - `ItemsFailed`: some items were given up, or `max_failures` was
+          reached.
         - `InvalidOptions`: the list, `groups` or the `retention` of groups does
           not fit the batch, or the batch has ended with that retention.
         - `InvalidName`: an item is empty or None. Nothing has run.

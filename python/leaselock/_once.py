@@ -103,7 +103,8 @@ def once_per(self: Store, key: str, schedule: object, *, zone: object = None, **
 
     A result that cannot be stored is no error here, whatever the work's
     annotation says. Its caller gets it, and later calls of that period get
-    None.
+    None, which the types of `Once` do not show. A warning is logged if that
+    result is a function, or if `encode` has failed.
 
     - schedule: a cron expression such as "30 1 * * *", a word such as
       "@daily", or a duration such as "10m" or a `timedelta`.

@@ -85,14 +85,14 @@ class GaveUp(LeaselockError):
 
 
 class ItemsFailed(LeaselockError):
-    """Some items of an `Each` were given up, and all others are done.
+    """Some items of an `Each` were given up.
 
     The attribute `report` is the dict that `Each.run` would have returned. Its
     list `failures` has a dict for each such item, with the `item`, its `key`,
     the number of `attempts`, and the `reason` for which the last one ended.
 
-    If the call has stopped at `max_failures`, the report has `halted`, and
-    some items may not have begun.
+    With `wait=False`, other items may still be `open`. If the call has stopped
+    at `max_failures`, the report has `halted`, and some may not have begun.
     """
 
     report: BatchReport

@@ -43,7 +43,7 @@ def test_errors_name_the_cause(store, call, error, said):
 
 def test_decorator_without_a_key_or_name_says_that_it_needs_one(store):
     quorum = leaselock.Quorum([store])
-    for decorator in [store.once, store.lock, store.read_lock, store.write_lock, store.election, quorum.lock]:
+    for decorator in [store.once, store.each, store.lock, store.read_lock, store.write_lock, store.election, quorum.lock]:
         with pytest.raises(TypeError, match="needs a key or a name"):
 
             @decorator

@@ -15,7 +15,6 @@ PLAIN_VALUES = [
     (np.float16(0.5), 0.5),
     (np.float32(0.1), 0.10000000149011612),
     (np.float64(0.1), 0.1),
-    (np.longdouble(2), 2.0),
     (np.str_("a"), "a"),
     ({"rows": [np.int64(1), {np.str_("ok"): np.False_}]}, {"rows": [1, {"ok": False}]}),
 ]
@@ -47,6 +46,11 @@ def test_scalar_is_stored_as_the_plain_value_that_it_equals(store, value, plain)
         assert repr(store.once(key).run(never)) == repr(plain)
 
 
+def test_longdouble_is_stored_if_it_equals_a_float(store):
+    store.once("x").run(lambda: np.longdouble(2))
+    assert repr(store.once("x").run(never)) == "2.0"
+
+
 def test_encoder_may_return_scalars(store):
     once = store.once("x", encode=list, decode=np.array)
     once.run(np.arange, 3)
@@ -59,7 +63,7 @@ def test_value_that_equals_nothing_in_json_is_not_stored(store, value):
         store.once("x").run(lambda: value)
 
 
-@pytest.mark.parametrize("value", OTHER_CLASSES, ids=repr)
+@pytest.mark.parametrize("value", [*OTHER_CLASSES, np.longdouble(2)], ids=repr)
 def test_annotation_with_another_class_is_refused_before_the_work(store, value):
     with pytest.raises(TypeError, match="pass encode and decode"):
         store.once("x").run(declared_to_return(value))

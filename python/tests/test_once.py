@@ -5,6 +5,7 @@ import contextlib
 import dataclasses
 import datetime
 import enum
+import functools
 import inspect
 import pickle
 import sys
@@ -118,13 +119,29 @@ def test_missing_result_of_a_scheduled_job_is_not_decoded(encode):
 
 
 def test_only_work_without_a_schedule_warns_of_a_missing_result(store, caplog):
-    store.once_per("quiet-job", "3650d", zone="UTC").run(object)
+    class Model:
+        def __call__(self): ...
+
+    store.once_per("quiet-job", "3650d", zone="UTC").run(Model)
     with pytest.raises(leaselock.ResultMissing):
         store.once("loud-payment").run(object)
 
     # The messages arrive in order.
     eventually("the warning has arrived", lambda: "loud-payment" in caplog.text)
     assert "quiet-job" not in caplog.text
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+@pytest.mark.parametrize("function", [never, print, Future().result, functools.partial(never)], ids=type)
+def test_scheduled_job_warns_if_it_returns_a_function(function, caplog):
+    assert scheduled_job().run(lambda: function) is function
+    assert asyncio.run(scheduled_job().run_async(asyncio.sleep, 0, function)) is function
+    assert caplog.text.count("report: the job counts as done, but it has returned a function") == 2
+
+
+def test_scheduled_job_warns_if_its_encoder_fails(caplog):
+    assert scheduled_job(encode=lambda _: {}["amount"], decode=Decimal).run(Decimal, 7) == 7
+    assert "its result is not stored: KeyError: 'amount'" in caplog.text
 
 
 def test_scheduled_job_does_not_take_a_cancellation_for_a_result_that_cannot_be_stored():

@@ -15,7 +15,7 @@ use crate::classes::declarations::Store;
 use crate::classes::leased::holding_at;
 use crate::classes::run::{Run, UndeliveredRun};
 use crate::convert::options::{Keywords, Options};
-use crate::convert::{errors, values};
+use crate::convert::{errors, names, values};
 use crate::interpreter::caller::Place;
 use crate::interpreter::forks::ForkLocal;
 use crate::state::shared_store::SharedStore;
@@ -88,7 +88,11 @@ impl NativeBatch {
 impl NativeEach {
     #[new]
     #[pyo3(signature = (store, prefix, **options))]
-    fn new(store: &Store, prefix: String, options: Option<&Keywords<'_>>) -> PyResult<Self> {
+    fn new(
+        store: &Store,
+        #[pyo3(from_py_with = names::extract)] prefix: String,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Self> {
         let options = Options::parse(options, EACH_OPTIONS)?;
         Ok(Self { store: Arc::clone(&store.shared), prefix, options })
     }

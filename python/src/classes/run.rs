@@ -262,6 +262,8 @@ impl Run {
             may_lack_result = once_result::is_about_result(py, error, &self.options)?;
         }
 
+        let key = self.key.clone();
+        let options = self.options.clone();
         let result = result.clone().unbind();
         Ok(Call::map_output(recording, move |py, outcome| {
             if let Some(number) = listed {
@@ -270,6 +272,9 @@ impl Run {
             match outcome {
                 Ok(()) => Ok(py.None()),
                 Err(error) if may_lack_result && error.kind() == ErrorKind::ResultMissing => {
+                    if let Some(cause) = &encoding_error {
+                        once_result::warn_of_mistake(&key, result.bind(py), cause, &options)?;
+                    }
                     Ok(py.None())
                 }
                 Err(error) => Err(finish_exception(py, error, result, encoding_error)?),

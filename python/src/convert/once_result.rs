@@ -44,14 +44,43 @@ pub(crate) fn encode(result: &Bound<'_, PyAny>, options: &Options) -> PyResult<S
 
 /// Whether this error of [`encode`] only says that the result cannot be stored. Any other may be
 /// Ctrl-C, or the exception with which another thread cancels this one, and must reach the program.
+///
+/// The program's own conversions can refuse a result with any `Exception`. So with the option
+/// `encode`, we recognise a cancellation only if it is no `Exception`, as with `KeyboardInterrupt`.
 pub(crate) fn is_about_result(py: Python<'_>, error: &PyErr, options: &Options) -> PyResult<bool> {
-    // The program's own conversions can refuse a result with any exception.
     if options.python_object(py, "encode")?.is_some() {
         return Ok(error.is_instance_of::<PyException>(py));
     }
     Ok(error.is_instance_of::<PyTypeError>(py)
         || error.is_instance_of::<PyValueError>(py)
         || error.is_instance_of::<PyRecursionError>(py))
+}
+
+/// Warns if [`encode`] has refused the `result` of a scheduled job, and that looks like a mistake.
+pub(crate) fn warn_of_mistake(
+    key: &str,
+    result: &Bound<'_, PyAny>,
+    error: &PyErr,
+    options: &Options,
+) -> PyResult<()> {
+    let py = result.py();
+    // Being callable is not enough, since a trained model or a response of Flask is that too.
+    let is_function = py.import("inspect")?.call_method1("isroutine", (result,))?.is_truthy()?
+        || result.is_instance(&py.import("functools")?.getattr("partial")?)?;
+
+    let mistake = if is_function {
+        "it has returned a function: are the parentheses of a call missing?".to_owned()
+    } else if options.python_object(py, "encode")?.is_some() {
+        format!("encode or decode has failed, so its result is not stored: {error}")
+    } else {
+        return Ok(());
+    };
+
+    // A filter could turn a `RuntimeWarning` into an error, and a script may exit before our log
+    // thread has had its turn. So we call the logger ourselves.
+    let logger = py.import("logging")?.call_method1("getLogger", ("leaselock",))?;
+    logger.call_method1("warning", (format!("{key}: the job counts as done, but {mistake}"),))?;
+    Ok(())
 }
 
 /// Checks that the program's `decode` has undone its `encode`, which made `written` of `result`.

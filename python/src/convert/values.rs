@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat};
 use serde::Serialize;
 
-use crate::interpreter::greenlets::get_if_imported;
+use crate::interpreter::imports::get_if_imported;
 
 /// About 31,000 years. It is a round number that fits into a `u64`.
 const MAX_MICROSECONDS: f64 = 1e18;

@@ -7,7 +7,7 @@
 
 use pyo3::prelude::*;
 
-use crate::interpreter::greenlets::get_if_imported;
+use crate::interpreter::imports::get_if_imported;
 
 /// The class of exceptions with this name. Many have two bases, which PyO3 cannot declare.
 pub(crate) fn exception_class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {

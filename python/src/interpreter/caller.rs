@@ -17,7 +17,8 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyWeakrefReference;
 
-use crate::interpreter::greenlets::{self, Greenlet, call_if_imported};
+use crate::interpreter::greenlets::{self, Greenlet};
+use crate::interpreter::imports::call_if_imported;
 
 /// The attribute in which a task or greenlet keeps its number. Its address would not do, because
 /// Python gives that to the next one, which would then inherit the holds of a task that has ended.

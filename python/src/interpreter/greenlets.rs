@@ -12,35 +12,8 @@
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 
-/// Returns `module.name` if the program has already imported `module`.
-///
-/// A program that has not imported gevent does not use it, and importing it just to ask would take
-/// longer than an acquisition.
-pub(crate) fn get_if_imported<'py>(
-    py: Python<'py>,
-    module: &str,
-    name: &str,
-) -> PyResult<Option<Bound<'py, PyAny>>> {
-    // This is not always a dict: Temporal's sandbox puts a mapping of its own there.
-    static MODULES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-
-    let module = MODULES.import(py, "sys", "modules")?.call_method1("get", (module,))?;
-    if module.is_none() { Ok(None) } else { module.getattr_opt(name) }
-}
-
-/// Calls `module.name()` if the program has already imported `module`. Python's `None` also becomes
-/// `None`.
-pub(super) fn call_if_imported<'py>(
-    py: Python<'py>,
-    module: &str,
-    name: &str,
-) -> PyResult<Option<Bound<'py, PyAny>>> {
-    let Some(function) = get_if_imported(py, module, name)? else { return Ok(None) };
-    let result = function.call0()?;
-    Ok(if result.is_none() { None } else { Some(result) })
-}
+use crate::interpreter::imports::{call_if_imported, get_if_imported};
 
 /// Whether gevent or eventlet has replaced the locks of `threading` with its own.
 ///

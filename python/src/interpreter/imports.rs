@@ -1,4 +1,4 @@
-//! Copes with a process that imports the package more than once.
+//! Finds what the program has imported, and copes with repeated imports of this package.
 //!
 //! Python can run a package's modules again, as Temporal's sandbox and `importlib.reload` do, and
 //! it can run them in several interpreters of one process. The native classes and the statics of
@@ -42,4 +42,32 @@ pub(crate) fn ensure_one_interpreter() -> PyResult<()> {
         ));
     }
     Ok(())
+}
+
+/// Returns `module.name` if the program has already imported `module`.
+///
+/// A program that has not imported gevent or NumPy does not use it, and importing it just to ask
+/// would take longer than an acquisition.
+pub(crate) fn get_if_imported<'py>(
+    py: Python<'py>,
+    module: &str,
+    name: &str,
+) -> PyResult<Option<Bound<'py, PyAny>>> {
+    // This is not always a dict: Temporal's sandbox puts a mapping of its own there.
+    static MODULES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+    let module = MODULES.import(py, "sys", "modules")?.call_method1("get", (module,))?;
+    if module.is_none() { Ok(None) } else { module.getattr_opt(name) }
+}
+
+/// Calls `module.name()` if the program has already imported `module`. Python's `None` also becomes
+/// `None`.
+pub(super) fn call_if_imported<'py>(
+    py: Python<'py>,
+    module: &str,
+    name: &str,
+) -> PyResult<Option<Bound<'py, PyAny>>> {
+    let Some(function) = get_if_imported(py, module, name)? else { return Ok(None) };
+    let result = function.call0()?;
+    Ok(if result.is_none() { None } else { Some(result) })
 }

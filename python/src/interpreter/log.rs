@@ -11,7 +11,8 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::interpreter::greenlets::{are_locks_patched, get_if_imported};
+use crate::interpreter::greenlets::are_locks_patched;
+use crate::interpreter::imports::get_if_imported;
 use crate::interpreter::{gil, threads};
 
 const STDERR: i32 = 2;
