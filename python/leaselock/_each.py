@@ -42,8 +42,8 @@ def each(self: Store, prefix: str, **options: Any) -> Each:
     - groups: claim some hundreds of items with one lease, which is much
       cheaper and faster for a long list of short items. A crash then
       repeats some seconds of finished items. Every call of a batch has to
-      pass it, or none. The batch ends with its `retention`, which must be the
-      same in all calls.
+      pass it, or none. The batch ends with its `retention`, which must
+      be the same in all calls.
     - `Store.once` and `Store.lock` explain the other options. `trust_key`
       concerns only the prefix, because items may have any words.
     """
