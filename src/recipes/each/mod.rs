@@ -288,9 +288,12 @@ impl Each {
         concurrency: usize,
         work: impl AsyncFn(&str, &LockGuard) -> Result<(), E>,
     ) -> Result<Report> {
+        // If the workers borrowed it, the compiler could not prove that our future is `Send`.
+        let work = Arc::new(work);
         let mut workers = Vec::new();
         for batch in self.start_many(items, concurrency)? {
-            workers.push(work_through(batch, &work));
+            let work = Arc::clone(&work);
+            workers.push(work_through(batch, async move |item, guard| work(item, guard).await));
         }
         let reports = join_all(workers).await.into_iter().collect::<Result<Vec<_>>>()?;
         Ok(reports.into_iter().reduce(Report::merge).unwrap_or_default())

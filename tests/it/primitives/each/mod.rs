@@ -619,3 +619,12 @@ async fn batch_within_the_work_of_its_own_item_is_a_deadlock() {
     claim.run.finish().await.expect("records");
     assert!(inner.next().await.expect("the store works").is_none());
 }
+
+#[tokio::test]
+async fn concurrent_items_can_run_in_a_spawned_task() {
+    let each = leaselock::open("memory:///").await.unwrap().each("spawned");
+    let task = tokio::spawn(async move {
+        each.run_concurrently(["a", "b"], 2, async |_, _| Ok::<_, String>(())).await
+    });
+    assert_eq!(task.await.unwrap().unwrap().ran_here, 2);
+}
