@@ -5,6 +5,8 @@
 //! [`ledger`] has what it remembers. Each of the other modules checks one group of promises.
 
 mod attempts;
+mod batch;
+mod batch_info;
 mod calls;
 mod guards;
 mod holders;
@@ -35,11 +37,13 @@ use crate::counts::Counts;
 use crate::objects::Operation;
 use crate::options::Options;
 use crate::plan::Plan;
+use ledger::batch::TrackedBatch;
 use ledger::locks::TrackedLock;
 use ledger::table::Table;
 use ledger::tickets::Tickets;
 use ledger::users::{TrackedCall, TrackedGuard};
 
+pub(crate) use ledger::batch::{Attempt, BatchCall};
 pub(crate) use ledger::keys::RunFacts;
 pub(crate) use ledger::users::{Claim, HandoffGroup, Mode, Observer, Outcome, Writer};
 pub(crate) use summary::summary;
@@ -75,6 +79,7 @@ pub(crate) struct Checker {
     records: bool,
     users: usize,
     store_clock: ClockControl,
+    batch: TrackedBatch,
     table: Table,
     tickets: Tickets,
     /// Whether no request of the run has a fault, and all its clocks agree.
@@ -95,6 +100,7 @@ impl Checker {
             .chain(plan.all_queue_locks().iter().map(|member| TrackedLock::for_queue_lock(*member)))
             .chain(plan.quorum.then(TrackedLock::for_quorum).into_iter().flatten())
             .collect();
+        let knows_time = (0..plan.processes.len()).map(|it| plan.knows_time(it)).collect();
         Self {
             locks,
             guards: Vec::new(),
@@ -107,6 +113,7 @@ impl Checker {
             records: plan.seed.is_multiple_of(options.histories_of.max(1)),
             users: 0,
             store_clock: plan.store.clock(),
+            batch: TrackedBatch { knows_time, ..TrackedBatch::default() },
             table: Table::default(),
             tickets: Tickets::default(),
             is_calm: plan.is_calm,
@@ -139,6 +146,7 @@ impl Checker {
     /// Drops all guards. They own clocks, which own the world, which owns the checker.
     pub(crate) fn forget_guards(&mut self) {
         self.guards.clear();
+        self.batch.attempts.clear();
     }
 
     /// Returns a number for a new user.

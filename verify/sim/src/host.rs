@@ -52,6 +52,7 @@ pub(crate) struct Host {
     pub(crate) wake_at: Option<Time>,
     pub(crate) writes: u64,
     pub(crate) reads: u64,
+    pub(crate) attempts: u64,
     pub(crate) rng: SmallRng,
 }
 
@@ -95,6 +96,7 @@ impl Host {
             wake_at: None,
             writes: 0,
             reads: 0,
+            attempts: 0,
             rng: stream(plan.seed, &[5, number as u64]),
         }
     }

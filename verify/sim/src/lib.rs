@@ -1,9 +1,9 @@
 //! Simulates the whole library, as it ships, in virtual time.
 //!
-//! A few processes contend for a few locks on one store. Each process has its own clocks, with
-//! their own rates and times. The store answers late, twice, wrongly or not at all. Processes
-//! crash, pause and freeze. People delete records, operators break leases and forget keys, and
-//! pruners delete old records.
+//! A few processes contend for a few locks on one store, or share a batch of `each`.
+//! Each process has its own clocks, with their own rates and times. The store answers late, twice,
+//! wrongly or not at all. Processes crash, pause and freeze. People delete records, operators break
+//! leases and forget keys, and pruners delete old records.
 //!
 //! The seed determines everything: the same seed gives the same run to the last event. That needs a
 //! build with `--cfg tokio_unstable`, as `cargo sim` makes it, because tokio has random choices of

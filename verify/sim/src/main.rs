@@ -39,6 +39,9 @@ struct Arguments {
     /// Lets clock rates differ by more than the protocol tolerates
     #[arg(long)]
     rates_beyond: bool,
+    /// Gives every seed a batch of `each` as its work
+    #[arg(long)]
+    only_each: bool,
     /// Breaks the store in this way
     #[arg(long, value_enum)]
     mutant: Option<StoreFault>,
@@ -85,6 +88,7 @@ fn main() -> ExitCode {
 fn options(arguments: &Arguments) -> Options {
     Options {
         keep: arguments.keep.clone(),
+        only_each: arguments.only_each,
         rates_beyond: arguments.rates_beyond,
         mutant: arguments.mutant.map(|fault| match fault {
             StoreFault::ReusedEtag => Mutant::ReusedEtag,
@@ -147,7 +151,7 @@ fn many(arguments: &Arguments) -> ExitCode {
     let sum = run_all(arguments, &options(arguments));
     report(&sum, began.elapsed());
     let Some((seed, outcome)) = sum.failed.first_key_value() else {
-        let missing = missing(&sum.counts);
+        let missing = missing(&sum.counts, &options(arguments));
         if missing.is_empty() || arguments.mutant.is_some() {
             return ExitCode::SUCCESS;
         }
@@ -177,11 +181,16 @@ fn explain(outcome: &Outcome, arguments: &Arguments) {
     }
     let keep: Vec<_> = shrunk.keep.iter().map(ToString::to_string).collect();
     let beyond = if arguments.rates_beyond { " --rates-beyond" } else { "" };
+    let each = if arguments.only_each { " --only-each" } else { "" };
     let mutant = match arguments.mutant.and_then(|fault| fault.to_possible_value()) {
         Some(value) => format!(" --mutant {}", value.get_name()),
         None => String::new(),
     };
-    println!("repeat with: --seed {} --keep {}{beyond}{mutant}", outcome.seed, keep.join(","));
+    println!(
+        "repeat with: --seed {} --keep {}{beyond}{each}{mutant}",
+        outcome.seed,
+        keep.join(",")
+    );
 }
 
 fn run_all(arguments: &Arguments, options: &Options) -> Sum {

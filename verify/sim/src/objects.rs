@@ -17,7 +17,7 @@ use rand::rngs::SmallRng;
 use crate::clock::{ClockControl, Time};
 use crate::options::Mutant;
 use crate::plan::faults::Failure;
-use crate::plan::{Plan, StorePlan};
+use crate::plan::{Plan, StorePlan, items};
 
 /// A request to the store.
 #[derive(Clone, Debug)]
@@ -71,8 +71,8 @@ pub(crate) struct Object {
 #[derive(Debug)]
 pub(crate) struct Objects {
     objects: BTreeMap<String, Object>,
-    /// Each change in the folder of a queue: its time, its key, and the object after it.
-    queue_changes: Vec<(Time, Path, Option<ObjectMeta>)>,
+    /// Each change in the folder of a queue or a batch: its time, its key, and the object after it.
+    changes: Vec<(Time, Path, Option<ObjectMeta>)>,
     writes: u64,
     plan: StorePlan,
     mutant: Option<Mutant>,
@@ -95,6 +95,11 @@ impl Operation {
         self.key().contains(".leaselock/queue/")
     }
 
+    /// Whether it concerns the folder of the batch.
+    pub(crate) fn is_in_batch(&self) -> bool {
+        self.key().starts_with(items::PREFIX)
+    }
+
     /// Whether it belongs to a check of the store.
     pub(crate) fn is_check(&self) -> bool {
         self.key().contains(".leaselock/check-")
@@ -111,7 +116,7 @@ impl Operation {
 
 impl Objects {
     pub(crate) fn new(plan: StorePlan, clock: ClockControl, mutant: Option<Mutant>) -> Self {
-        Self { objects: BTreeMap::new(), queue_changes: Vec::new(), writes: 0, plan, mutant, clock }
+        Self { objects: BTreeMap::new(), changes: Vec::new(), writes: 0, plan, mutant, clock }
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&Object> {
@@ -135,7 +140,7 @@ impl Objects {
             Operation::Delete { key } => {
                 self.objects.remove(key.as_ref());
                 if operation.is_in_queue() {
-                    self.queue_changes.push((now, key.clone(), None));
+                    self.changes.push((now, key.clone(), None));
                 }
                 Ok(Answer::Deleted)
             }
@@ -146,15 +151,18 @@ impl Objects {
                     return Err(failure(Failure::Precondition, key));
                 }
                 self.objects.remove(key.as_ref());
+                if operation.is_in_batch() {
+                    self.changes.push((now, key.clone(), None));
+                }
                 Ok(Answer::Deleted)
             }
             Operation::List { prefix } => Ok(Answer::Listed(self.list(prefix))),
         }
     }
 
-    /// The tickets below `prefix` as they were at the time `at`.
-    pub(crate) fn list_queue_at(&self, prefix: &str, at: Time) -> Vec<ObjectMeta> {
-        let changes = self.queue_changes.iter().take_while(|(time, ..)| *time <= at);
+    /// The tickets or the records of a batch below `prefix` as they were at the time `at`.
+    pub(crate) fn list_at(&self, prefix: &str, at: Time) -> Vec<ObjectMeta> {
+        let changes = self.changes.iter().take_while(|(time, ..)| *time <= at);
         let below = changes.filter(|(_, key, _)| key.as_ref().starts_with(prefix));
         let last: BTreeMap<_, _> = below.map(|(_, key, object)| (key, object)).collect();
         last.into_values().flatten().cloned().collect()
@@ -188,8 +196,8 @@ impl Objects {
         let modified =
             if self.plan.dates_objects { self.stamp(now, ahead) } else { DateTime::UNIX_EPOCH };
         let object = Object { body, attributes, e_tag: e_tag.clone(), modified, made };
-        if operation.is_in_queue() {
-            self.queue_changes.push((now, key.clone(), Some(meta(key.clone(), &object))));
+        if operation.is_in_queue() || operation.is_in_batch() {
+            self.changes.push((now, key.clone(), Some(meta(key.clone(), &object))));
         }
         self.objects.insert(key.as_ref().to_owned(), object);
         Ok(Answer::Written { e_tag })

@@ -7,6 +7,8 @@ pub struct Options {
     pub keep: Option<Vec<usize>>,
     /// Lets clock rates differ by more than the protocol tolerates.
     pub rates_beyond: bool,
+    /// Gives every seed a batch of `each` as its work.
+    pub only_each: bool,
     /// Breaks the store in this way.
     pub mutant: Option<Mutant>,
     /// Records a timeline to read and to draw.

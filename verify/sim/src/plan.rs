@@ -4,8 +4,10 @@
 //! the habits of the users, and the faults. Each run uses only some of the library's features, so
 //! that different seeds try different combinations.
 
+mod batch;
 mod draw;
 pub(crate) mod faults;
+pub(crate) mod items;
 mod keys;
 mod pruning;
 mod schedule;
@@ -20,13 +22,15 @@ use rand::rngs::SmallRng;
 use crate::clock::{ClockControl, EPOCH, Rate, Time};
 use crate::cloud::Cloud;
 use crate::rng::Draw;
-use faults::Fault;
+use faults::{Fault, FaultKind};
 
 /// Everything that is decided before a run begins.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) locks: usize,
+    /// Replaces all other work by a batch of `each`.
+    pub(crate) batch: Option<BatchPlan>,
     /// Adds work that runs once.
     pub(crate) once: Option<OncePlan>,
     /// Adds locks with busy queues: a fair one, a plain one, a read-write lock and a semaphore.
@@ -111,6 +115,23 @@ pub(crate) struct OncePlan {
     pub(crate) handoff: Option<HandoffPlan>,
     /// Whether operators forget keys and break their holders.
     pub(crate) has_operators: bool,
+}
+
+/// A batch of `each`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchPlan {
+    /// Number of items in all lists together.
+    pub(crate) items: usize,
+    pub(crate) has_groups: bool,
+    pub(crate) retention: Option<Duration>,
+    /// The limits of most calls.
+    pub(crate) limits: AttemptLimits,
+    /// Percentage of attempts that fail by chance.
+    pub(crate) failures: u32,
+    /// An item whose attempts all fail, until the faults end.
+    pub(crate) bad_item: Option<usize>,
+    /// A process whose attempts all fail until then.
+    pub(crate) broken_process: Option<usize>,
 }
 
 /// A caller's limits on repeating work that has gone wrong. The default has none.
@@ -261,6 +282,21 @@ impl Plan {
         self.scene.is_some_and(|scene| scene.kind == SceneKind::SteadyTraffic)
     }
 
+    /// Whether the host of `process` freezes at some time of the run.
+    pub(crate) fn freezes(&self, process: usize) -> bool {
+        self.faults.iter().any(
+            |fault| matches!(fault.kind, FaultKind::Freeze { process: whose, .. } if whose == process),
+        )
+    }
+
+    /// Whether `process` is sure to learn the store's time with each read. It distrusts dates that have
+    /// run differently from its own monotonic clock.
+    pub(crate) fn knows_time(&self, process: usize) -> bool {
+        self.store.cloud.is_some()
+            && self.processes[process].rate == self.store.rate
+            && !self.freezes(process)
+    }
+
     pub(crate) fn latency_of(&self, process: usize) -> Latency {
         self.processes[process].latency.unwrap_or(self.latency)
     }
@@ -277,6 +313,7 @@ impl Plan {
             vec![format!("TTL {:?}, {:?}, {:?}", self.ttl, self.latency, self.habits)];
         participants.extend(self.scene.map(|scene| format!("{scene:?}")));
         participants.extend(self.once.map(|once| format!("{once:?}")));
+        participants.extend(self.batch.map(|batch| format!("{batch:?}")));
         participants.push(format!("{:?}", self.store));
         participants.extend(
             self.processes.iter().enumerate().map(|(n, process)| format!("p{n} {process:?}")),
@@ -308,10 +345,10 @@ impl Plan {
     }
 
     /// Number of locks, as a measure of the time that everything takes. A quorum counts once more
-    /// for each store.
+    /// for each store, and a batch for each item.
     pub(crate) fn keys(&self) -> usize {
         let quorum = if self.quorum { Self::QUORUM_STORES.len() } else { 0 };
-        self.quorum_lock() + quorum
+        self.quorum_lock() + quorum + self.batch.map_or(0, |batch| batch.items)
     }
 
     /// The locks with busy queues.
@@ -343,6 +380,9 @@ impl Plan {
 
     /// Name of a lock or a key that an operator can break, by its number.
     pub(crate) fn name_of(&self, which: usize) -> &'static str {
+        if let Some(batch) = self.batch {
+            return items::records(batch.items)[which];
+        }
         if self.once_keys().contains(&which) {
             return Self::ONCE[which - self.locks];
         }

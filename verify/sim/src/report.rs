@@ -4,6 +4,7 @@
 //! a long run also fails if one of the events listed here is missing.
 
 use crate::counts::Counts;
+use crate::options::Options;
 
 /// Events that a run of many seeds must contain. A promise that no event tested was not shown to
 /// hold.
@@ -209,9 +210,45 @@ const SOMETIMES: &[&str] = &[
     "leaselock_local_handovers_total",
 ];
 
-/// Events that a long run must contain, and that did not happen.
-pub fn missing(counts: &Counts) -> Vec<&'static str> {
-    SOMETIMES.iter().copied().filter(|what| counts.get(what) == 0).collect()
+/// The same for the runs with a batch.
+const SOMETIMES_IN_BATCHES: &[&str] = &[
+    "each: groups pruned",
+    "each: keys pruned",
+    "each: wrong listings",
+    "each: writes with a survey",
+    "each: successes forgotten",
+    "each: successes expired",
+    "each: successes in checkpoints",
+    "each: successes in keys",
+    "each: saves of several successes",
+    "each: attempts beside another of their call",
+    "each: items taken over from a live worker",
+    "each: items moved to keys",
+    "each: items repeated after their success had gone",
+    "each: items repeated for lack of a record",
+    "each: calls that succeeded",
+    "each: calls that halted",
+    "each: calls that left items to others",
+    "each: calls that gave items up",
+    "each: lists longer than the first",
+    "each: calls refused for their options",
+    "each: calls stopped by the end",
+    "each: calls refused after the end",
+    "each: inspections checked",
+    "each: running items inspected",
+    "each: stale keys inspected",
+    "each: failures inspected",
+    "each: crashes inspected",
+    "each: calls dropped",
+    "each: claims cancelled",
+    "each: refusals to forget",
+];
+
+/// Events that a long run with these `options` must contain, and that did not happen.
+pub fn missing(counts: &Counts, options: &Options) -> Vec<&'static str> {
+    let of_locks = if options.only_each { &[] } else { SOMETIMES };
+    let events = of_locks.iter().chain(SOMETIMES_IN_BATCHES);
+    events.copied().filter(|what| counts.get(what) == 0).collect()
 }
 
 /// The counts as a table.

@@ -1,6 +1,7 @@
 //! Users of locks: they acquire, hold, renew, release, drop and time out. They report to the
 //! checker only what a program can see.
 
+mod batch;
 mod detached;
 mod local_handoff;
 mod lock_or_election;
@@ -30,6 +31,7 @@ use rand::rngs::SmallRng;
 
 use crate::checker::{Claim, HandoffGroup, Mode, Observer, Outcome};
 use crate::clock::scaled;
+use crate::plan::items::{BATCH_RECORD, GROUPS};
 use crate::plan::{Habits, Part, Plan};
 use crate::process::SimClock;
 use crate::rng::{Draw, stream};
@@ -106,25 +108,35 @@ impl User {
         }
         self.end_of_faults().await;
         if !self.is_shut_down() {
-            let uses_plain_locks = !self.plan.has_crowd() && self.plan.scene.is_none();
-            let plain_locks = if uses_plain_locks { self.plan.locks } else { 0 };
-            for number in 0..plain_locks {
-                self.final_lock(number).await;
-            }
-            if self.plan.multi_lock && plain_locks > 0 && !self.is_shut_down() {
-                self.final_multi_lock().await;
-            }
-            self.final_keys().await;
-            self.final_queue_locks().await;
-            if !self.is_shut_down() {
-                self.final_quorum_lock().await;
+            match self.plan.batch {
+                Some(plan) => self.final_batch(plan).await,
+                None => self.final_locks().await,
             }
         }
         let process = self.process;
         self.with_world(|world| world.user_is_done(process));
     }
 
+    async fn final_locks(&mut self) {
+        let uses_plain_locks = !self.plan.has_crowd() && self.plan.scene.is_none();
+        let plain_locks = if uses_plain_locks { self.plan.locks } else { 0 };
+        for number in 0..plain_locks {
+            self.final_lock(number).await;
+        }
+        if self.plan.multi_lock && plain_locks > 0 && !self.is_shut_down() {
+            self.final_multi_lock().await;
+        }
+        self.final_keys().await;
+        self.final_queue_locks().await;
+        if !self.is_shut_down() {
+            self.final_quorum_lock().await;
+        }
+    }
+
     async fn round(&mut self) {
+        if let Some(plan) = self.plan.batch {
+            return self.batch_round(plan).await;
+        }
         if let Some(scene) = self.plan.scene {
             return self.scene_round(scene).await;
         }
@@ -614,12 +626,16 @@ pub(crate) async fn break_lease(store: Store, clock: SimClock, name: &str, force
 /// An operator forgets the key with the number `which`.
 pub(crate) async fn forget(store: Store, clock: SimClock, which: usize) {
     let once = store.once(lock(&clock.world).plan.name_of(which));
+    let is_protected = once.key() == BATCH_RECORD || GROUPS.contains(&once.key());
     let order = Forget::force().reason("the simulation").by("an operator");
     let result = once.forget(order).await;
 
     let mut world = lock(&clock.world);
     match result {
         Ok(_) => world.count("keys forgotten"),
+        Err(error) if is_protected && error.kind() == ErrorKind::InvalidName => {
+            world.count("each: refusals to forget")
+        }
         Err(error) => world.judge_error(clock.process, "forgetting", error.kind()),
     }
 }

@@ -31,13 +31,13 @@ fn assert_kept(outcome: &Outcome) {
 #[ignore = "slow without optimisation: ./test simulation-tests"]
 fn everything_that_matters_happens_and_every_promise_is_kept() {
     let mut counts = Counts::default();
-    for seed in 0..1000 {
-        let outcome = run(seed, &Options::default());
+    for seed in 0..1500 {
+        let outcome = run(seed, &Options { only_each: seed >= 1000, ..Options::default() });
         assert_kept(&outcome);
         counts.merge(outcome.counts);
     }
     // Rarer events need the 5,000 seeds of the command.
-    let mut missing = missing(&counts);
+    let mut missing = missing(&counts, &Options::default());
     missing.retain(|event| !RARE.contains(event));
     assert!(missing.len() <= 3, "never happened: {missing:?}");
 }
@@ -45,9 +45,11 @@ fn everything_that_matters_happens_and_every_promise_is_kept() {
 #[test]
 #[ignore = "slow without optimisation: ./test simulation-tests"]
 fn a_seed_repeats_in_any_order_and_with_a_timeline() {
-    let trace = |seed, timeline| run(seed, &Options { timeline, ..Options::default() }).trace;
-    let forwards: Vec<_> = (0..40).map(|seed| trace(seed, false)).collect();
-    let mut backwards: Vec<_> = (0..40).rev().map(|seed| trace(seed, true)).collect();
+    let trace = |seed, timeline| {
+        run(seed, &Options { timeline, only_each: seed >= 40, ..Options::default() }).trace
+    };
+    let forwards: Vec<_> = (0..80).map(|seed| trace(seed, false)).collect();
+    let mut backwards: Vec<_> = (0..80).rev().map(|seed| trace(seed, true)).collect();
     backwards.reverse();
     assert_eq!(forwards, backwards);
 }

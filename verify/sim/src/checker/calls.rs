@@ -97,7 +97,7 @@ impl Checker {
         let explained = match kind {
             ErrorKind::Unavailable | ErrorKind::PermissionDenied | ErrorKind::Lost => true,
             ErrorKind::ShutDown => shut_down,
-            ErrorKind::Unconfirmed => ["a recording", "the table"].contains(&what),
+            ErrorKind::Unconfirmed => ["a recording", "a batch", "the table"].contains(&what),
             ErrorKind::Fenced { .. } | ErrorKind::Conflict => what == "the table",
             ErrorKind::TokenMismatch { .. } => what == "a break" || what == "forgetting",
             ErrorKind::NotHeld => ["a break", "a resize", "forgetting"].contains(&what),

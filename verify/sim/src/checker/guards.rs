@@ -6,12 +6,11 @@
 //! also checks that every loss has a reason and is reported in time, that a lost guard is never
 //! held again, and that an overdue one is held again only after a renewal.
 
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use leaselock::clock::WallTime;
-use leaselock::{HolderId, LeasePhase, LeaseStatus, LossReason, ReleaseOutcome};
+use futures::FutureExt;
+use leaselock::clock::{ClockReading, WallTime};
+use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome};
 use proto::record::Mode;
 
 use super::Checker;
@@ -428,20 +427,20 @@ impl Checker {
         guard.handoff_token.or(acquisition.map(|acquisition| acquisition.token)).unwrap_or_default()
     }
 
-    /// Updates the status of a guard from its watch. It does not poll the guard, because that would
-    /// read the clocks. The watch of a shared lease may read them too, so they return a fixed
-    /// reading.
+    /// Updates the status of a guard from its watch.
     pub(super) fn refresh(&mut self, now: Time, number: usize, hosts: &[Host]) {
         let reading = hosts[self.guards[number].process].clock.reading(now);
         while let Observer::Watch(watch) = &mut self.guards[number].observer {
-            let polled = with_fixed_reading(reading, || {
-                let changed = pin!(tokio::task::unconstrained(watch.changed()));
-                changed.poll(&mut Context::from_waker(Waker::noop()))
-            });
-            let Poll::Ready(status) = polled else { return };
+            let Some(status) = next_status(watch, reading) else { return };
             self.update_guard_status(now, number, status);
         }
     }
+}
+
+/// The next change that `watch` has to report. This does not ask for its status, because that would
+/// read the clocks. The watch of a shared lease may read them too, so they return a fixed `reading`.
+pub(super) fn next_status(watch: &mut LeaseWatch, reading: ClockReading) -> Option<LeaseStatus> {
+    with_fixed_reading(reading, || tokio::task::unconstrained(watch.changed()).now_or_never())
 }
 
 /// This does not ask the library's `LeasePhase::is_held`, which is among the things to check.
@@ -459,7 +458,10 @@ fn has_ended(status: &LeaseStatus) -> bool {
 
 /// Whether a running process would trust the guard, by its own clocks.
 pub(super) fn trusts(guard: &TrackedGuard, now: Time, hosts: &[Host]) -> bool {
-    let (host, status) = (&hosts[guard.process], &guard.status);
+    trusts_status(&guard.status, now, &hosts[guard.process])
+}
+
+pub(super) fn trusts_status(status: &LeaseStatus, now: Time, host: &Host) -> bool {
     let reading = host.clock.reading(now);
     host.state == State::Running
         && is_held(status)

@@ -1,6 +1,7 @@
 //! What the checker remembers of a run, as plain data. The modules above fill it in and judge by
 //! it.
 
+pub(super) mod batch;
 pub(super) mod history;
 pub(super) mod keys;
 pub(super) mod locks;

@@ -10,15 +10,19 @@ use super::Checker;
 use super::ledger::locks::QuorumRole;
 use crate::clock::Time;
 use crate::host::Host;
+use crate::plan::items;
 
 impl Checker {
-    /// Whether `key` is that of a lock, or of work that runs once.
+    /// Whether `key` is that of a lock, of work that runs once, or of a record of the batch.
     pub(crate) fn is_lock(&self, key: &str) -> bool {
-        self.lock_of(key).is_some()
+        self.lock_of(key).is_some() || items::record_at(key).is_some()
     }
 
     /// A conditional delete of `process` has removed the object at `key`.
     pub(crate) fn pruned(&mut self, now: Time, process: usize, key: &str, hosts: &[Host]) {
+        if let Some(name) = items::record_at(key) {
+            return self.batch_pruned(now, process, name);
+        }
         let Some(lock) = self.lock_of(key) else {
             return self.violate(now, "only records are deleted conditionally", || key.to_owned());
         };

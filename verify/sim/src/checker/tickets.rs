@@ -22,6 +22,7 @@ use super::queue::ticket_at;
 use crate::clock::Time;
 use crate::events::Events;
 use crate::host::{Host, State};
+use crate::plan::items;
 
 impl Checker {
     /// A write of a ticket's record has been applied.
@@ -37,6 +38,10 @@ impl Checker {
         let Some((lock, ticket)) = ticket_at(key) else {
             return self.violate(now, "a record is that of a lock or a ticket", || key.to_owned());
         };
+        // Of a batch, we follow only the items.
+        if items::record_at(&lock).is_some() {
+            return;
+        }
         let Some(lock) = self.lock_of(&lock) else {
             return self.violate(now, "a ticket is in the queue of a lock", || key.to_owned());
         };

@@ -13,6 +13,7 @@ use super::ledger::users::{HandoffGroup, Writer};
 use crate::clock::Time;
 use crate::events::Events;
 use crate::host::Host;
+use crate::plan::items;
 
 impl Checker {
     /// A write of a record has been applied.
@@ -27,6 +28,9 @@ impl Checker {
         hosts: &[Host],
         events: &mut Events,
     ) {
+        if let Some(name) = items::record_at(key) {
+            return self.batch_written(now, writer, name, body);
+        }
         let process = writer.process;
         let Some(lock) = self.lock_of(key) else {
             return self.ticket_applied(now, writer, key, body, hosts, events);

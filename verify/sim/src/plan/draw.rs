@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
+use super::batch::has_batch;
 use super::faults::FaultKind;
 use super::uneven::Uneven;
 use super::{
@@ -29,7 +30,8 @@ impl Plan {
     pub(crate) fn of_seed(seed: u64, options: &Options) -> Self {
         let mut rng = stream(seed, &[1]);
         let seconds = rng.one_of(&[1, 2, 3, 5, 10, 10, 10, 20, 20, 30, 30, 60]);
-        let uneven = Uneven::draw(seed);
+        let has_batch = has_batch(seed, options);
+        let uneven = Uneven::draw(seed).filter(|uneven| !has_batch || uneven.scene.is_none());
         let seconds = uneven.as_ref().and_then(|uneven| uneven.ttl).unwrap_or(seconds);
         let ttl = Duration::from_secs(seconds);
         let exact = rng.chance(5);
@@ -43,6 +45,7 @@ impl Plan {
         let mut plan = Self {
             seed,
             locks: if rng.chance(80) { 1 } else { 2 },
+            batch: None,
             once: once(&mut stream(seed, &[8]), ttl),
             queue_locks: queue_locks(&mut stream(seed, &[10])),
             quorum: stream(seed, &[12]).chance(15),
@@ -82,6 +85,9 @@ impl Plan {
             }
             None => true,
         };
+        if has_batch {
+            plan.set_batch(&mut stream(seed, &[61]));
+        }
         plan.vary_keys(&mut stream(seed, &[50]));
         if has_faults {
             plan.add_faults();
@@ -99,6 +105,8 @@ impl Plan {
         faults.extend(schedule::crowd_faults(self, &mut rng(25)));
         faults.extend(schedule::slow_table(self, &mut rng(26)));
         faults.extend(schedule::key_faults(self, &mut rng(51)));
+        faults.extend(schedule::batch_faults(self, &mut rng(62)));
+        faults.extend(schedule::absent_worker(self, &mut rng(64)));
         // Short-lived users shut their own stores down.
         faults.retain(|fault| match fault.kind {
             FaultKind::ShutDown { process, .. } => !self.processes[process].is_short_lived,

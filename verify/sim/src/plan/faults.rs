@@ -27,6 +27,8 @@ pub(crate) enum FaultTime {
     Write { process: usize, nth: u64 },
     /// Together with a process's read number `nth`, counted from zero.
     Read { process: usize, nth: u64 },
+    /// When a process begins its attempt number `nth` at the items of a batch, counted from zero.
+    Attempt { process: usize, nth: u64 },
 }
 
 /// Kind of a fault.
@@ -75,7 +77,7 @@ pub(crate) enum Target {
     TableWrites,
     /// All requests in the folders of the queues.
     Queues,
-    /// The listings of those folders.
+    /// The listings of those folders, and of a batch.
     Listings,
     /// The deletions in those folders.
     Deletions,
@@ -150,6 +152,7 @@ impl fmt::Display for Fault {
                 )?;
             }
             FaultTime::Write { process, nth } => write!(f, "p{process}'s write {nth}: ")?,
+            FaultTime::Attempt { process, nth } => write!(f, "p{process}'s attempt {nth}: ")?,
             FaultTime::Read { process, nth } => write!(f, "p{process}'s read {nth}: ")?,
         }
         match self.kind {
@@ -164,7 +167,7 @@ pub(crate) fn breaks_now(process: usize) -> bool {
     process % 2 == 1
 }
 
-/// The way in which a listing of a queue is wrong.
+/// The way in which a listing of a queue or a batch is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ListingFault {
     /// It shows the folder as it was this long ago.

@@ -50,7 +50,7 @@ impl Plan {
 
     /// Lets all clocks agree within a second. Then it may set one of them wrong, by about a
     /// `period` or by far more.
-    fn set_clocks(&mut self, period: Duration, rng: &mut SmallRng) {
+    pub(super) fn set_clocks(&mut self, period: Duration, rng: &mut SmallRng) {
         for process in &mut self.processes {
             process.rate = self.store.rate;
             process.wall_offset = self.store.wall_offset + offset(Duration::ZERO, SECOND, rng);

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
-use super::Plan;
 use super::faults::{
     Failure, Fault, FaultKind, FaultTime, ListingFault, NetworkFaults, RequestFault, Target,
 };
+use super::{LULL, Plan, items};
 use crate::rng::Draw;
 
 /// Draws the faults of a run.
@@ -67,7 +67,7 @@ pub(crate) fn queue_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let draw_one = |rng: &mut SmallRng| {
         let locks = plan.locks + plan.all_queue_locks().len();
         let name = match rng.below(locks) {
-            plain if plain < plan.locks => Plan::name(plain),
+            plain if plain < plan.locks => plan.name_of(plain),
             other => plan.all_queue_locks()[other - plan.locks].name(),
         };
         let (target, network_faults) = match rng.below(10) {
@@ -118,6 +118,50 @@ pub(crate) fn key_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
         Fault { time: FaultTime::At(rng.up_to(plan.length)), kind }
     };
     (0..rng.one_of(&[3, 6, 12])).map(|_| draw_one(rng)).collect()
+}
+
+/// Operators and throttling for the records of a batch, and more crashes and pauses of its workers.
+pub(crate) fn batch_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
+    let Some(batch) = plan.batch else { return Vec::new() };
+    let draw_one = |rng: &mut SmallRng| {
+        let process = rng.below(plan.processes.len());
+        // In groups, few items have keys.
+        let items = if batch.has_groups { 2 } else { batch.items };
+        let lock = rng.below(items::records(items).len());
+        let length = rng.between(plan.ttl, plan.ttl * 5);
+        let kind = match rng.below(10) {
+            0 | 1 => FaultKind::Break { process, lock, force: rng.chance(40) },
+            2 | 3 => FaultKind::Forget { process, lock },
+            4 | 5 => FaultKind::Targeted {
+                process: Some(process),
+                target: Target::WritesOf(plan.name_of(lock)),
+                length,
+                network_faults: NetworkFaults::Storm(100),
+            },
+            6 => FaultKind::Crash { process, restart: Some(length / 4) },
+            _ => FaultKind::Pause { process, length },
+        };
+        let time = if rng.chance(50) {
+            FaultTime::At(rng.up_to(plan.length))
+        } else {
+            let nth = rng.below(12) as u64;
+            FaultTime::Applied { process, nth, after: rng.up_to(plan.ttl / 4) }
+        };
+        Fault { time, kind }
+    };
+    (0..rng.one_of(&[0, 2, 4, 8])).map(|_| draw_one(rng)).collect()
+}
+
+/// Pauses a worker in the middle of an item, for so long that the others may finish the batch. In a run
+/// with pruners, the batch may also have ended and been pruned when it wakes up.
+pub(crate) fn absent_worker(plan: &Plan, rng: &mut SmallRng) -> Option<Fault> {
+    if plan.batch.is_none() || !rng.chance(50) {
+        return None;
+    }
+    let process = rng.below(plan.processes.len());
+    let length = rng.one_of(&[plan.ttl * 4, LULL + plan.length / 2]);
+    let time = FaultTime::Attempt { process, nth: rng.one_of(&[0, 0, 1, 3]) };
+    Some(Fault { time, kind: FaultKind::Pause { process, length } })
 }
 
 /// Pauses and breaks for a crowd. The other faults would rarely meet one.

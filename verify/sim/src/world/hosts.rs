@@ -12,7 +12,6 @@ use leaselock::clock::{BootTime, ClockReading};
 use super::World;
 use crate::events::Event;
 use crate::host::State;
-use crate::plan::faults::FaultKind;
 use crate::rng::Draw;
 use crate::trace::Kind;
 
@@ -166,10 +165,7 @@ impl World {
     /// Sets the wall clock. It only jumps forward if the host also freezes during the run. A
     /// pause that neither clock counts is outside the promise.
     pub(crate) fn jump(&mut self, process: usize, micros: i64) {
-        let is_frozen_once = self.plan.faults.iter().any(
-            |fault| matches!(fault.kind, FaultKind::Freeze { process: whose, .. } if whose == process),
-        );
-        let micros = if is_frozen_once { micros.abs() } else { micros };
+        let micros = if self.plan.freezes(process) { micros.abs() } else { micros };
         self.hosts[process].clock.jump(micros);
         self.hosts[process].disturbed_at = Some(self.now);
         self.counts.add("wall clock jumps");

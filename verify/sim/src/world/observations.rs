@@ -10,9 +10,10 @@ use std::time::Duration;
 use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch, LossReason, ReleaseOutcome};
 
 use super::World;
-use crate::checker::{Claim, Mode, Observer, Outcome, RunFacts};
+use crate::checker::{Attempt, Claim, Mode, Observer, Outcome, RunFacts};
 use crate::clock::Time;
 use crate::events::{Check, Event};
+use crate::plan::faults::FaultTime;
 use crate::plan::{AttemptLimits, Plan};
 use crate::trace::Kind;
 
@@ -198,6 +199,21 @@ impl World {
                 }
             }
         }
+    }
+
+    /// The work on an item of a batch begins, and with it the faults that aim at it. Returns the number of the
+    /// attempt.
+    pub(crate) fn attempt_begins(&mut self, process: usize, attempt: Attempt) -> usize {
+        for (number, fault) in self.plan.faults.iter().enumerate() {
+            if let FaultTime::Attempt { process: whose, nth } = fault.time
+                && (whose, nth) == (process, self.hosts[process].attempts)
+                && self.enabled_faults[number]
+            {
+                self.events.add(self.now, Event::Fault(number));
+            }
+        }
+        self.hosts[process].attempts += 1;
+        self.checker.attempt_begins(self.now, attempt, &self.hosts)
     }
 
     pub(crate) fn judge_resumed(&mut self, process: usize) {

@@ -172,7 +172,8 @@ impl Target {
             Self::TableWrites => writes && key == Plan::TABLE,
             Self::Queues => operation.is_in_queue(),
             Self::Listings => {
-                operation.is_in_queue() && matches!(operation, Operation::List { .. })
+                (operation.is_in_queue() || operation.is_in_batch())
+                    && matches!(operation, Operation::List { .. })
             }
             Self::Deletions => {
                 operation.is_in_queue() && matches!(operation, Operation::Delete { .. })

@@ -212,7 +212,7 @@ impl World {
         let before = self.objects.get(operation.key()).map(|object| object.body.clone());
         let mut reply = self.objects.serve(&operation, self.now, ahead);
         if let (Ok(Answer::Listed(listed)), Some(fault)) = (&mut reply, listing_fault) {
-            self.spoil_listing(listed, operation.key(), fault, &mut rng);
+            self.spoil_listing(listed, &operation, fault, &mut rng);
         }
         let is_update = matches!(operation, Operation::Put { mode: PutMode::Update(_), .. });
         if is_update && before.is_none() && reply.is_ok() {
@@ -260,21 +260,26 @@ impl World {
     fn spoil_listing(
         &mut self,
         listed: &mut Vec<ObjectMeta>,
-        prefix: &str,
+        operation: &Operation,
         fault: ListingFault,
         rng: &mut SmallRng,
     ) {
+        if operation.is_in_batch() {
+            self.checker.batch_listing_spoiled(self.now);
+        }
         match fault {
             ListingFault::Stale(age) => {
-                *listed = self.objects.list_queue_at(prefix, self.now.saturating_sub(age));
-                if listed.iter().any(|it| self.objects.get(it.location.as_ref()).is_none()) {
+                *listed = self.objects.list_at(operation.key(), self.now.saturating_sub(age));
+                if operation.is_in_queue()
+                    && listed.iter().any(|it| self.objects.get(it.location.as_ref()).is_none())
+                {
                     self.counts.add("listings with a deleted ticket");
                 }
             }
             ListingFault::Incomplete(percent) => {
                 let complete = listed.len();
                 listed.retain(|_| !rng.chance(percent));
-                if listed.len() < complete {
+                if operation.is_in_queue() && listed.len() < complete {
                     self.counts.add("listings without a ticket that exists");
                 }
             }

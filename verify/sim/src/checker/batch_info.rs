@@ -1,0 +1,154 @@
+//! Checks what `Each::inspect` counts, if all was quiet: no record changed while it read them.
+//!
+//! It must then be exact, except about a lease or a retention of which the reader cannot tell whether
+//! it is over.
+
+use std::time::Duration;
+
+use leaselock::clock::WallTime;
+use leaselock::each::BatchInfo;
+
+use super::Checker;
+use super::batch::CLOCK_LAG;
+use crate::clock::Time;
+use crate::host::Host;
+use crate::plan::items::{GROUPS, ITEMS};
+
+const PROMISE: &str = "`inspect` is right once all is quiet";
+
+/// For how long a lease or a result may seem to last after its end, because the store's times are coarse.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
+
+/// One call of `inspect`.
+#[derive(Clone, Copy)]
+struct Inspection<'a> {
+    began: Time,
+    knows_time: bool,
+    /// The earlier of the store's and the reader's time when it began, if we are sure of both.
+    agreed_time: Option<WallTime>,
+    info: &'a BatchInfo,
+}
+
+impl Checker {
+    pub(crate) fn judge_batch_info(
+        &mut self,
+        now: Time,
+        process: usize,
+        began: Time,
+        info: Option<&BatchInfo>,
+        hosts: &[Host],
+    ) {
+        if self.batch.disturbed >= began {
+            return;
+        }
+        if info.map(|info| info.plan) != self.batch.plan {
+            self.violate(now, PROMISE, || format!("the plan of {info:?}"));
+        }
+        let Some(info) = info else { return };
+        self.counts.add("each: inspections checked");
+        let knows_time = self.batch.knows_time[process];
+        let host = &hosts[process];
+        let is_sure = knows_time && host.disturbed_at.is_none_or(|at| at < began);
+        let agreed_time = is_sure.then(|| self.store_clock.wall(began).min(host.clock.wall(began)));
+        let inspection = Inspection { began, knows_time, agreed_time, info };
+
+        let is_end_wrong = match info.has_ended {
+            true => !self.may_know_of_end(now, process, hosts),
+            false => knows_time && self.must_know_of_end(began, process, hosts),
+        };
+        if is_end_wrong {
+            self.violate(now, PROMISE, || format!("the end of {info:?}"));
+        }
+        self.judge_count_of_successes(now, inspection);
+        self.judge_running(now, inspection, hosts);
+        self.judge_failures(now, info);
+    }
+
+    fn judge_count_of_successes(&mut self, now: Time, inspection: Inspection<'_>) {
+        let Inspection { began, knows_time, info, .. } = inspection;
+        let mut least = 0;
+        let mut most = 0;
+        for success in (0..ITEMS.len()).filter_map(|item| self.batch.success_of(item)) {
+            // A checkpoint counts until it is pruned.
+            let lasts = success.is_in_group || success.retention.is_none();
+            if lasts || (knows_time && self.is_retained(success, now + CLOCK_LAG)) {
+                least += 1;
+            }
+            if lasts
+                || !knows_time
+                || self.is_retained(success, began.saturating_sub(EXPIRY_MARGIN))
+            {
+                most += 1;
+            }
+        }
+        if !(least..=most).contains(&info.succeeded) {
+            self.violate(now, PROMISE, || format!("{least} to {most} have succeeded: {info:?}"));
+        }
+    }
+
+    fn judge_running(&mut self, now: Time, inspection: Inspection<'_>, hosts: &[Host]) {
+        let Inspection { knows_time, info, .. } = inspection;
+        for running in &info.running {
+            self.counts.add("each: running items inspected");
+            let is_held = |name: &str| self.may_seem_held(name, &running.owner.label, inspection);
+            let is_right = match &running.item {
+                Some(text) => ITEMS.iter().any(|item| item.text == *text && is_held(&item.key)),
+                None => GROUPS.into_iter().any(is_held),
+            };
+            if !is_right {
+                self.violate(now, PROMISE, || format!("{running:?} is not running"));
+            }
+        }
+
+        // By its own clock, a reader can take any lease for expired.
+        if !knows_time {
+            return;
+        }
+        for (index, item) in ITEMS.iter().enumerate() {
+            let Some(attempt) = self.valid_attempts(now, index, hosts).pop() else { continue };
+            let label = format!("c{}", attempt.call);
+            let text = if attempt.is_in_group { None } else { Some(&item.text) };
+            if !info.running.iter().any(|it| it.item.as_ref() == text && it.owner.label == label) {
+                self.violate(now, PROMISE, || format!("{label} runs {}: {info:?}", item.text));
+            }
+        }
+    }
+
+    /// Whether the record with this `name` has a lease of `owner` that has not clearly expired.
+    fn may_seem_held(&self, name: &str, owner: &str, inspection: Inspection<'_>) -> bool {
+        let Some((record, written)) = self.batch.records.get(name) else { return false };
+        let Some(holder) = record.holders.first() else { return false };
+        // It has expired if "the store's clock and its own time of day both show" that to the reader.
+        let end = self.store_clock.wall(*written).plus(holder.ttl + EXPIRY_MARGIN);
+        let has_expired = inspection.agreed_time.is_some_and(|time| time > end);
+        holder.owner.label == owner && !has_expired
+    }
+
+    fn judge_failures(&mut self, now: Time, info: &BatchInfo) {
+        let mut expected = Vec::new();
+        for (index, item) in ITEMS.iter().enumerate() {
+            let Some((record, _)) = self.batch.records.get(&item.key) else { continue };
+            let is_running = info.running.iter().any(|it| it.item.as_ref() == Some(&item.text));
+            // A holder that is not running has crashed, which the record has not counted yet.
+            let attempts = record.attempts + record.holders.len() as u32;
+            if is_running || attempts == 0 {
+                continue;
+            }
+            if self.batch.success_of(index).is_some() {
+                self.counts.add("each: stale keys inspected");
+                continue;
+            }
+            self.counts.add(match record.holders.is_empty() {
+                true => "each: failures inspected",
+                false => "each: crashes inspected",
+            });
+            expected.push((&item.text, attempts));
+        }
+
+        expected.sort();
+        let found: Vec<_> = info.failures.iter().map(|it| (&it.item, it.attempts)).collect();
+        if found != expected {
+            self.violate(now, PROMISE, || format!("{expected:?} have failed: {info:?}"));
+        }
+    }
+}
