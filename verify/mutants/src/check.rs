@@ -19,6 +19,8 @@ const TIMED_OUT: i32 = 124;
 pub(crate) enum Check {
     /// The simulation. If it needs more than some hundred seeds for a mutant, rather name a test.
     Simulation,
+    /// The simulation with `--only-each`, because its first seeds have no batches otherwise.
+    SimulationOfEach,
     /// The simulation, with this value for its option `--mutant`. Such a mutant has no edits.
     FaultyStore(&'static str),
     /// A program of integration tests, and the full name of a test in it.
@@ -83,11 +85,14 @@ impl Check {
 
     fn command(self, build: &Build, seeds: Range<u64>) -> Result<Command> {
         let command = match self {
-            Self::Simulation | Self::FaultyStore(_) => {
+            Self::Simulation | Self::SimulationOfEach | Self::FaultyStore(_) => {
                 let count = seeds.end - seeds.start;
                 let mut command = timeout(TIME_LIMIT_SECONDS + count / 5);
                 command.arg(build.path("target/verify/leaselock-sim")).arg("--until-violation");
                 command.args([format!("--from={}", seeds.start), format!("--seeds={count}")]);
+                if let Self::SimulationOfEach = self {
+                    command.arg("--only-each");
+                }
                 command
             }
             Self::Rust(program, test) => rust_test(build, program, test)?,
@@ -116,10 +121,10 @@ impl Check {
     /// skipped it, and may fail before it gets to the test.
     fn verdict(self, output: &str, has_succeeded: bool) -> Option<Verdict> {
         let (test, passed, failed) = match self {
-            Self::Simulation | Self::FaultyStore(_) if has_succeeded => {
+            Self::Simulation | Self::SimulationOfEach | Self::FaultyStore(_) if has_succeeded => {
                 return Some(Verdict::Passed);
             }
-            Self::Simulation | Self::FaultyStore(_) => {
+            Self::Simulation | Self::SimulationOfEach | Self::FaultyStore(_) => {
                 let seed = output.lines().find_map(|line| line.strip_prefix("caught at seed "))?;
                 return seed.parse().ok().map(Verdict::SeedFailed);
             }

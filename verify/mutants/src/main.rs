@@ -114,7 +114,9 @@ fn build_for(mutants: &[&Mutant], report: &mut Report) -> Result<Build> {
         report.print("built the tests")?;
     }
 
-    if checks().any(|check| matches!(check, Check::Simulation | Check::FaultyStore(_))) {
+    if checks().any(|check| {
+        matches!(check, Check::Simulation | Check::SimulationOfEach | Check::FaultyStore(_))
+    }) {
         build.compile_simulation()?;
         report.print("built the simulation")?;
     }

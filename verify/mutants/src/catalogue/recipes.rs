@@ -1,7 +1,7 @@
 //! Mistakes in batches, elections and the status of jobs.
 
 use super::Mutant;
-use crate::check::Check::Rust;
+use crate::check::Check::{Rust, SimulationOfEach};
 use crate::edit::{replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -49,6 +49,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "src/recipes/each/batch.rs",
             "has_held_groups && self.are_groups_stale",
             "false",
+        )],
+    },
+    Mutant {
+        name: "late-failure-erases-success",
+        mistake: "a worker that has lost its group forgets the success of its item, which runs again",
+        caught_by: SimulationOfEach,
+        edits: &[replace(
+            "src/recipes/each/groups/turn.rs",
+            "Ok(Start::Done(_)) => «None»",
+            "once.forget(leaselock::once::Forget::force()).await?; return Ok(None)",
         )],
     },
     // Undoes 99f67c7c.
