@@ -98,13 +98,17 @@ groups:
   - name: leaselock-status
     rules:
       - alert: LeaselockJobLate
-        expr: time() - leaselock_check_last_success_timestamp_seconds > leaselock_check_succeeded_within_seconds
+        # With time(), a job that runs more often than its check would look late between two checks.
+        expr: >
+          leaselock_check_timestamp_seconds
+          - ignoring (lock) group_right leaselock_check_last_success_timestamp_seconds
+          > leaselock_check_succeeded_within_seconds
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.lock }} has not succeeded in time"
-          description: It fails, hangs or is not started, or its check has stopped.
+          description: At its last check it was failing, hanging, not started or unreadable.
 
       - alert: LeaselockStatusStale
         expr: time() - leaselock_check_timestamp_seconds > 20 * 60

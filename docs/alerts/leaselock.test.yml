@@ -95,14 +95,19 @@ tests:
 
   - interval: 1m
     input_series:
+      # A job of every minute is checked every five minutes, until that check stops.
+      - series: leaselock_check_timestamp_seconds
+        values: "0x4 300x4 600x4 900x45"
       - series: leaselock_check_succeeded_within_seconds{lock="punctual"}
-        values: "1800x60"
+        values: "88x60"
       - series: leaselock_check_last_success_timestamp_seconds{lock="punctual"}
+        values: "-58x4 242x4 542x4 842x45"
+      - series: leaselock_check_timestamp_seconds{names="stopped"}
         values: "0+60x60"
-      # It succeeds after 10 minutes, and never again.
-      - series: leaselock_check_succeeded_within_seconds{lock="stopped"}
+      # The job in this second file succeeds after 10 minutes, and never again.
+      - series: leaselock_check_succeeded_within_seconds{lock="stopped", names="stopped"}
         values: "1800x60"
-      - series: leaselock_check_last_success_timestamp_seconds{lock="stopped"}
+      - series: leaselock_check_last_success_timestamp_seconds{lock="stopped", names="stopped"}
         values: "0x9 600x50"
     alert_rule_test:
       - alertname: LeaselockJobLate
@@ -111,10 +116,10 @@ tests:
       - alertname: LeaselockJobLate
         eval_time: 55m
         exp_alerts:
-          - exp_labels: { severity: warning, lock: stopped }
+          - exp_labels: { severity: warning, lock: stopped, names: stopped }
             exp_annotations:
               summary: stopped has not succeeded in time
-              description: It fails, hangs or is not started, or its check has stopped.
+              description: At its last check it was failing, hanging, not started or unreadable.
 
   # The file appears after 10 minutes without a job, gets one after 20, and is last written after 30.
   - interval: 1m

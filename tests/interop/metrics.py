@@ -101,13 +101,22 @@ with contextlib.ExitStack() as stack:
     shell("leaselock run deploy -- true")
     shell(CRON_LINE.replace("jobs.", "others.").replace("status", "status deploy never --succeeded-within 1h"))
     expect('ALERTS{alertname="LeaselockJobLate"}', "never")
-    expect("sum(leaselock_check_jobs) == 3", None)
+    expect("sum(leaselock_check_jobs) == 2", None)
 
     # The last call that has reached the store was half an hour ago.
     expect('ALERTS{alertname="LeaselockStatusStale"}')
     shell(CRON_LINE, LEASELOCK_TEST_CLOCK="-1800000 0")
     shell(CRON_LINE, code=78, LEASELOCK_STORE=f"file://{folder}/missing")
     expect('ALERTS{alertname="LeaselockStatusStale", alertstate="firing"}', None)
+
+    # A deadline that passes after the check raises no alert, even beside a newer file.
+    shell("leaselock run sync -- true")
+    shell(CRON_LINE.replace("status", "status sync --succeeded-within 1s"), LEASELOCK_TEST_CLOCK="-60000 0")
+    deadline = "leaselock_check_last_success_timestamp_seconds + leaselock_check_succeeded_within_seconds"
+    expect(f"{deadline} < time() - 3", "sync", "never")
+    shell(CRON_LINE.replace("jobs.", "others.").replace("status", "status mistyped/"))
+    expect('ALERTS{alertname="LeaselockNoJobs", names="mistyped/"}', None)
+    expect('ALERTS{alertname="LeaselockJobLate"}', "mistyped/")
 
     expect("max_over_time(node_textfile_scrape_error[1h]) == 0", None)
     shell("promtool check metrics <jobs.prom && promtool check metrics <others.prom")

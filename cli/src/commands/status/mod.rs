@@ -14,14 +14,16 @@ use crate::output::exit::{self, CliError};
 use crate::output::{format, stdout};
 
 pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8, CliError> {
-    let answer = read(global, args).await;
-    check_no_name_is_a_file(args, answer.as_ref().map(|(_, overview)| overview))?;
-    let (store, overview) = answer?;
+    let store = open::open(global).await?;
+    // By the end of a slow call, the deadline of a healthy job that was read early may have passed.
+    let asked_at = store.clock().now().wall.into();
+    let answer = read(&store, args).await;
+    check_no_name_is_a_file(args, answer.as_ref())?;
+    let overview = answer?;
     print_remarks(&overview, &store);
 
     if args.prometheus {
-        let now = store.clock().now().wall.into();
-        stdout::print(&prometheus::render(&overview, store.url(), &args.names, now))?;
+        stdout::print(&prometheus::render(&overview, store.url(), &args.names, asked_at))?;
         // The alerts judge the jobs. The caller only has to know whether to publish this output.
         return Ok(0);
     }
@@ -85,8 +87,7 @@ fn check_no_name_is_a_file(
     Ok(())
 }
 
-async fn read(global: &GlobalArgs, args: &StatusArgs) -> Result<(Store, Overview), CliError> {
-    let store = open::open(global).await?;
+async fn read(store: &Store, args: &StatusArgs) -> Result<Overview, CliError> {
     let mut question = store.status().of(&args.names);
     if let Some(time) = args.grace {
         question = question.grace(time);
@@ -94,8 +95,7 @@ async fn read(global: &GlobalArgs, args: &StatusArgs) -> Result<(Store, Overview
     if let Some(age) = args.succeeded_within {
         question = question.succeeded_within(age);
     }
-    let overview = question.read().await?;
-    Ok((store, overview))
+    Ok(question.read().await?)
 }
 
 fn print_remarks(overview: &Overview, store: &Store) {

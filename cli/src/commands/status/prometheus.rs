@@ -1,11 +1,12 @@
 //! `status --prometheus`: the verdicts as gauges, in the text format of Prometheus.
 //!
-//! The gauges are times, which the alerts in `docs/alerts/` compare with the clock of Prometheus. A
-//! plain "ok" would stay true for ever if `status` stopped running.
+//! The output stays in a file for minutes, in which a frequent job succeeds again. So the alerts in
+//! `docs/alerts/` compare a job's deadline with the time of this check, and only that time with the clock
+//! of Prometheus, to notice that `status` has stopped running.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use leaselock::status::Overview;
+use leaselock::status::{Health, Overview};
 
 const LAST_SUCCESS: &str = "leaselock_check_last_success_timestamp_seconds";
 const SUCCEEDED_WITHIN: &str = "leaselock_check_succeeded_within_seconds";
@@ -17,26 +18,28 @@ pub(super) fn render(
     overview: &Overview,
     store: &str,
     names: &[String],
-    now: SystemTime,
+    asked_at: SystemTime,
 ) -> String {
+    // A host may publish the files of several calls. These labels tie each job to the time of its own.
+    let labels = format!("store={},names={}", quoted(store), quoted(&names.join(" ")));
+
     let mut lines = vec![header(LAST_SUCCESS, "When the job last succeeded, or 0.")];
     for job in &overview.jobs {
         let time = job.succeeded_at.map_or(0.0, timestamp);
-        lines.push(format!("{LAST_SUCCESS}{{lock={}}} {time}", quoted(&job.name)));
+        lines.push(format!("{LAST_SUCCESS}{{lock={},{labels}}} {time}", quoted(&job.name)));
     }
 
     lines.push(header(SUCCEEDED_WITHIN, "How old the job's last success may become."));
     for job in &overview.jobs {
         let limit = job.within.as_secs_f64();
-        lines.push(format!("{SUCCEEDED_WITHIN}{{lock={}}} {limit}", quoted(&job.name)));
+        lines.push(format!("{SUCCEEDED_WITHIN}{{lock={},{labels}}} {limit}", quoted(&job.name)));
     }
 
-    // A host may publish the files of several calls, and the exporter drops a series that repeats.
-    let labels = format!("store={},names={}", quoted(store), quoted(&names.join(" ")));
+    let found = overview.jobs.iter().filter(|job| job.health != Health::Absent).count();
     lines.push(header(JOBS, "How many jobs were found."));
-    lines.push(format!("{JOBS}{{{labels}}} {}", overview.jobs.len()));
+    lines.push(format!("{JOBS}{{{labels}}} {found}"));
     lines.push(header(TIMESTAMP, "When the store was read."));
-    lines.push(format!("{TIMESTAMP}{{{labels}}} {}", timestamp(now)));
+    lines.push(format!("{TIMESTAMP}{{{labels}}} {}", timestamp(asked_at)));
     lines.join("\n")
 }
 
