@@ -9,7 +9,7 @@
 //! The text of `--keep-stderr` is erased too, because it may show a secret.
 
 use leaselock::each::Part;
-use leaselock::inspect::{Kind, LockInfo, LockState};
+use leaselock::inspect::{EndReason, Kind, LockInfo, LockState};
 use leaselock::once::{Forget, Once};
 use leaselock::{ErrorKind, FencingToken, Store};
 
@@ -142,7 +142,13 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
         && let Some(failure) = info.last_failure()
     {
         let question = "The next caller will begin with attempt 1.\nForget the failed attempts?";
-        let is_confirmed = question::ask(&show::lines(&info), question)?;
+        let mut lines = show::lines(&info);
+        if failure.ended == EndReason::Expired {
+            lines.push(
+                "The last run died or was cut off, which the history calls expired.".to_owned(),
+            );
+        }
+        let is_confirmed = question::ask(&lines, question)?;
         return Ok(is_confirmed.then_some(failure.token));
     }
     if !is_running && info.done.is_none() && info.period.is_some() {

@@ -73,12 +73,19 @@ fn job_that_cannot_start_has_failed() {
     assert_code(&sandbox.output(&["run", "a", "--", "./missing"]), 127);
     assert_eq!(next_is_told(&sandbox, &[]), "failed: cannot start ./missing: exit 127");
 
-    for (word, kept) in [("PASSWORD=hush", "PASSWORD"), ("curl -u hush http://a/b", "curl")] {
+    std::fs::create_dir(sandbox.file("my app")).unwrap();
+    for (word, kept) in [
+        ("PASSWORD=hush", "PASSWORD..."),
+        ("KEY=hu/sh=", "KEY..."),
+        ("curl -u hush http://a/b", "curl..."),
+        ("http://a/b?key=hush", "http://a/b?key..."),
+        ("./login ana/hush", "./login..."),
+        ("./my app/x hush", "./my app/x..."),
+        ("./my app/x", "./my app/x"),
+        ("./data/dt=1/x", "./data/dt=1/x"),
+    ] {
         assert_code(&sandbox.output(&["run", "a", "--", word]), 127);
-        assert_eq!(
-            next_is_told(&sandbox, &[]),
-            format!("failed: cannot start {kept}...: exit 127")
-        );
+        assert_eq!(next_is_told(&sandbox, &[]), format!("failed: cannot start {kept}: exit 127"));
     }
 }
 

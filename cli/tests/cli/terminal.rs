@@ -88,6 +88,22 @@ fn break_without_a_terminal_is_64() {
 }
 
 #[test]
+fn forget_describes_a_past_crash_as_status_does() {
+    let sandbox = Sandbox::new();
+    let job = ["run", "--once", "a", "--", "sh", "-c", "echo > ready; exec sleep 1000"];
+    let running = Running::start(&mut sandbox.leaselock(&job));
+    line_of(&sandbox.file("ready"));
+    running.signal(nix::sys::signal::Signal::SIGKILL);
+    // The watchdog keeps the pipes open until it has freed the key.
+    running.output();
+
+    let (_asking, mut terminal) = at_terminal(&sandbox, &["forget", "a"]);
+
+    let text = shown(&mut terminal, "Forget the failed attempts?");
+    assert!(text.contains("died or was cut off"), "{text}");
+}
+
+#[test]
 fn forget_asks_at_a_terminal_and_break_does_not_offer_it() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["run", "--once", "--owner", "payroll", "a", "--", "true"]), 0);
