@@ -66,6 +66,17 @@ def test_help_fits_into_a_terminal():
 
 
 @unix_only
+def test_damaged_record_is_a_verdict_of_status_and_no_error(store, tmp_path):
+    store.lock("x").acquire().release()
+    # A directory keeps a small record in the target of a link.
+    for version in list((tmp_path / "locks" / "x.lock#").glob("v.*")):
+        damaged = str(version.readlink()).replace('{"format"', 'X"format"')
+        version.unlink()
+        version.symlink_to(damaged)
+    assert store.status("x")["jobs"][0]["health"] == "unreadable"
+
+
+@unix_only
 def test_damaged_record_stays_unchanged(store, tmp_path):
     record = tmp_path / "locks" / "x.lock"
     record.parent.mkdir(exist_ok=True)

@@ -53,8 +53,8 @@ fn status_fails_until_a_lock_or_a_key_has_succeeded() {
 #[test]
 fn status_that_cannot_tell_has_another_code_than_a_late_job() {
     let sandbox = Sandbox::new();
-    sandbox.record("job").write("{");
-    assert_code(&sandbox.output(&["status", "job", "--succeeded-within", "1h"]), 78);
+    let missing = format!("--store={}/missing", sandbox.url);
+    assert_code(&sandbox.output(&[&missing, "status", "job", "--succeeded-within", "1h"]), 78);
     assert_code(&sandbox.output(&["status", "other", "--succeeded-within", "0s"]), 64);
     run(&sandbox, &["other"], 0);
     let without_age = sandbox.output(&["status", "other"]);

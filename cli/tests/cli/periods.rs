@@ -54,13 +54,16 @@ fn call_that_is_skipped_for_another_schedule_says_so_whoever_began_the_period() 
     for first in [IN_UTC, other] {
         let sandbox = Sandbox::new();
         assert_code(&run(&sandbox, &first, "exit 1"), 1);
-        assert_code(&run(&sandbox, &other, "true"), 0);
+        let success = run(&sandbox, &other, "true");
+        assert_code(&success, 0);
+        assert_eq!(stderr(&success).contains("the schedule has changed"), first != other);
 
         let skipped = run(&sandbox, &IN_UTC, "exit 1");
 
         assert_code(&skipped, 0);
         let said = stderr(&skipped);
         assert!(said.contains(r#"under another schedule, "87600h""#), "{said}");
+        assert!(said.contains("spell schedule and zone alike"), "{said}");
         assert_eq!(stderr(&run(&sandbox, &other, "exit 1")), "");
     }
 }

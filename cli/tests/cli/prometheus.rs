@@ -19,15 +19,16 @@ fn gauge(sandbox: &Sandbox, arguments: &[&str], series: &str) -> f64 {
 fn gauges_have_the_last_success_and_its_limit() {
     let sandbox = Sandbox::new();
     let gauge = |series| gauge(&sandbox, &["job", "--succeeded-within=1h"], series);
-    let last_success = r#"last_success_timestamp_seconds{lock="job"}"#;
+    let last_success = r#"last_success_timestamp_seconds{lock="job","#;
     assert_eq!(gauge(last_success), 0.0);
+    assert_eq!(gauge("jobs"), 0.0);
 
     assert_code(&sandbox.output(&["run", "job", "--", "true"]), 0);
 
     let ended = humantime::parse_rfc3339(sandbox.show("job")["history"][0]["to"].as_str().unwrap());
     let ended = ended.unwrap().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
     assert!((gauge(last_success) - ended).abs() < 1.0);
-    assert_eq!(gauge(r#"succeeded_within_seconds{lock="job"}"#), 3600.0);
+    assert_eq!(gauge(r#"succeeded_within_seconds{lock="job","#), 3600.0);
     assert!(gauge("timestamp_seconds") > ended - 1.0);
 }
 
@@ -39,10 +40,23 @@ fn only_a_store_that_cannot_be_read_fails_the_call() {
     let failing = ["run", "--once-per=3650d", "--zone=UTC", "job", "--", "false"];
     assert_code(&sandbox.output(&failing), 1);
     assert_eq!(gauge(&sandbox, &[], "jobs"), 1.0);
-    assert_eq!(gauge(&sandbox, &[], r#"succeeded_within_seconds{lock="job"}"#), 0.0);
+    assert_eq!(gauge(&sandbox, &[], r#"succeeded_within_seconds{lock="job","#), 0.0);
 
     let missing = format!("--store={}/missing", sandbox.url);
     let output = sandbox.output(&[&missing, "status", "--prometheus"]);
     assert_code(&output, 78);
     assert_eq!(stdout(&output), "");
+}
+
+#[test]
+fn named_job_with_an_unreadable_record_hides_no_other() {
+    let sandbox = Sandbox::new();
+    sandbox.record("bad").write("{");
+    assert_code(&sandbox.output(&["run", "good", "--", "true"]), 0);
+
+    let gauge = |series| gauge(&sandbox, &["bad", "good", "--succeeded-within=1h"], series);
+
+    assert_eq!(gauge(r#"succeeded_within_seconds{lock="bad","#), 0.0);
+    assert_eq!(gauge(r#"succeeded_within_seconds{lock="good","#), 3600.0);
+    assert_code(&sandbox.output(&["status", "bad"]), 1);
 }

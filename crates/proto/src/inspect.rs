@@ -227,6 +227,10 @@ pub struct Completed {
     /// it had one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
+    /// The schedule of the run, if it had one. A call with [another](PeriodInfo::schedule) may have begun
+    /// its period.
+    #[serde(skip)]
+    pub schedule: Option<String>,
     /// The time of the result, by the runner's wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub at: SystemTime,
@@ -560,6 +564,7 @@ impl From<record::OnceResult> for Completed {
             result,
             result_missing,
             fingerprint: done.fingerprint,
+            schedule: done.schedule,
             at: done.at.into(),
             token: done.token,
             owner: done.owner.known,

@@ -203,6 +203,7 @@ impl<'a> PeriodCall<'a> {
             return None;
         };
 
+        self.warn_if_changed_from(&recorded.schedule);
         if recorded.missed > 0 {
             let (name, period) = (&self.target.name, &self.period);
             let periods = match recorded.missed {
@@ -256,6 +257,15 @@ impl<'a> PeriodCall<'a> {
         cut_to_fit(self.schedule.to_string())
     }
 
+    /// Hosts that disagree would each run the job in periods of their own.
+    fn warn_if_changed_from(&self, old: &str) {
+        let new = self.schedule_text();
+        if old != new {
+            let name = &self.target.name;
+            tracing::warn!(target: WARNINGS, "{name}: the schedule has changed from {old:?} to {new:?}");
+        }
+    }
+
     /// Two jobs that share a name would otherwise skip each other in silence. The schedule of the record's
     /// period would not tell, because one of them may begin a period in which the other succeeds.
     fn warn_of_other_schedule(&self, done: &OnceResult) {
@@ -267,7 +277,7 @@ impl<'a> PeriodCall<'a> {
             tracing::warn!(
                 target: WARNINGS,
                 "{name}: not run for {own:?}, because it has succeeded under another schedule, {other:?}; \
-                 if these are two jobs, give each a name of its own"
+                 if these are two jobs, give each a name of its own, and otherwise spell schedule and zone alike"
             );
         }
     }
@@ -347,15 +357,11 @@ impl<'a> PeriodCall<'a> {
         let text = self.schedule.to_string();
         let next = period::advance(&current, &self.span(), text, count_since)
             .expect("the record is behind and has no run");
-        let schedule_of = |record: &Record| record.period.as_ref().map(|it| it.schedule.clone());
-        let change = schedule_of(&current).zip(schedule_of(&next)).filter(|(old, new)| old != new);
 
         client.ensure_open()?;
         let is_written = self.target.record()?.replace(snapshot, next, update).await?;
-        // Hosts that disagree would each run the job in periods of their own.
-        if is_written && let Some((old, new)) = change {
-            let name = &self.target.name;
-            tracing::warn!(target: WARNINGS, "{name}: the schedule has changed from {old:?} to {new:?}");
+        if is_written && let Some(previous) = &current.period {
+            self.warn_if_changed_from(&previous.schedule);
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use leaselock::inspect::{
 };
 use leaselock::{Error, ErrorKind, Result};
 
-use crate::recipes::status::periods::Periods;
+use crate::recipes::status::periods::{Periods, latest_schedule};
 use crate::recipes::status::verdict::{Health, Verdict};
 
 /// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
@@ -128,12 +128,12 @@ fn by_periods(
     let is_late = now > deadline;
 
     // A second attempt is the normal answer to a failure, so it raises no alarm while it runs. But a job
-    // that fails in each period must not look well whenever it is running.
+    // that fails again, or in each period, must not look well whenever it is running.
     let failure = open_failure(info);
     let has_missed_a_period = next_due < recorded.start;
-    let is_retrying = is_running && !has_missed_a_period;
+    let is_first_retry = is_running && info.attempts <= 1 && !has_missed_a_period;
     let is_failing =
-        (failure.is_some() && !is_retrying) || matches!(activity, Activity::Crashed(_));
+        (failure.is_some() && !is_first_retry) || matches!(activity, Activity::Crashed(_));
 
     verdict.is_ok = !is_late && !is_failing;
     verdict.health = match activity {
@@ -186,7 +186,7 @@ fn facts(info: &LockInfo, now: SystemTime) -> Verdict {
         name: info.name.clone(),
         kind: info.kind,
         state: info.state,
-        schedule: info.period.as_ref().map(|recorded| recorded.schedule.clone()),
+        schedule: info.period.as_ref().map(|recorded| latest_schedule(info, recorded).to_owned()),
         succeeded_at,
         age: succeeded_at.map(|at| between(at, now)),
         last_success: success.cloned(),

@@ -69,6 +69,7 @@ impl Status {
     /// A name then stands for one job, and not for those below it.
     ///
     /// Only this age then decides, also for a scheduled job, which may therefore fail now and then.
+    /// The [grace](Self::grace) is ignored.
     ///
     /// The success of a lock is a release that has reported no trouble, so call
     /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error. That of a key is
@@ -80,14 +81,14 @@ impl Status {
 
     /// Judges the jobs, and writes nothing.
     ///
-    /// It sends one listing, and two or three reads for each job, however many keys the store has.
+    /// It lists the scheduled jobs, once for each name if there are names, and reads a few records for each
+    /// job. The store's other keys add no requests.
     ///
     /// # Errors
     /// A job that needs attention is no error, nor is a store without jobs: look at [`Overview::is_ok`].
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a named job needs
     ///   [`succeeded_within`](Self::succeeded_within), or that is zero, or is given for a prefix. Or a
     ///   name is that of a batch, which [`Each::inspect`] shows.
-    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), only for a named job.
     /// - [`InvalidName`](ErrorKind::InvalidName), or an error of the store.
     ///
     /// # Cancel safety
@@ -101,7 +102,7 @@ impl Status {
         for name in names {
             let mut found = Vec::new();
             if !is_prefix(name) {
-                found.extend(self.judge_named(name).await?);
+                found.extend(or_unreadable(name, self.judge_named(name).await)?);
             }
             if self.succeeded_within.is_none() {
                 let folder = if is_prefix(name) { name.clone() } else { format!("{name}/") };
@@ -180,7 +181,7 @@ impl Status {
 
         let judge = |name: String| {
             let status = self.clone();
-            async move { status.judge_listed(&name).await }
+            async move { or_unreadable(&name, status.judge_listed(&name).await) }
         };
         let verdicts: Vec<_> =
             stream::iter(found).map(judge).buffered(CONCURRENT_JOBS).boxed().try_collect().await?;
@@ -189,16 +190,6 @@ impl Status {
 
     /// `None` if the job is retired.
     async fn judge_listed(&self, name: &str) -> Result<Option<Verdict>> {
-        match self.judge_listed_job(name).await {
-            // One bad record must not hide how the other jobs are doing.
-            Err(error) if error.kind() == ErrorKind::UnreadableRecord => {
-                Ok(Some(judge::unreadable(name, &error)))
-            }
-            outcome => outcome,
-        }
-    }
-
-    async fn judge_listed_job(&self, name: &str) -> Result<Option<Verdict>> {
         if !is_marked(&self.store, name).await? {
             return Ok(None);
         }
@@ -243,6 +234,16 @@ pub(crate) async fn retire(store: &Store, name: &str) -> Result<()> {
     }
     store.once(marker_of(name)).forget(Forget::force()).await?;
     Ok(())
+}
+
+/// Makes a verdict of an unreadable record, which must not hide how the other jobs are doing.
+fn or_unreadable(name: &str, outcome: Result<Option<Verdict>>) -> Result<Option<Verdict>> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::UnreadableRecord => {
+            Ok(Some(judge::unreadable(name, &error)))
+        }
+        outcome => outcome,
+    }
 }
 
 /// The lower it is, the more a job matters to the reader.

@@ -14,6 +14,12 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(60 * 60);
 /// A record remembers 16 holds, which is enough for this many periods with two attempts in each.
 const SHOWN_PERIODS: usize = 8;
 
+/// The schedule by which to judge a job. It may have changed between the call that began the `recorded`
+/// period and the one that succeeded in it.
+pub(super) fn latest_schedule<'a>(info: &'a LockInfo, recorded: &'a PeriodInfo) -> &'a str {
+    info.done.as_ref().and_then(|done| done.schedule.as_deref()).unwrap_or(&recorded.schedule)
+}
+
 pub(super) struct Periods<'a> {
     info: &'a LockInfo,
     /// The latest period in which the job was called.
@@ -30,7 +36,7 @@ impl<'a> Periods<'a> {
         recorded: &'a PeriodInfo,
         grace: Option<Duration>,
     ) -> Result<Self> {
-        let text = &recorded.schedule;
+        let text = latest_schedule(info, recorded);
         let with_zone = text.strip_suffix(')').and_then(|text| text.rsplit_once(" ("));
         let (expression, zone) = with_zone.unwrap_or((text, "UTC"));
         Ok(Self { info, recorded, schedule: Schedule::parse(expression, Some(zone))?, grace })
@@ -44,7 +50,9 @@ impl<'a> Periods<'a> {
             None => UNIX_EPOCH,
         };
         if self.info.done.is_some() {
-            return Ok(self.recorded.end.max(after_success));
+            // The recorded end may be that of an earlier schedule.
+            let period_end = self.schedule.period_at(self.recorded.start)?.end();
+            return Ok(period_end.max(after_success));
         }
         if self.recorded.missed > 0 && succeeded_at.is_some() {
             return Ok(after_success);
@@ -60,8 +68,10 @@ impl<'a> Periods<'a> {
 
     /// The runs that went wrong in the period of the failure `last`, oldest first.
     pub(super) fn failures_up_to(&self, last: &PastHolder) -> Result<Vec<&'a PastHolder>> {
-        // A call chooses its period by the later of two clocks: that of its host, and the store's.
+        // The history does not name the period of a run, so we place it by its end, which the store has
+        // dated. If its host's clock was ahead, its start can be later, and has then chosen the period.
         let time_of = |run: &PastHolder| run.from.max(run.ended_at());
+        // A run can outlast its period, but cannot belong to a later one than the record has.
         let since = self.schedule.period_at(time_of(last).min(self.recorded.start))?.start();
         Ok(self
             .runs()

@@ -83,7 +83,7 @@ pub enum Health {
     Late,
     /// Its last run went wrong.
     Failing,
-    /// It is still running after the end of its period.
+    /// It is still running, although its period and the grace are over.
     Overdue,
     /// It has never started, or its record was deleted.
     #[default]

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use leaselock::Store;
 use leaselock::clock::Clock as _;
 use leaselock::inspect::{EndReason, Kind, LockState};
 use leaselock::once::Forget;
-use leaselock::status::Verdict;
-use leaselock::{ErrorKind, Store};
+use leaselock::status::{Health, Verdict};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::on_every_store;
@@ -97,8 +97,8 @@ async fn neither_a_plain_hold_of_a_key_nor_a_forgotten_success_counts() {
     assert!(!check(&store, "job").await.is_ok);
 
     bucket.put(&"job.lock".into(), "{".into()).await.expect("writes");
-    let error = check_within(&store, "job", HOUR).await.expect_err("is unreadable");
-    assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+    let job = check(&store, "job").await;
+    assert_eq!((job.health, job.is_ok), (Health::Unreadable, false));
 }
 
 #[tokio::test]

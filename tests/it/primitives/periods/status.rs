@@ -104,7 +104,7 @@ async fn run_is_overdue_only_after_its_period_and_the_grace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failure_alarms_unless_it_is_being_retried_in_its_period() {
+async fn failure_alarms_except_during_the_first_retry_in_its_period() {
     let world = world_at("2026-10-01T00:00:05Z");
     let job = new_job(&world, "@hourly").await;
     fail(&job).await;
@@ -114,12 +114,33 @@ async fn failure_alarms_unless_it_is_being_retried_in_its_period() {
     assert_eq!(row(&world).await, (Health::Running, true, ">".into()));
     retry.fail("exit 2").await.expect("releases");
 
+    let third = start(&job).await;
+    assert_eq!(row(&world).await, (Health::Failing, false, ">".into()));
+    third.fail("exit 2").await.expect("releases");
+
     world.clock.pass(HOUR).await;
     let next = start(&job).await;
     assert_eq!(row(&world).await, (Health::Failing, false, "x>".into()));
     next.finish(&()).await.expect("records");
     assert_eq!(row(&world).await, (Health::Ok, true, "x+".into()));
     assert!(verdict(&world).await.why.expect("remembers").contains("ago: exit 1 on "));
+}
+
+#[tokio::test(start_paused = true)]
+async fn success_is_judged_by_its_own_schedule_whichever_began_the_period() {
+    for (old, new, deadline) in
+        [("@daily", "1h", "2026-10-01T01:30:00Z"), ("1h", "@daily", "2026-10-02T01:00:00Z")]
+    {
+        let world = world_at("2026-10-01T00:00:05Z");
+        fail(&new_job(&world, old).await).await;
+        succeed(&new_job(&world, new).await).await;
+
+        pass_until(&world, time(deadline) - MINUTE).await;
+        assert_eq!(row(&world).await, (Health::Ok, true, "+".into()), "{new}");
+        pass_until(&world, time(deadline) + MINUTE).await;
+        assert_eq!(row(&world).await, (Health::Late, false, "+.".into()), "{new}");
+        assert_eq!(verdict(&world).await.schedule.as_deref(), Some(new));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -270,6 +291,7 @@ async fn only_jobs_are_read_and_one_bad_record_hides_none() {
 
     let all = ["etl/spoilt unreadable", "etl/good ok", "etl2 ok"];
     assert_eq!(names_of(&[]).await, all);
+    assert_eq!(names_of(&["etl/spoilt", "etl/good", "etl2"]).await, all);
     assert_eq!(names_of(&["etl", "etl/good"]).await, ["etl/spoilt unreadable", "etl/good ok"]);
     assert_eq!(names_of(&["et", "other/"]).await, ["et absent", "other/ absent"]);
     let keys = keys.lock().expect("no panic");

@@ -104,8 +104,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("it", "primitives::periods::month::monitor_is_right_for_a_night"),
         edits: &[replace(
             "src/recipes/status/periods.rs",
-            "self.recorded.end.max(after_success)",
-            "self.recorded.end",
+            "period_end.max(after_success)",
+            "period_end",
         )],
     },
     Mutant {
