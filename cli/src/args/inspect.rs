@@ -86,7 +86,7 @@ pub(crate) struct StatusArgs {
     pub(crate) names: Vec<String>,
     /// How long after its time a job may start, or end
     ///
-    /// The default is 1h, or half a period if that is less.
+    /// The default is 1h, or half a period if that is less. It is ignored with --succeeded-within.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
     /// How old the last success of each NAME may be
