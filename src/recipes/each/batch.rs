@@ -87,7 +87,7 @@ enum Stage {
 #[derive(Clone, Copy, Debug)]
 struct Lifetime {
     plan: Plan,
-    read_at: ClockReading,
+    checked_at: ClockReading,
     time_left: Duration,
 }
 
@@ -294,10 +294,10 @@ impl Batch {
 
     /// Reads the batch's record, and with it the store's time. Fails unless we may work under `plan`.
     async fn read_and_check(&mut self, plan: Plan) -> Result<LockInfo> {
-        let read_at = self.settings.store.clock().now();
+        let checked_at = self.settings.store.clock().now();
         let info = self.record.read().await?;
         let time_left = self.record.check_plan(&plan, &info).await?;
-        self.lifetime = time_left.map(|time_left| Lifetime { plan, read_at, time_left });
+        self.lifetime = time_left.map(|time_left| Lifetime { plan, checked_at, time_left });
         Ok(info)
     }
 
@@ -306,7 +306,7 @@ impl Batch {
     /// than the store's, so we trust it for only half of the time that was left.
     fn may_have_ended(&self) -> bool {
         let now = self.settings.store.clock().now();
-        self.lifetime.is_some_and(|known| now.since(known.read_at) >= known.time_left / 2)
+        self.lifetime.is_some_and(|known| now.since(known.checked_at) >= known.time_left / 2)
     }
 
     async fn check_lifetime(&mut self) -> Result<()> {

@@ -978,7 +978,8 @@ impl RecordMachine {
         match failed.query {
             // A store that fails its check fails it for all who were waiting.
             Query::CheckStore => {
-                // Those whose deadline has passed meanwhile must not begin another check.
+                // We promote those whose deadline has passed meanwhile, so that the next line fails them
+                // too. Otherwise they would begin another check.
                 self.promote_local_waiters(cx);
                 self.on_acquirers_request_failed(error, SentFor::AllUpTo(failed.start.last_op), cx);
             }
