@@ -104,6 +104,9 @@ pub enum LockState {
     /// and its attempts meanwhile.
     Held,
     /// By the store's clock, the lease has expired: any process may take the lock over.
+    ///
+    /// The reader's clock has to agree, in case the store's is wrong. So this state can come late if the
+    /// reader's clock is behind, or the holder's was ahead.
     Expired,
     /// Work that runs once is done, and its result is valid.
     Done,

@@ -6,7 +6,7 @@ use std::future::ready;
 use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::Result;
 use leaselock::clock::WallTime;
-use leaselock::inspect::{HolderInfo, ListedName, LockInfo, LockState, Owner};
+use leaselock::inspect::{ListedName, LockInfo, Owner};
 use serde::Serialize;
 
 use crate::recipes::each::groups::{Checkpoint, Layout};
@@ -33,7 +33,8 @@ pub struct BatchInfo {
     pub has_ended: bool,
     /// The number of items that have a valid success, whichever list they came from.
     pub succeeded: usize,
-    /// The items that are running, sorted by item.
+    /// The items that are running, sorted by item. That of a dead worker is among them until its lease
+    /// [seems expired](LockInfo::seems_expired).
     pub running: Vec<RunningItem>,
     /// The items whose last attempt has failed or crashed, sorted by item. They may get another.
     pub failures: Vec<Failure>,
@@ -71,7 +72,7 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     let mut failures = Vec::new();
     while let Some(info) = records.try_next().await? {
         let last_part = &info.name[folder.len()..];
-        let holder = live_holder(&info, now);
+        let holder = if info.seems_expired(now.into()) { None } else { info.holders.first() };
         let item = match Part::of(&info.name) {
             Some((_, Part::Group)) if info.problem.is_none() => {
                 succeeded.extend(Checkpoint::of(&info).done);
@@ -98,15 +99,6 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     running.sort_by(|a, b| a.item.cmp(&b.item));
     let has_ended = plan.ends_at.is_some_and(|end| end <= now);
     Ok(Some(BatchInfo { prefix, plan, has_ended, succeeded: succeeded.len(), running, failures }))
-}
-
-/// The holder in `info`, unless its lease has expired.
-fn live_holder(info: &LockInfo, now: WallTime) -> Option<&HolderInfo> {
-    let holder = info.holders.first()?;
-    // Without the store's time, the state stays `Held` for ever, so we go by the holder's clock.
-    let is_state_certain = holder.remaining.is_some() || holder.ticket.is_some();
-    let is_in_time = is_state_certain || now < holder.expires_at.into();
-    (info.state == LockState::Held && is_in_time).then_some(holder)
 }
 
 /// What has gone wrong with `item`, whose record `info` has neither a success nor a live run.
