@@ -24,8 +24,8 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
 struct Inspection<'a> {
     began: Time,
     knows_time: bool,
-    /// The earlier of the store's and the reader's time when it began, if we are sure of both.
-    agreed_time: Option<WallTime>,
+    /// The reader's time of day when it began, if we are sure of that and it knows the store's.
+    reader_time: Option<WallTime>,
     info: &'a BatchInfo,
 }
 
@@ -49,8 +49,8 @@ impl Checker {
         let knows_time = self.batch.knows_time[process];
         let host = &hosts[process];
         let is_sure = knows_time && host.disturbed_at.is_none_or(|at| at < began);
-        let agreed_time = is_sure.then(|| self.store_clock.wall(began).min(host.clock.wall(began)));
-        let inspection = Inspection { began, knows_time, agreed_time, info };
+        let reader_time = is_sure.then(|| host.clock.wall(began));
+        let inspection = Inspection { began, knows_time, reader_time, info };
 
         let is_end_wrong = match info.has_ended {
             true => !self.may_know_of_end(now, process, hosts),
@@ -118,10 +118,14 @@ impl Checker {
     fn may_seem_held(&self, name: &str, owner: &str, inspection: Inspection<'_>) -> bool {
         let Some((record, written)) = self.batch.records.get(name) else { return false };
         let Some(holder) = record.holders.first() else { return false };
-        // It has expired if "the store's clock and its own time of day both show" that to the reader.
-        let end = self.store_clock.wall(*written).plus(holder.ttl + EXPIRY_MARGIN);
-        let has_expired = inspection.agreed_time.is_some_and(|time| time > end);
-        holder.owner.label == owner && !has_expired
+
+        // These are the two conditions of the store-clock rule in protocol.md.
+        let wait = holder.ttl + EXPIRY_MARGIN;
+        let modified = self.store_clock.wall(*written);
+        let is_old_by_store = self.store_clock.wall(inspection.began) > modified.plus(wait);
+        let end_for_reader = modified.max(holder.renewed_at).plus(wait);
+        let is_old_by_reader = inspection.reader_time.is_some_and(|time| time > end_for_reader);
+        holder.owner.label == owner && !(is_old_by_store && is_old_by_reader)
     }
 
     fn judge_failures(&mut self, now: Time, info: &BatchInfo) {
