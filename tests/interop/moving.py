@@ -83,6 +83,14 @@ class Move(TwoHosts):
         expect(self.work_that_runs(new), ["job", "in/item", "grouped", "expired"], "the work after the page's lines")
         expect(self.json_of(new, "show", "payments/unpaid")["state"], "absent", "the payment that has failed")
 
+    def test_the_loop_takes_each_valid_success_without_a_schedule(self):
+        old, new = self.directory("old"), f"s3://{self.bucket}/new"
+        self.fill(old)
+        # A plain hold of its name hides the success of a key from its state.
+        self.first.run("leaselock", "--store", old, "acquire", "--ttl", "1s", "payments/Zoë 50%")
+        self.move(REPEAT_SUCCESSES.replace("payments/", ""), old, new)
+        expect(self.work_that_runs(new), ["job", "grouped", "expired"], "the work after a loop over the whole store")
+
 
 def whole_seconds(timestamp):
     """tar drops the fraction of a second."""
