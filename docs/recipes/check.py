@@ -259,7 +259,7 @@ def jobs_that_share_a_lock():
     expect(sandbox.lines(), ["dump"], "runs of two jobs with one name")
 
     sandbox.clear()
-    line = in_one_period(from_page("tasks/cron.md", "^leaselock run database .*").replace("@daily", "1d"))
+    line = in_one_period(from_page("tasks/cron.md", "^leaselock run .* database .*").replace("@daily", "1d"))
     for job in ("dump", "vacuum", "dump"):
         expect(sandbox.run(shlex.split(line.replace("dump", job))), 0, job)
     expect(sandbox.lines(), ["dump", "vacuum"], "runs of two jobs with their own names")
@@ -295,7 +295,7 @@ def script_that_locks_itself():
     sandbox.script("report", f'{line}\necho "$1 held=$LEASELOCK_NAME" >>ledger')
     with sandbox.held("report"):
         expect(sandbox.run(["./report", "busy"]), 1, "the script beside a holder")
-    expect(sandbox.run(["./report", "two words"]), 0, "the script")
+    expect(sandbox.run(["sh", "report", "two words"]), 0, "the script as an argument of its shell")
     expect(sandbox.run(shlex.split("leaselock run other -- ./report nested")), 0, "the script under another lock")
     expect(sandbox.lines(), ["two words held=report", "nested held=report"], "runs of the script")
 
