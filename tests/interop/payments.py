@@ -67,9 +67,9 @@ class RecordingStore:
     def once(self, pattern, **options):
         def decorate(work):
             @functools.wraps(work)
-            async def recorded(*arguments, guard, **named):
+            async def recorded(guard, *arguments, **named):
                 self.note(event="hold", name=guard.key, token=guard.token)
-                return await work(*arguments, guard=guard, **named)
+                return await work(guard, *arguments, **named)
 
             return self.store.once(pattern, **options)(recorded)
 

@@ -161,7 +161,7 @@ def observe(observer):
     observer.run("show", "app/once")
     observer.run("history", "app/fair")
     observer.run("status", "app/fair", "--succeeded-within", "1h")
-    assert "app/nightly" in observer.run("status")
+    assert "app/nightly" in observer.run("status", "--json")
     assert "app/nightly" in observer.run("history", "--since", "1h")
 
 
