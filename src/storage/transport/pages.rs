@@ -57,6 +57,7 @@ impl Pages {
 
 /// Lists the objects below `folder`, in any order. If the store is able to, it leaves out those
 /// whose next part of the key does not begin with `start`, and those up to the key `offset`.
+#[cfg_attr(windows, allow(unused, reason = "Windows has no store in a directory"))]
 pub(super) fn list(
     objects: &Arc<dyn ObjectStore>,
     backend: &Backend,
