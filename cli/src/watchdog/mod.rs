@@ -112,7 +112,7 @@ pub(crate) struct Watchdog {
     from_supervisor: PipeReader,
     /// Shared with the closure that runs in the child before its exec.
     to_supervisor: Arc<PipeWriter>,
-    /// Where the child writes, unless that is our own stdout and stderr.
+    /// The child's stderr, unless that is our own.
     child_stderr: Option<PipeWriter>,
 }
 
