@@ -280,7 +280,7 @@ impl Batch {
 
         if let Some(count) = plan.groups {
             let layout = Layout::new(&settings.prefix, items, count)?;
-            self.groups = Some(Groups::new(settings.clone(), items, layout));
+            self.groups = Some(Groups::new(settings.clone(), items, layout, plan.ends_at));
             // Few items have keys, and a survey would read those of all.
             self.agenda.stop_listing();
             self.stage = Stage::Groups;

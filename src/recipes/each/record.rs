@@ -103,8 +103,13 @@ impl BatchRecord {
         // All other records are younger than this time and have the same retention, so none of them
         // expires or is pruned before the end.
         if let Some(retention) = plan.retention_ms {
-            let now = self.settings.store.time_of_read(&self.read().await?).await?;
-            plan.ends_at = Some(WallTime::from(now + Duration::from_millis(retention)));
+            let info = self.read().await?;
+            // The time of a read can be that of our own clock, which may be far ahead of the store's.
+            let began = match info.last_modified {
+                Some(acquired) => acquired,
+                None => self.settings.store.time_of_read(&info).await?,
+            };
+            plan.ends_at = Some(WallTime::from(began + Duration::from_millis(retention)));
         }
         run.finish(&plan).await?;
         Ok(plan)
@@ -124,14 +129,14 @@ impl BatchRecord {
         if let Some(end) = plan.ends_at {
             time_left = Some(end.since(self.settings.store.time_of_read(info).await?.into()));
         }
+        if time_left == Some(Duration::ZERO) {
+            return Err(batch_has_ended(&self.settings.prefix));
+        }
 
         let refuse = |problem: &str, hint: &str| {
             let message = format!("the batch {:?} {problem}", self.settings.prefix);
             Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint.to_owned()))
         };
-        if time_left == Some(Duration::ZERO) {
-            return refuse("has ended, because its retention is over", NEW_PREFIX_HINT);
-        }
         // Items in groups and items with keys do not see each other, so all would run again.
         match (plan.groups, self.settings.is_in_groups) {
             (Some(_), false) => refuse("has begun in groups", "add the option for groups"),
@@ -181,6 +186,11 @@ impl Notes {
         let stored = info.payload.as_ref().and_then(|payload| payload.deserialize().ok());
         stored.unwrap_or_default()
     }
+}
+
+pub(super) fn batch_has_ended(prefix: &str) -> Error {
+    let message = format!("the batch {prefix:?} has ended, because its retention is over");
+    Error::new(ErrorKind::InvalidOptions, message).with_hint(NEW_PREFIX_HINT)
 }
 
 fn describe(retention_ms: Option<u64>) -> String {

@@ -21,7 +21,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use leaselock::clock::BootTime;
+use leaselock::clock::{BootTime, WallTime};
 use leaselock::inspect::{LockInfo, LockState};
 use leaselock::once::Start;
 use leaselock::{Error, ErrorKind, Lock, LockGuard, Result};
@@ -30,6 +30,7 @@ use crate::recipes::each::blame::{Blame, Others, PATIENCE};
 pub(super) use crate::recipes::each::groups::layout::{Checkpoint, Layout, group_count};
 use crate::recipes::each::groups::turn::Turn;
 use crate::recipes::each::items::{Index, Items};
+use crate::recipes::each::record::batch_has_ended;
 use crate::recipes::each::run::{Ending, GroupRun, deadlock};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::readable::inspect_readable;
@@ -42,6 +43,8 @@ pub(super) struct Groups {
     settings: Settings,
     items: Items,
     layout: Layout,
+    /// The end of the batch, by the store's clock.
+    ends_at: Option<WallTime>,
 
     /// The unfinished groups that may be free.
     queue: VecDeque<usize>,
@@ -52,6 +55,8 @@ pub(super) struct Groups {
     /// How many groups of the queue the next look reads. It grows while they are all of no use.
     width: usize,
     turn: Option<Turn>,
+    /// The group that we have acquired, until it has passed [`check_date`](Self::check_date).
+    unchecked: Option<usize>,
 
     /// How many free groups in a row a doubtful worker has left to the others.
     spared: usize,
@@ -87,7 +92,12 @@ pub(super) enum Step {
 }
 
 impl Groups {
-    pub(super) fn new(settings: Settings, items: &Items, layout: Layout) -> Self {
+    pub(super) fn new(
+        settings: Settings,
+        items: &Items,
+        layout: Layout,
+        ends_at: Option<WallTime>,
+    ) -> Self {
         // Each worker has an order of its own, or all would race for the same group.
         let mut queue: Vec<_> = layout.groups().collect();
         queue.sort_by_cached_key(|_| settings.store.random().to_bits());
@@ -95,11 +105,13 @@ impl Groups {
             settings,
             items: items.clone(),
             layout,
+            ends_at,
             queue: queue.into(),
             busy: VecDeque::new(),
             held_in_a_row: 0,
             width: 1,
             turn: None,
+            unchecked: None,
             spared: 0,
             found_held_at: None,
             deserted_until: None,
@@ -141,6 +153,12 @@ impl Groups {
     ///
     /// It is cancel safe, since each change of the state follows its request without another `await`.
     pub(super) async fn step(&mut self, blame: &mut Blame, waited: Duration) -> Result<Step> {
+        if let (Some(group), Some(end)) = (self.unchecked, self.ends_at) {
+            self.check_date(group, end).await?;
+            self.unchecked = None;
+            return Ok(Step::Again);
+        }
+
         let may_leave = !self.settings.waits && self.held_in_a_row >= self.busy.len();
         if self.turn.is_some() {
             self.held_in_a_row = 0;
@@ -327,6 +345,7 @@ impl Groups {
             self.count_done(group, &checkpoint);
             let Self { settings, items, layout, .. } = self;
             self.turn = Some(Turn::new(settings, items, layout, group, guard, checkpoint));
+            self.unchecked = Some(group);
         }
         self.queue.retain(|&other| other != group);
         self.busy.retain(|&other| other != group);
@@ -344,6 +363,19 @@ impl Groups {
             run.finish(&()).await?;
         }
         self.lock(group).try_acquire().await
+    }
+
+    /// Fails if the store has dated our acquisition of `group` after the `end` of the batch.
+    ///
+    /// If reads do not tell the store's time, a worker goes by its own clock. One that is behind would take
+    /// a pruned group for a new one, and run all its items again.
+    async fn check_date(&mut self, group: usize, end: WallTime) -> Result<()> {
+        let acquired = self.lock(group).inspect().await?.last_modified;
+        if acquired.is_some_and(|time| WallTime::from(time) >= end) {
+            self.end_turn().await?;
+            return Err(batch_has_ended(&self.settings.prefix));
+        }
+        Ok(())
     }
 
     /// Counts the progress in a `checkpoint` that the store has, and returns whether `group` is finished.

@@ -3,6 +3,7 @@
 use leaselock::LockOptions;
 use leaselock::each::Items;
 use leaselock::prune::PruneOptions;
+use leaselock_test_support::clock::HookedClock;
 use leaselock_test_support::groups::items_of_one_group;
 
 use super::*;
@@ -188,6 +189,43 @@ async fn prune_leaves_the_progress_until_the_retention_is_over() {
     assert!(fleet.inspect().await.has_ended);
     assert_refused(&fleet, options, "has ended").await;
     assert_refused(&fleet, |each| each, "has ended").await;
+}
+
+/// The reads of this store do not tell its time, like those of a caller's own `ObjectStore`.
+#[tokio::test(start_paused = true)]
+async fn wrong_clock_does_not_let_a_pruned_batch_run_again() {
+    const DAY: i64 = 24 * 3600;
+    for (skew_of_first, skew_of_second) in [(DAY, 0), (0, -DAY)] {
+        let fleet = Fleet::new();
+        let runs = RefCell::new(0);
+        let call = async |skew| {
+            let clock = HookedClock::skewed(&fleet.world.clock, skew);
+            let store = fleet.world.process_with_clock(&clock).await;
+            let each = store.each("job").groups(true).retention(48 * HOUR);
+            let work = async |_: &str, _: &_| {
+                *runs.borrow_mut() += 1;
+                Ok::<_, String>(())
+            };
+            fleet.run(each.run(files(1), work)).await
+        };
+        assert!(call(skew_of_first).await.expect("has begun").is_success());
+
+        fleet.world.clock.pass(50 * HOUR).await;
+        let pruner =
+            fleet.world.builder().clock(Arc::new(HookedClock::skewed(&fleet.world.clock, DAY)));
+        let pruner = pruner.conditional_delete(Arc::new(fleet.world.bucket.clone())).open().await;
+        let pruner = pruner.expect("opens");
+        let everything = PruneOptions::new().older_than(HOUR).payloads(true);
+        pruner.prune("", &everything).await.expect("prunes");
+        assert_eq!(pruner.listing("job/").names().count().await, 1, "only the plan stays");
+
+        // The first of these calls may leave an empty group behind.
+        for _ in 0..2 {
+            let error = call(skew_of_second).await.expect_err("has ended");
+            assert!(error.to_string().contains("has ended"), "{error}");
+        }
+        assert_eq!(runs.take(), 1);
+    }
 }
 
 /// Asserts that a worker and a dry run with these options fail with an error that has these `words`.

@@ -26,6 +26,24 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "batch-ends-by-first-host",
+        mistake: "the end of a batch comes from the clock of its first worker",
+        caught_by: Rust(
+            "it",
+            "primitives::each::groups::wrong_clock_does_not_let_a_pruned_batch_run_again",
+        ),
+        edits: &[replace("src/recipes/each/record.rs", "info.last_modified", "None")],
+    },
+    Mutant {
+        name: "pruned-group-run-again",
+        mistake: "a worker whose clock is behind runs a group after the end of its batch",
+        caught_by: Rust(
+            "it",
+            "primitives::each::groups::wrong_clock_does_not_let_a_pruned_batch_run_again",
+        ),
+        edits: &[replace("src/recipes/each/groups/mod.rs", "WallTime::from(time) >= end", "false")],
+    },
+    Mutant {
         name: "stale-key-counted",
         mistake: "an item that has succeeded in its group is also shown as failed",
         caught_by: Rust(
