@@ -177,6 +177,13 @@ impl Checker {
             });
         }
         let (call, ticket) = (self.call_on(lock, &lease.owner), lease.ticket_id());
+        // A break with `now` ends the ticket of a holder that may be alive. Until that ticket is deleted,
+        // others can admit it again, and its owner trusts it "until its next renewal" (protocol.md).
+        let was_freed =
+            |earlier: &Acquisition| earlier.ticket == ticket && earlier.excused.is_some();
+        let is_forced_out = ticket.is_some_and(|ticket| self.tickets.is_over(ticket))
+            && self.locks[lock].acquisitions.values().any(was_freed);
+
         let tracked = &mut self.locks[lock];
         tracked.highest = highest.max(token);
         let handoff = HandoffGroup::of(&lease.owner).map(|group| HandoffLease::new(group, token));
@@ -186,7 +193,7 @@ impl Checker {
             left: None,
             ended: None,
             call,
-            excused: None,
+            excused: is_forced_out.then_some(now),
             token,
             ticket,
             is_admitted: lease.ticket.is_some(),
