@@ -119,7 +119,7 @@ impl Checker {
         let Some((record, written)) = self.batch.records.get(name) else { return false };
         let Some(holder) = record.holders.first() else { return false };
 
-        // These are the two conditions of the store-clock rule in protocol.md.
+        // These are the two ages in the store-clock rule in protocol.md.
         let wait = holder.ttl + EXPIRY_MARGIN;
         let modified = self.store_clock.wall(*written);
         let is_old_by_store = self.store_clock.wall(inspection.began) > modified.plus(wait);

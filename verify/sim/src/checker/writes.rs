@@ -177,12 +177,14 @@ impl Checker {
             });
         }
         let (call, ticket) = (self.call_on(lock, &lease.owner), lease.ticket_id());
-        // A break with `now` ends the ticket of a holder that may be alive. Until that ticket is deleted,
-        // others can admit it again, and its owner trusts it "until its next renewal" (protocol.md).
-        let was_freed =
-            |earlier: &Acquisition| earlier.ticket == ticket && earlier.excused.is_some();
-        let is_forced_out = ticket.is_some_and(|ticket| self.tickets.is_over(ticket))
-            && self.locks[lock].acquisitions.values().any(was_freed);
+        // A break with `now` ends the ticket of a holder that may be alive. Others can still admit that
+        // ticket again, and its owner trusts it "until its next renewal" (protocol.md). So the new entry
+        // inherits the excuse of the old one.
+        let mut excused = None;
+        if ticket.is_some_and(|ticket| self.tickets.is_over(ticket)) {
+            let earlier = self.locks[lock].acquisitions.values().filter(|it| it.ticket == ticket);
+            excused = earlier.filter_map(|it| it.excused).max();
+        }
 
         let tracked = &mut self.locks[lock];
         tracked.highest = highest.max(token);
@@ -193,7 +195,7 @@ impl Checker {
             left: None,
             ended: None,
             call,
-            excused: is_forced_out.then_some(now),
+            excused,
             token,
             ticket,
             is_admitted: lease.ticket.is_some(),
