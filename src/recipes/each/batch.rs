@@ -14,6 +14,7 @@ use leaselock::{ErrorKind, FencingToken, Result};
 
 use crate::recipes::each::agenda::{Agenda, Finding, ListedWrite, Step};
 use crate::recipes::each::blame::{Blame, Others, Past, Verdict};
+use crate::recipes::each::end::check_date;
 use crate::recipes::each::groups::{self, Groups, Layout};
 use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::record::{BatchRecord, Notes, Plan};
@@ -501,6 +502,14 @@ impl Batch {
                 return Ok(None);
             }
             Ok(Tried::Started(Start::Run(run))) => {
+                // An item leaves its group by a failure. If its key knows of none, it may have been pruned.
+                if run.attempt() == 1
+                    && let Some(end) = self.lifetime.and_then(|known| known.plan.ends_at)
+                    && let Err(error) = check_date(&self.settings, run.guard().name(), end).await
+                {
+                    let _ = run.release_unused().await;
+                    return Err(error);
+                }
                 claim = Some(self.on_started(index, run));
                 Finding::Claimed
             }

@@ -11,6 +11,7 @@
 mod agenda;
 mod batch;
 mod blame;
+mod end;
 mod groups;
 mod inspect;
 mod items;

@@ -14,9 +14,10 @@ use leaselock::once::{Once, Start};
 use leaselock::{Error, ErrorKind, Lock, LockGuard, LockOptions, Payload, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::recipes::each::end::batch_has_ended;
 use crate::recipes::each::groups::group_count;
 use crate::recipes::each::items::Items;
-use crate::recipes::each::names::{NEW_PREFIX_HINT, batch_key};
+use crate::recipes::each::names::batch_key;
 use crate::recipes::each::settings::Settings;
 use crate::recipes::readable::inspect_readable;
 
@@ -186,11 +187,6 @@ impl Notes {
         let stored = info.payload.as_ref().and_then(|payload| payload.deserialize().ok());
         stored.unwrap_or_default()
     }
-}
-
-pub(super) fn batch_has_ended(prefix: &str) -> Error {
-    let message = format!("the batch {prefix:?} has ended, because its retention is over");
-    Error::new(ErrorKind::InvalidOptions, message).with_hint(NEW_PREFIX_HINT)
 }
 
 fn describe(retention_ms: Option<u64>) -> String {

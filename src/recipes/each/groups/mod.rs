@@ -27,10 +27,10 @@ use leaselock::once::Start;
 use leaselock::{Error, ErrorKind, Lock, LockGuard, Result};
 
 use crate::recipes::each::blame::{Blame, Others, PATIENCE};
+use crate::recipes::each::end::check_date;
 pub(super) use crate::recipes::each::groups::layout::{Checkpoint, Layout, group_count};
 use crate::recipes::each::groups::turn::Turn;
 use crate::recipes::each::items::{Index, Items};
-use crate::recipes::each::record::batch_has_ended;
 use crate::recipes::each::run::{Ending, GroupRun, deadlock};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::readable::inspect_readable;
@@ -55,7 +55,7 @@ pub(super) struct Groups {
     /// How many groups of the queue the next look reads. It grows while they are all of no use.
     width: usize,
     turn: Option<Turn>,
-    /// The group that we have acquired, until it has passed [`check_date`](Self::check_date).
+    /// The group that we have acquired, until it has passed [`check_date`].
     unchecked: Option<usize>,
 
     /// How many free groups in a row a doubtful worker has left to the others.
@@ -154,7 +154,11 @@ impl Groups {
     /// It is cancel safe, since each change of the state follows its request without another `await`.
     pub(super) async fn step(&mut self, blame: &mut Blame, waited: Duration) -> Result<Step> {
         if let (Some(group), Some(end)) = (self.unchecked, self.ends_at) {
-            self.check_date(group, end).await?;
+            let checked = check_date(&self.settings, &self.layout.key(group), end).await;
+            if checked.as_ref().is_err_and(|error| error.kind() == ErrorKind::InvalidOptions) {
+                self.end_turn().await?;
+            }
+            checked?;
             self.unchecked = None;
             return Ok(Step::Again);
         }
@@ -363,19 +367,6 @@ impl Groups {
             run.finish(&()).await?;
         }
         self.lock(group).try_acquire().await
-    }
-
-    /// Fails if the store has dated our acquisition of `group` after the `end` of the batch.
-    ///
-    /// If reads do not tell the store's time, a worker goes by its own clock. One that is behind would take
-    /// a pruned group for a new one, and run all its items again.
-    async fn check_date(&mut self, group: usize, end: WallTime) -> Result<()> {
-        let acquired = self.lock(group).inspect().await?.last_modified;
-        if acquired.is_some_and(|time| WallTime::from(time) >= end) {
-            self.end_turn().await?;
-            return Err(batch_has_ended(&self.settings.prefix));
-        }
-        Ok(())
     }
 
     /// Counts the progress in a `checkpoint` that the store has, and returns whether `group` is finished.

@@ -195,36 +195,38 @@ async fn prune_leaves_the_progress_until_the_retention_is_over() {
 #[tokio::test(start_paused = true)]
 async fn wrong_clock_does_not_let_a_pruned_batch_run_again() {
     const DAY: i64 = 24 * 3600;
-    for (skew_of_first, skew_of_second) in [(DAY, 0), (0, -DAY)] {
+    // A failure moves the item to a key. In that case we prune the key, and keep the group.
+    for (skew_of_first, skew_of_second, failures) in [(DAY, 0, 0), (0, -DAY, 0), (0, -DAY, 1)] {
         let fleet = Fleet::new();
         let runs = RefCell::new(0);
         let call = async |skew| {
             let clock = HookedClock::skewed(&fleet.world.clock, skew);
             let store = fleet.world.process_with_clock(&clock).await;
-            let each = store.each("job").groups(true).retention(48 * HOUR);
+            let each = store.each("job").groups(true).retention(48 * HOUR).max_attempts(3);
             let work = async |_: &str, _: &_| {
                 *runs.borrow_mut() += 1;
-                Ok::<_, String>(())
+                if *runs.borrow() <= failures { Err("bad input") } else { Ok(()) }
             };
             fleet.run(each.run(files(1), work)).await
         };
         assert!(call(skew_of_first).await.expect("has begun").is_success());
 
         fleet.world.clock.pass(50 * HOUR).await;
+        // A result only expires if the pruner's clock has passed the date of its writer too.
         let pruner =
             fleet.world.builder().clock(Arc::new(HookedClock::skewed(&fleet.world.clock, DAY)));
         let pruner = pruner.conditional_delete(Arc::new(fleet.world.bucket.clone())).open().await;
         let pruner = pruner.expect("opens");
-        let everything = PruneOptions::new().older_than(HOUR).payloads(true);
+        let everything = PruneOptions::new().older_than(HOUR).payloads(failures == 0);
         pruner.prune("", &everything).await.expect("prunes");
-        assert_eq!(pruner.listing("job/").names().count().await, 1, "only the plan stays");
+        assert_eq!(pruner.listing("job/").names().count().await, 1 + failures);
 
-        // The first of these calls may leave an empty group behind.
+        // The first of these calls may leave an empty record behind.
         for _ in 0..2 {
             let error = call(skew_of_second).await.expect_err("has ended");
             assert!(error.to_string().contains("has ended"), "{error}");
         }
-        assert_eq!(runs.take(), 1);
+        assert_eq!(runs.take(), 1 + failures);
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "primitives::each::groups::wrong_clock_does_not_let_a_pruned_batch_run_again",
         ),
-        edits: &[replace("src/recipes/each/groups/mod.rs", "WallTime::from(time) >= end", "false")],
+        edits: &[replace("src/recipes/each/end.rs", "WallTime::from(time) >= end", "false")],
     },
     Mutant {
         name: "stale-key-counted",
