@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use leaselock::HolderId;
-use proto::record::{HolderEntry, Ticket};
+use proto::record::HolderEntry;
 
 use super::Checker;
 use super::guards::trusts;
@@ -228,12 +228,7 @@ impl Checker {
 
             if is_dead || is_unused || self.tickets.has_expired(id) {
                 // While listings tell its age, nobody need watch it until it has been admitted.
-                // Without dates in the answers, ages count up to the latest write in a listing. A waiter
-                // renews its ticket after a third of its TTL, with a tenth of jitter.
-                let between_renewals = (Ticket::MAX_WAITING_TTL / 3).mul_f64(1.1);
-                let lag = if self.answers_have_dates { Duration::ZERO } else { between_renewals };
-                let looks_alive_until =
-                    renewal.applied + slow(takeover_delay(ttl) + MARGIN + lag) + step;
+                let looks_alive_until = renewal.applied + slow(takeover_delay(ttl) + MARGIN) + step;
                 let admitted = tracked.served.filter(|at| *at <= looks_alive_until);
                 let mut watched_from = renewal.applied.max(vacancy.since);
                 if self.listings_tell_ages
