@@ -23,9 +23,6 @@ use crate::plan::items::{BATCH_RECORD, GROUPS, ITEMS};
 /// "The times that a bucket reports can be that far behind" (docs/reference/bounds.md).
 pub(super) const CLOCK_LAG: Duration = Duration::from_secs(4);
 
-/// How far the host of the store that dates an object can be ahead of the store's clock.
-const DATE_SKEW: Duration = Duration::from_secs(1);
-
 impl Checker {
     // The records.
 
@@ -97,7 +94,7 @@ impl Checker {
         {
             let first_call = self.store_clock.wall(self.batch.calls[0].began);
             let earliest = first_call.plus(retention).minus(CLOCK_LAG);
-            let latest = self.store_clock.wall(now).plus(retention + DATE_SKEW);
+            let latest = self.store_clock.wall(now).plus(retention + self.date_skew);
             let end = plan.and_then(|plan| plan.ends_at);
             if !end.is_some_and(|end| (earliest..=latest).contains(&end)) {
                 self.violate(now, "a batch in groups ends with its retention", || {
@@ -267,7 +264,7 @@ impl Checker {
     pub(super) fn may_know_of_end(&self, at: Time, process: usize, hosts: &[Host]) -> bool {
         let Some(end) = self.batch.plan.and_then(|plan| plan.ends_at) else { return false };
         let by_host = hosts[process].clock.wall(at) >= end || hosts[process].disturbed_at.is_some();
-        let by_store = self.store_clock.wall(at).plus(DATE_SKEW) >= end;
+        let by_store = self.store_clock.wall(at).plus(self.date_skew) >= end;
         by_store || (!self.batch.knows_time[process] && by_host)
     }
 
