@@ -116,13 +116,15 @@ impl WriteBatch {
         Some(&mut self.contents.as_mut()?.record)
     }
 
-    /// The record so far, if a mutation has added or removed a holder. Such a write is the occasion
-    /// to admit waiters too.
+    /// The record so far, if a mutation has added or removed a holder of ours. Such a write is the
+    /// occasion to admit waiters too.
+    ///
+    /// [`Mutation::RemoveExpired`] is none, because the first waiter has just failed to act, and may be
+    /// dead. Its ticket can soon be passed over, but an entry might have to be watched for another TTL.
     pub(super) fn record_with_new_holders(&mut self) -> Option<&mut Record> {
         let contents = self.contents.as_mut()?;
         let changes_holders = |(_, mutation): &(HolderId, Mutation)| {
-            use Mutation::{Acquire, Cleanup, Release, RemoveExpired};
-            matches!(mutation, Acquire | Release | Cleanup | RemoveExpired)
+            matches!(mutation, Mutation::Acquire | Mutation::Release | Mutation::Cleanup)
         };
         if contents.mutations.iter().any(changes_holders) {
             Some(&mut contents.record)

@@ -1158,6 +1158,50 @@ fn waiter_for_a_free_lock_lists_again_once_the_ticket_ahead_may_look_expired() {
 }
 
 #[test]
+fn waiter_that_removes_an_expired_holder_does_not_admit_the_silent_one_ahead() {
+    let ahead = earlier_ticket(60);
+    let mut record = held_by_a_writer();
+    record.wanted_since = Some(ahead.since);
+    let mut talk = Conversation::new();
+    talk.begin(fair_request(Mode::Exclusive));
+    talk.expect_read_and_return(&record);
+    // The holder's time runs out before the listing, which is therefore recent at the removal.
+    talk.pass(TTL * 2);
+    let own = talk.expect_ticket_and_create();
+    talk.expect_listing_and_return(&[ahead, own]);
+    talk.expect_read();
+    talk.respond(talk.not_modified());
+
+    let written = talk.expect_write_and_apply();
+
+    assert!(written.holders.is_empty(), "{written:?}");
+    assert_eq!(written.wanted_since, record.wanted_since);
+}
+
+#[test]
+fn ticket_has_the_time_of_its_waiters_earlier_sign_although_the_stores_time_has_shifted() {
+    let FirstWaiter { mut talk, ticket, record, .. } = FirstWaiter::new(Mode::Exclusive, &[]);
+    let date = talk.now.wall.plus(SECOND * 10);
+    let store_time = StoreTimeBounds::from_date(date, SECOND, talk.now.boot, talk.now.boot);
+
+    // The waiter loses its ticket.
+    talk.env.tickets.remove(&ticket.id);
+    let new_ticket = loop {
+        match talk.next_action() {
+            Some(Action::OpenTicket(ticket)) => break ticket,
+            Some(Action::CloseTicket { .. }) => {}
+            Some(Action::Read { .. }) => {
+                let read = Read { now: Some(store_time), ..*talk.read_of(&record) };
+                talk.respond(Response::Read(Ok(read.into())));
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+
+    assert_eq!(Some(new_ticket.since), record.wanted_since);
+}
+
+#[test]
 fn priority_ticket_that_a_release_has_seen_makes_the_next_acquisition_list() {
     let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
     waiter.admit_with(&[]);

@@ -52,7 +52,7 @@ use crate::machine::io::{AcquireRequest, Event, Role, TicketState, Wait};
 use crate::machine::leases::{HeldLease, is_same_config};
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
-use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, longest_pause_with, ticket_time};
+use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, longest_pause_with};
 use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
 use crate::record::{Kind, Record};
@@ -161,7 +161,7 @@ impl Acquirers {
             None => acquire.keeps_its_place() && record.entry(acquire.id()).is_none(),
         };
         let first = self.pending.iter().find(is_unlisted)?;
-        Some(ticket_time(first.request().since.wall, snapshot, cx))
+        Some(first.waiter().since(first.request(), snapshot, cx))
     }
 
     /// Whether one of them has sent its id in a write, so that the record may
@@ -257,6 +257,7 @@ impl Acquirers {
     ) -> Option<Cleanup> {
         let acquire = self.pending.remove(index);
         let failures = acquire.failures();
+        let waiter = acquire.waiter().restarted();
         let Withdrawn { op, mut request, mut cleanup } = acquire.withdraw(queue, cx.now.boot);
 
         request.id = request.id.next_incarnation(cx.env.rng().bits());
@@ -265,6 +266,7 @@ impl Acquirers {
         self.pending[index].continue_streak(failures);
 
         // It still waits since the same time, so its sign in the record stays true.
+        *self.pending[index].waiter_mut().0 = waiter;
         if let Some(cleanup) = &mut cleanup {
             cleanup.forget_sign();
         }

@@ -26,4 +26,4 @@ pub(super) use crate::machine::queueing::poll::{Outlook, PollSchedule, longest_p
 pub(super) use crate::machine::queueing::priority::{Priority, Writer};
 pub(super) use crate::machine::queueing::queue::Queue;
 pub(super) use crate::machine::queueing::tickets::{OwnTickets, TicketEnd};
-pub(super) use crate::machine::queueing::waiter::{Waiter, ticket_time};
+pub(super) use crate::machine::queueing::waiter::Waiter;

@@ -106,6 +106,22 @@ impl Waiter {
         self.ticket = ticket;
     }
 
+    /// The time for its next ticket or sign.
+    ///
+    /// Each response corrects a wrong clock a little differently. So the time of a sign is kept, or the
+    /// waiter would take that sign for another's, and leave it in the record.
+    pub(in crate::machine) fn since(
+        &self,
+        request: &AcquireRequest,
+        snapshot: &Snapshot,
+        cx: &Context<'_>,
+    ) -> WallTime {
+        match self.mark {
+            Some((since, _)) => within_listings(since, snapshot),
+            None => ticket_time(request.since.wall, snapshot, cx),
+        }
+    }
+
     /// Whether it cannot go on without a listing or its ticket. Their failure is then its own.
     pub(in crate::machine) fn awaits_queue(&self) -> bool {
         self.awaits_queue
@@ -216,6 +232,11 @@ impl Waiter {
         self.mark = Some((since, now));
     }
 
+    /// The waiter that goes on under a new id. It knows only the sign that this one has written.
+    pub(in crate::machine) fn restarted(&self) -> Self {
+        Self { mark: self.mark, ..Self::default() }
+    }
+
     /// Until when a newcomer that cannot use the queue should leave a free lock to the waiter whose
     /// sign is in the record. Where nobody may list, a process that acquires again right after each
     /// release would otherwise keep the lock for ever (hazard H29).
@@ -246,14 +267,13 @@ impl Waiter {
     }
 }
 
-/// The time for a ticket whose wait began at `since` by our wall clock. It is not before the start of
-/// the queue's listings, or nobody would see the ticket.
-pub(in crate::machine) fn ticket_time(
-    since: WallTime,
-    snapshot: &Snapshot,
-    cx: &Context<'_>,
-) -> WallTime {
-    let since = corrected(since, snapshot, cx);
+/// The time for a ticket whose wait began at `since` by our wall clock.
+pub(super) fn ticket_time(since: WallTime, snapshot: &Snapshot, cx: &Context<'_>) -> WallTime {
+    within_listings(corrected(since, snapshot, cx), snapshot)
+}
+
+/// Moves `since` up to the start of the queue's listings, before which nobody would see a ticket.
+fn within_listings(since: WallTime, snapshot: &Snapshot) -> WallTime {
     let start = snapshot.record().and_then(|record| record.queue_from);
     start.map_or(since, |start| since.max(start))
 }

@@ -11,7 +11,7 @@ use super::{Decider, Earlier, Next};
 use crate::machine::batch::Mutation;
 use crate::machine::context::{Context, NEVER};
 use crate::machine::io::{Query, Role, TicketLiveness, TicketState};
-use crate::machine::queueing::{Outlook, Waiter, longest_pause_with, ticket_time};
+use crate::machine::queueing::{Outlook, Waiter, longest_pause_with};
 use crate::protocol::admission::queue::{
     CONFLICTS_BEFORE_PRIORITY, ListedTicket, MAX_OWN_LEASES, MAX_UNLISTED_TURNS, first_overtaken,
     hold_under, is_crowded, ticket_ttl, use_turn,
@@ -557,12 +557,10 @@ impl Decider<'_> {
 
     /// Its place in the queue, or the place that a ticket would give it.
     fn place(&self, cx: &Context<'_>) -> (WallTime, HolderId) {
-        match self.acquire.waiter().ticket() {
+        let waiter = self.acquire.waiter();
+        match waiter.ticket() {
             Some(ticket) => ticket.place(),
-            None => {
-                let since = self.acquire.request().since.wall;
-                (ticket_time(since, self.view.snapshot, cx), HolderId::LAST)
-            }
+            None => (waiter.since(self.acquire.request(), self.view.snapshot, cx), HolderId::LAST),
         }
     }
 
