@@ -119,8 +119,8 @@ impl WriteBatch {
     /// The record so far, if a mutation has added or removed a holder of ours. Such a write is the
     /// occasion to admit waiters too.
     ///
-    /// [`Mutation::RemoveExpired`] is none, because the first waiter has just failed to act, and may be
-    /// dead. Its ticket can soon be passed over, but an entry might have to be watched for another TTL.
+    /// [`Mutation::RemoveExpired`] admits nobody, because the first waiter has just failed to act, and may
+    /// be dead. Its ticket can soon be passed over, but an entry might have to be watched for another TTL.
     pub(super) fn record_with_new_holders(&mut self) -> Option<&mut Record> {
         let contents = self.contents.as_mut()?;
         let changes_holders = |(_, mutation): &(HolderId, Mutation)| {

@@ -1160,27 +1160,30 @@ fn waiter_for_a_free_lock_lists_again_once_the_ticket_ahead_may_look_expired() {
 #[test]
 fn waiter_that_removes_an_expired_holder_does_not_admit_the_silent_one_ahead() {
     let ahead = earlier_ticket(60);
-    let mut record = held_by_a_writer();
-    record.wanted_since = Some(ahead.since);
     let mut talk = Conversation::new();
     talk.begin(fair_request(Mode::Exclusive));
-    talk.expect_read_and_return(&record);
+    talk.expect_read_and_return(&held_by_a_writer());
     // The holder's time runs out before the listing, which is therefore recent at the removal.
     talk.pass(TTL * 2);
     let own = talk.expect_ticket_and_create();
-    talk.expect_listing_and_return(&[ahead, own]);
+    talk.expect_listing_and_return(&[ahead.clone(), own]);
     talk.expect_read();
     talk.respond(talk.not_modified());
 
     let written = talk.expect_write_and_apply();
 
     assert!(written.holders.is_empty(), "{written:?}");
-    assert_eq!(written.wanted_since, record.wanted_since);
+    assert_eq!(written.wanted_since, Some(ahead.since));
 }
 
 #[test]
-fn ticket_has_the_time_of_its_waiters_earlier_sign_although_the_stores_time_has_shifted() {
-    let FirstWaiter { mut talk, ticket, record, .. } = FirstWaiter::new(Mode::Exclusive, &[]);
+fn new_ticket_keeps_the_time_of_the_lost_one_although_the_stores_time_has_shifted() {
+    let mut talk = Conversation::new();
+    talk.begin(fair_request(Mode::Exclusive));
+    let record = held_by_a_writer();
+    talk.expect_read_and_return(&record);
+    let ticket = talk.expect_ticket_and_create();
+    talk.expect_listing_and_return(&[earlier_ticket(60), ticket.clone()]);
     let date = talk.now.wall.plus(SECOND * 10);
     let store_time = StoreTimeBounds::from_date(date, SECOND, talk.now.boot, talk.now.boot);
 
@@ -1198,7 +1201,7 @@ fn ticket_has_the_time_of_its_waiters_earlier_sign_although_the_stores_time_has_
         }
     };
 
-    assert_eq!(Some(new_ticket.since), record.wanted_since);
+    assert_eq!(new_ticket.since, ticket.since);
 }
 
 #[test]

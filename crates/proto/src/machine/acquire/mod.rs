@@ -161,7 +161,7 @@ impl Acquirers {
             None => acquire.keeps_its_place() && record.entry(acquire.id()).is_none(),
         };
         let first = self.pending.iter().find(is_unlisted)?;
-        Some(first.waiter().since(first.request(), snapshot, cx))
+        Some(first.waiter().next_since(first.request(), snapshot, cx))
     }
 
     /// Whether one of them has sent its id in a write, so that the record may
@@ -257,7 +257,7 @@ impl Acquirers {
     ) -> Option<Cleanup> {
         let acquire = self.pending.remove(index);
         let failures = acquire.failures();
-        let waiter = acquire.waiter().restarted();
+        let mark = acquire.waiter().mark();
         let Withdrawn { op, mut request, mut cleanup } = acquire.withdraw(queue, cx.now.boot);
 
         request.id = request.id.next_incarnation(cx.env.rng().bits());
@@ -266,7 +266,8 @@ impl Acquirers {
         self.pending[index].continue_streak(failures);
 
         // It still waits since the same time, so its sign in the record stays true.
-        *self.pending[index].waiter_mut().0 = waiter;
+        let (waiter, _) = self.pending[index].waiter_mut();
+        waiter.inherit_mark(mark);
         if let Some(cleanup) = &mut cleanup {
             cleanup.forget_sign();
         }

@@ -44,8 +44,10 @@ pub(in crate::machine) struct Waiter {
     first_ahead: Option<Box<[HolderId]>>,
     /// The last holder in another process that it has seen.
     remote_holder: Option<HolderId>,
-    /// The time that it last tried to write into the record as a sign that it waits, and when.
-    mark: Option<(WallTime, BootTime)>,
+    /// The start of its wait, as its latest ticket or sign gives it.
+    since: Option<WallTime>,
+    /// When it last tried to write the sign that it waits into the record.
+    marked_at: Option<BootTime>,
 }
 
 // Joining the queue.
@@ -103,21 +105,24 @@ impl Waiter {
     }
 
     pub(in crate::machine) fn set_ticket(&mut self, ticket: Option<Ticket>) {
+        if let Some(ticket) = &ticket {
+            self.since = Some(ticket.since);
+        }
         self.ticket = ticket;
     }
 
     /// The time for its next ticket or sign.
     ///
-    /// Each response corrects a wrong clock a little differently. So the time of a sign is kept, or the
-    /// waiter would take that sign for another's, and leave it in the record.
-    pub(in crate::machine) fn since(
+    /// Each response corrects a wrong clock a little differently. So a waiter keeps the time that it has
+    /// used before, or it would take its own sign for another's, and leave it in the record.
+    pub(in crate::machine) fn next_since(
         &self,
         request: &AcquireRequest,
         snapshot: &Snapshot,
         cx: &Context<'_>,
     ) -> WallTime {
-        match self.mark {
-            Some((since, _)) => within_listings(since, snapshot),
+        match self.since {
+            Some(since) => within_listings(since, snapshot),
             None => ticket_time(request.since.wall, snapshot, cx),
         }
     }
@@ -219,22 +224,22 @@ impl Waiter {
         snapshot: &Snapshot,
         polled_at: BootTime,
     ) -> bool {
-        let marked_at = self.mark.map(|(_, at)| at);
         if self.ticket.is_some() {
-            return marked_at.is_none_or(|at| at < polled_at);
+            return self.marked_at.is_none_or(|at| at < polled_at);
         }
-        let since = marked_at.unwrap_or(request.since.boot);
+        let since = self.marked_at.unwrap_or(request.since.boot);
         snapshot.last_seen().since(since) >= request.config.ttl / 2
     }
 
     /// Notes that `since` is about to be written as the sign, whether or not that will succeed.
     pub(in crate::machine) fn on_marked(&mut self, since: WallTime, now: BootTime) {
-        self.mark = Some((since, now));
+        self.since = Some(since);
+        self.marked_at = Some(now);
     }
 
-    /// The waiter that goes on under a new id. It knows only the sign that this one has written.
-    pub(in crate::machine) fn restarted(&self) -> Self {
-        Self { mark: self.mark, ..Self::default() }
+    /// Takes over the [`mark`](Self::mark) that the acquisition had before it got a new id.
+    pub(in crate::machine) fn inherit_mark(&mut self, mark: Option<WallTime>) {
+        self.since = mark;
     }
 
     /// Until when a newcomer that cannot use the queue should leave a free lock to the waiter whose
@@ -248,7 +253,7 @@ impl Waiter {
         let record = snapshot.record()?;
         // If we have waited ourselves, the sign may be our own, and two waiters must not yield to each
         // other.
-        let is_newcomer = self.remote_holder.is_none() && self.mark.is_none();
+        let is_newcomer = self.remote_holder.is_none() && self.marked_at.is_none();
         if !is_newcomer || record.wanted_since.is_none() || !record.holders.is_empty() {
             return None;
         }
@@ -263,7 +268,7 @@ impl Waiter {
     /// The value of the sign if it stands for this waiter. Others may have written it for its
     /// ticket.
     pub(in crate::machine) fn mark(&self) -> Option<WallTime> {
-        self.ticket.as_ref().map(|ticket| ticket.since).or(self.mark.map(|(since, _)| since))
+        self.since
     }
 }
 
@@ -347,6 +352,17 @@ mod tests {
         waiter.on_marked(START.wall, START.boot);
         assert!(!may_mark(&waiter, Duration::ZERO));
         assert!(may_mark(&waiter, Duration::from_millis(5)));
+    }
+
+    #[test]
+    fn ticket_gets_the_time_of_an_earlier_sign() {
+        let sign = START.wall.plus(TTL);
+        let mut waiter = Waiter::default();
+        waiter.on_marked(sign, START.boot);
+
+        let mut env = TestEnv::new();
+        let cx = Context::new(later(TTL), &mut env);
+        assert_eq!(waiter.next_since(&request(1, Wait::Forever), &polled_after(TTL), &cx), sign);
     }
 
     #[test]

@@ -560,7 +560,9 @@ impl Decider<'_> {
         let waiter = self.acquire.waiter();
         match waiter.ticket() {
             Some(ticket) => ticket.place(),
-            None => (waiter.since(self.acquire.request(), self.view.snapshot, cx), HolderId::LAST),
+            None => {
+                (waiter.next_since(self.acquire.request(), self.view.snapshot, cx), HolderId::LAST)
+            }
         }
     }
 

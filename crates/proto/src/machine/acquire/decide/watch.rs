@@ -29,7 +29,7 @@ impl Decider<'_> {
     ) -> Option<Next> {
         let in_its_way = self.view.snapshot.record().filter(|record| self.keeps_out(record, head));
 
-        if let Some(next) = in_its_way.and_then(|record| self.remove_expired(record, cx)) {
+        if let Some(next) = in_its_way.and_then(|record| self.remove_expired(record, head, cx)) {
             return Some(next);
         }
         self.watch_tickets(ticket, in_its_way, cx)
@@ -53,8 +53,13 @@ impl Decider<'_> {
         !alive.holders.is_empty() && !has_room
     }
 
-    /// Removes the holders whose own leases have expired, if the first waiter has not done so.
-    fn remove_expired(&mut self, record: &Record, cx: &mut Context<'_>) -> Option<Next> {
+    /// Removes the holders whose own leases have expired, if the first waiter, `head`, has not done so.
+    fn remove_expired(
+        &mut self,
+        record: &Record,
+        head: &Ticket,
+        cx: &mut Context<'_>,
+    ) -> Option<Next> {
         let snapshot = self.view.snapshot;
         let expiry_of = |entry: &HolderEntry| -> Option<BootTime> {
             Some(snapshot.unchanged_since(entry)?.plus(takeover_delay(entry.own_ttl()?)))
@@ -70,8 +75,13 @@ impl Decider<'_> {
         }
 
         let no_tickets = TicketStatuses::new();
-        let (record, rule) =
+        let (mut record, rule) =
             without_expired(record, &snapshot.evidence(cx.now, None, &no_tickets))?;
+        // The first waiter may have died before it left its sign, and newcomers would then pass us all.
+        if !head.has_priority() {
+            record.wanted_since.get_or_insert(head.since);
+        }
+
         let request = self.acquire.request();
         let deadline = cx.after(request.config.request_timeout);
         self.batch.push(record.into(), request.id, Mutation::RemoveExpired, deadline);
