@@ -92,7 +92,8 @@ impl Checker {
         // later time.
         let is_same =
             lease.zip(record.holders.first()).is_some_and(|(old, new)| old.is_same_write(new));
-        if owner == process {
+        // The mark of a break is no renewal, even if the operator works in the owner's process.
+        if owner == process && (is_operators || !operator) {
             tracked.renewed = now;
         }
         if is_open && !is_same {
