@@ -263,7 +263,9 @@ impl Checker {
             return self.needs_priority(now, tracked);
         }
         let mut holders = self.locks[tracked.lock].record.iter().flat_map(|record| &record.holders);
-        if holders.any(|lease| lease.ticket_id() == Some(tracked.ticket.id)) {
+        if holders.any(|lease| lease.ticket_id() == Some(tracked.ticket.id))
+            || self.has_guard_of_deleted_record(tracked)
+        {
             return true;
         }
         let is_pending = |call: &TrackedCall| {
@@ -278,6 +280,15 @@ impl Checker {
         }
     }
 
+    /// Whether a guard is under the ticket, and has yet to learn that a person has deleted its record.
+    fn has_guard_of_deleted_record(&self, tracked: &TrackedTicket) -> bool {
+        let lock = &self.locks[tracked.lock];
+        let guards = self.guards.iter().filter(|guard| guard.lock == tracked.lock && !guard.over);
+        guards.filter_map(|guard| lock.acquisitions.get(&guard.id)).any(|acquisition| {
+            acquisition.ticket == Some(tracked.ticket.id) && lock.was_deleted_with(acquisition)
+        })
+    }
+
     /// Whether its process has no excuse for letting the ticket expire. It has one if its requests
     /// may have failed, or if a lease under the ticket was lost, whose work may still be running.
     fn must_be_deleted(&self, tracked: &TrackedTicket, host: &Host) -> bool {
@@ -288,7 +299,7 @@ impl Checker {
                 .call
                 .is_some_and(|call| self.calls[call].limited || self.calls[call].with.is_some());
             // The holder of a record that a person has deleted works on until its next renewal.
-            let is_deleted = lock.deleted.is_some() && acquisition.left == lock.deleted;
+            let is_deleted = lock.was_deleted_with(acquisition);
             let may_be_lost = is_limited || is_deleted || self.tickets.is_marked(*entry);
             acquisition.ticket == Some(id) && may_be_lost
         });

@@ -79,6 +79,11 @@ impl TrackedLock {
             races: BTreeMap::new(),
         }
     }
+
+    /// Whether `acquisition` was in the record at its last deletion.
+    pub(crate) fn was_deleted_with(&self, acquisition: &Acquisition) -> bool {
+        self.deleted.is_some() && acquisition.left == self.deleted
+    }
 }
 
 /// One acquisition, as the store has seen it.
