@@ -9,7 +9,7 @@ use std::time::Duration;
 use leaselock::clock::Clock;
 use leaselock::{ErrorKind, LockGuard, ReleaseOutcome};
 use leaselock_test_support::bucket::FailKind;
-use leaselock_test_support::clock::{HookedClock, ManualClock};
+use leaselock_test_support::clock::HookedClock;
 use leaselock_test_support::world::World;
 
 use crate::crowd::under_ticket;
@@ -109,7 +109,7 @@ async fn open_times_out_on_a_hanging_credentials_file() {
     let directory = tempfile::tempdir().expect("is made");
     let pipe = directory.path().join("key.json");
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RUSR).expect("is made");
-    let clock = ManualClock::new();
+    let clock = leaselock_test_support::clock::ManualClock::new();
     let opening = leaselock::Store::builder("gs://bucket")
         .option("google_service_account", pipe.to_str().expect("is text"))
         .clock(Arc::new(clock.clone()))
