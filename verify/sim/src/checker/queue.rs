@@ -283,7 +283,8 @@ impl Checker {
     /// Whether a guard is under the ticket, and has yet to learn that a person has deleted its record.
     fn has_guard_of_deleted_record(&self, tracked: &TrackedTicket) -> bool {
         let lock = &self.locks[tracked.lock];
-        let guards = self.guards.iter().filter(|guard| guard.lock == tracked.lock && !guard.over);
+        let trusted = self.guards.iter().filter(|guard| !guard.over && !guard.said_lost);
+        let guards = trusted.filter(|guard| guard.lock == tracked.lock);
         guards.filter_map(|guard| lock.acquisitions.get(&guard.id)).any(|acquisition| {
             acquisition.ticket == Some(tracked.ticket.id) && lock.was_deleted_with(acquisition)
         })
