@@ -11,6 +11,7 @@ use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::inspect::{Completed, EndReason, ListedName, LockInfo, PastHolder};
 use leaselock::once::{Run, Start};
 use leaselock::{ErrorKind, FencingToken, Result};
+use scopeguard::ScopeGuard;
 
 use crate::recipes::each::agenda::{Agenda, Finding, ListedWrite, Step};
 use crate::recipes::each::blame::{Blame, Others, Past, Verdict};
@@ -502,14 +503,6 @@ impl Batch {
                 return Ok(None);
             }
             Ok(Tried::Started(Start::Run(run))) => {
-                // An item leaves its group by a failure. If its key knows of none, it may have been pruned.
-                if run.attempt() == 1
-                    && let Some(end) = self.lifetime.and_then(|known| known.plan.ends_at)
-                    && let Err(error) = check_date(&self.settings, run.guard().name(), end).await
-                {
-                    let _ = run.release_unused().await;
-                    return Err(error);
-                }
                 claim = Some(self.on_started(index, run));
                 Finding::Claimed
             }
@@ -580,6 +573,14 @@ impl Batch {
         loop {
             let error = match once.clone().max_attempts(limit).try_start().await {
                 Err(error) if error.kind() == ErrorKind::GaveUp => error,
+                Ok(Start::Run(run)) => {
+                    // If the check fails or is cancelled, the item must not lose an attempt.
+                    let run = scopeguard::guard(run, |run| drop(run.release_unused()));
+                    if let Some(end) = self.lifetime.and_then(|known| known.plan.ends_at) {
+                        check_date(&self.settings, run.guard().name(), end).await?;
+                    }
+                    return Ok(Tried::Started(Start::Run(ScopeGuard::into_inner(run))));
+                }
                 outcome => return outcome.map(Tried::Started),
             };
             let Some(info) = error.lock_info() else { return Err(error) };

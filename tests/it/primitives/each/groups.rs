@@ -221,11 +221,17 @@ async fn wrong_clock_does_not_let_a_pruned_batch_run_again() {
         pruner.prune("", &everything).await.expect("prunes");
         assert_eq!(pruner.listing("job/").names().count().await, 1 + failures);
 
-        // The first of these calls may leave an empty record behind.
-        for _ in 0..2 {
+        let assert_has_ended = async || {
             let error = call(skew_of_second).await.expect_err("has ended");
             assert!(error.to_string().contains("has ended"), "{error}");
-        }
+        };
+        // The first of these calls may leave an empty record behind.
+        assert_has_ended().await;
+        assert_has_ended().await;
+
+        // A worker that dies before it has checked the date leaves an attempt in the pruned key.
+        drop(fleet.run(pruner.once("job/f0000").start()).await.expect("is free"));
+        assert_has_ended().await;
         assert_eq!(runs.take(), 1 + failures);
     }
 }
@@ -338,7 +344,8 @@ async fn calls_with_and_without_groups_refuse_each_other() {
 async fn cancelled_calls_of_next_lose_no_item_and_book_no_attempt_twice() {
     let fleet = Fleet::new();
     let process = fleet.process().await;
-    let each = process.store.each("job").groups(true).max_attempts(2);
+    // With a retention, a read follows each claim.
+    let each = process.store.each("job").groups(true).retention(HOUR).max_attempts(2);
     let mut batch = each.start(files(30)).expect("is valid");
     let mut attempts = Vec::new();
     let working = async {

@@ -44,6 +44,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("src/recipes/each/end.rs", "WallTime::from(time) >= end", "false")],
     },
     Mutant {
+        name: "cancelled-check-costs-attempt",
+        mistake: "a claim that is cancelled during the check of its date counts as an attempt",
+        caught_by: Rust(
+            "it",
+            "primitives::each::groups::cancelled_calls_of_next_lose_no_item_and_book_no_attempt_twice",
+        ),
+        edits: &[replace("src/recipes/each/batch.rs", "drop(run.release_unused())", "drop(run)")],
+    },
+    Mutant {
         name: "stale-key-counted",
         mistake: "an item that has succeeded in its group is also shown as failed",
         caught_by: Rust(
