@@ -452,7 +452,7 @@ pub(super) fn is_overdue(status: &LeaseStatus) -> bool {
     status.phase == LeasePhase::Overdue
 }
 
-fn has_ended(status: &LeaseStatus) -> bool {
+pub(super) fn has_ended(status: &LeaseStatus) -> bool {
     !is_held(status) && !is_overdue(status)
 }
 

@@ -12,6 +12,7 @@ use leaselock::clock::WallTime;
 use proto::record::{HolderEntry, Mode, Record, Ticket};
 
 use super::Checker;
+use super::guards::has_ended;
 use super::ledger::tickets::{Renewal, TrackedTicket};
 use super::ledger::users::{CallState, TrackedCall, Writer};
 use crate::clock::Time;
@@ -283,8 +284,8 @@ impl Checker {
     /// Whether a guard is under the ticket, and has yet to learn that a person has deleted its record.
     fn has_guard_of_deleted_record(&self, tracked: &TrackedTicket) -> bool {
         let lock = &self.locks[tracked.lock];
-        let trusted = self.guards.iter().filter(|guard| !guard.over && !guard.said_lost);
-        let guards = trusted.filter(|guard| guard.lock == tracked.lock);
+        let live = self.guards.iter().filter(|guard| !guard.over && !has_ended(&guard.status));
+        let guards = live.filter(|guard| guard.lock == tracked.lock);
         guards.filter_map(|guard| lock.acquisitions.get(&guard.id)).any(|acquisition| {
             acquisition.ticket == Some(tracked.ticket.id) && lock.was_deleted_with(acquisition)
         })

@@ -93,7 +93,8 @@ impl Checker {
         let is_same =
             lease.zip(record.holders.first()).is_some_and(|(old, new)| old.is_same_write(new));
         // The mark of a break is no renewal, even if the operator works in the owner's process.
-        if owner == process && (is_operators || !operator) {
+        let is_mark = operator && !is_operators;
+        if owner == process && !is_mark {
             tracked.renewed = now;
         }
         if is_open && !is_same {
