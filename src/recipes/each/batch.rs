@@ -496,13 +496,14 @@ impl Batch {
         let mut claim = None;
 
         let finding = match self.try_start(index).await {
-            // The start may have taken so long that it has found a success of this batch expired.
-            Ok(Tried::Started(Start::Run(run))) if self.may_have_ended() => {
-                // If the release fails, the lease expires.
-                let _ = run.release_unused().await;
-                return Ok(None);
-            }
             Ok(Tried::Started(Start::Run(run))) => {
+                // The start may have taken so long that it has found a success of this batch expired, or
+                // that its lease is lost already.
+                if self.may_have_ended() || !run.guard().is_held() {
+                    // If the release fails, the lease expires.
+                    let _ = run.release_unused().await;
+                    return Ok(None);
+                }
                 claim = Some(self.on_started(index, run));
                 Finding::Claimed
             }
@@ -574,7 +575,8 @@ impl Batch {
             let error = match once.clone().max_attempts(limit).try_start().await {
                 Err(error) if error.kind() == ErrorKind::GaveUp => error,
                 Ok(Start::Run(run)) => {
-                    // If the check fails or is cancelled, the item must not lose an attempt.
+                    // The key may be free only because it was pruned. If our check of that fails or is
+                    // cancelled, the attempt is given back, by a release that goes on in the background.
                     let run = scopeguard::guard(run, |run| drop(run.release_unused()));
                     if let Some(end) = self.lifetime.and_then(|known| known.plan.ends_at) {
                         check_date(&self.settings, run.guard().name(), end).await?;

@@ -370,6 +370,30 @@ async fn cancelled_calls_of_next_lose_no_item_and_book_no_attempt_twice() {
     assert_eq!((batch.report().done, batch.report().ran_here), (30, 30));
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_check_of_the_date_hands_out_no_lost_lease() {
+    // The outage begins in every part of both claims, that of the group and that of the key.
+    for half_trips in 0..60 {
+        let fleet = Fleet::new();
+        let process = fleet.process().await;
+        let each = process.store.each("job").groups(true).retention(HOUR).max_attempts(3);
+        let mut batch = each.ttl(SECOND * 2).start(files(1)).expect("is valid");
+        let outage = async {
+            fleet.world.clock.pass(ROUND_TRIP / 2 * half_trips).await;
+            process.connection.set_line(Line::Down);
+            fleet.world.clock.pass(SECOND * 2).await;
+            process.connection.set_line(Line::Up);
+        };
+        let working = async {
+            while let Some(claim) = batch.next().await.expect("outlasts the outage") {
+                assert!(claim.run.guard().is_held(), "after {half_trips} half trips");
+                let _ = claim.run.fail("no").await;
+            }
+        };
+        fleet.run(async { tokio::join!(working, outage) }).await;
+    }
+}
+
 #[tokio::test]
 async fn batch_within_the_work_of_its_own_group_is_a_deadlock() {
     let each = leaselock::open("memory:///").await.expect("opens").each("job").groups(true);
