@@ -220,7 +220,13 @@ def finish(test):
 
 
 def wait_until(condition, test):
-    while not condition():
+    while True:
+        try:
+            if condition():
+                return
+        except TimeoutError:
+            # The test can keep an emulator so busy that a listing times out.
+            print("The store is slow to answer, so we ask again.", flush=True)
         assert test.poll() is None, finish(test)[1]
         time.sleep(0.5)
 
