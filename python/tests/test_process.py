@@ -296,6 +296,72 @@ def test_busy_threads_do_not_crash_the_exit(tmp_path, what):
         assert output.returncode == 3 and "Fatal" not in output.stderr, output
 
 
+def assert_exits_while_stuck(code):
+    """Runs `code`, which must make another thread call `stay`, and exits while that thread is there."""
+    begin = """
+        import asyncio, sys, threading, time, leaselock
+        is_stuck = threading.Event()
+
+        def stay(*_, sleep=time.sleep):
+            is_stuck.set()
+            while True:
+                sleep(0.002)
+
+        class Late:
+            # This gives the thread time to ask for the GIL after Python has begun to finalise.
+            def __del__(self, sleep=time.sleep):
+                sleep(0.3)
+
+        sys.late = Late()
+        store = leaselock.open("memory:///")
+    """
+    output = python(textwrap.dedent(begin) + textwrap.dedent(code) + "\nis_stuck.wait(); sys.exit(3)")
+    assert (output.returncode, output.stderr) == (3, "")
+
+
+@pytest.mark.parametrize("call", ["lock.acquire()", "asyncio.run(lock.acquire_async())", "guard.on_lost(id)"])
+def test_daemon_thread_below_native_code_does_not_crash_the_exit(call):
+    assert_exits_while_stuck(f"""
+        lock = store.lock("x")
+        guard = store.lock("y").acquire()
+        is_in_native_code = False
+
+        def stay_in_first_call_from_native_code(frame, event, function):
+            global is_in_native_code
+            if event.startswith("c_") and type(function.__self__).__module__ == "leaselock":
+                is_in_native_code = event == "c_call"
+            elif event == "call" and is_in_native_code:
+                stay()
+
+        threading.setprofile(stay_in_first_call_from_native_code)
+        threading.Thread(target=lambda: {call}, daemon=True).start()
+    """)
+
+
+def test_callback_that_never_returns_does_not_crash_the_exit():
+    assert_exits_while_stuck('threading.Thread(target=store.objects().update, args=("x", stay), daemon=True).start()')
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only on Linux does the package watch how threads end")
+def test_thread_that_ends_itself_is_not_held_up():
+    """The threads of a program that embeds Python can end like this."""
+    code = """
+        import ctypes, os, threading, time, leaselock
+
+        def work():
+            leaselock.open("memory:///").lock("x").locked()
+            ctypes.CDLL(None).pthread_exit(None)
+
+        thread = threading.Thread(target=work, daemon=True)
+        thread.start()
+        while os.path.exists(f"/proc/self/task/{thread.native_id}"):
+            time.sleep(0.01)
+        os._exit(3)
+    """
+    output = python(code)
+    assert (output.returncode, output.stderr) == (3, "")
+
+
 @unix_only
 def test_unresponsive_store_does_not_block_the_exit(tmp_path):
     code = """

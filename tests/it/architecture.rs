@@ -115,7 +115,7 @@ fn each_layer_of_the_python_binding_imports_only_lower_layers() {
 /// Rust reaches Python by names in strings, which neither the compiler nor the test above sees.
 #[test]
 fn only_one_file_of_the_python_binding_names_the_python_files() {
-    let mut names = vec![r#"import("leaselock"#.to_owned()];
+    let mut names = vec![r#"py, "leaselock"#.to_owned(), r#"py(), "leaselock"#.to_owned()];
     for (path, text) in files("python/leaselock", &[".py"]) {
         let module = path.file_stem().expect("has a name").to_string_lossy();
         names.push(format!(r#""leaselock.{module}""#));
@@ -129,6 +129,16 @@ fn only_one_file_of_the_python_binding_names_the_python_files() {
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     assert_eq!(offenders("python/src", &names, &["interpreter/callbacks.rs"]), [""; 0]);
     assert_ne!(offenders("python/src", &names, &[]), [""; 0], "the search finds the callbacks");
+}
+
+/// Our own `import` keeps a thread that calls into the module from crashing the interpreter's exit.
+#[test]
+fn python_binding_imports_modules_in_one_place() {
+    let direct = [".import(", "PyModule::import("];
+    // `caller.rs` imports only `sys._getframe`, which runs no Python code.
+    let allowed = ["interpreter/imports.rs", "interpreter/caller.rs"];
+    assert_eq!(offenders("python/src", &direct, &allowed), [""; 0]);
+    assert_ne!(offenders("python/src", &direct, &[]), [""; 0], "the search finds the imports");
 }
 
 /// The crate's root says what each layer is for. For the model, `locks/mod.rs` does.

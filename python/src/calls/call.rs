@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use crate::calls::wait::{self, Waited};
 use crate::convert::errors;
 use crate::interpreter::caller::Caller;
+use crate::interpreter::imports::import;
 use crate::interpreter::{callbacks, gil, threads};
 
 /// The output of a future, together with the function that converts it for Python.
@@ -142,7 +143,7 @@ impl Call {
     /// Begins the call and returns an `asyncio.Future`. Cancelling that drops
     /// the call.
     fn start(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let event_loop = py.import("asyncio")?.call_method0("get_running_loop")?;
+        let event_loop = import(py, "asyncio")?.call_method0("get_running_loop")?;
         let python_future = event_loop.call_method0("create_future")?;
 
         // asyncio runs this callback also when the future is cancelled. Without it, a cancelled

@@ -17,6 +17,7 @@ use pyo3::types::PyTuple;
 use crate::calls::call::Call;
 use crate::convert::errors;
 use crate::interpreter::caller::{Caller, Place};
+use crate::interpreter::imports::import;
 use crate::interpreter::{callbacks, gil, threads};
 use crate::state::held_locks;
 use crate::state::lease_view::LeaseView;
@@ -161,7 +162,7 @@ fn ensure_plain_function(callback: &Bound<'_, PyAny>) -> PyResult<()> {
     }
 
     // Calling it would only make a coroutine, which nobody awaits.
-    let inspect = callback.py().import("inspect")?;
+    let inspect = import(callback.py(), "inspect")?;
     if inspect.call_method1("iscoroutinefunction", (callback,))?.extract()? {
         let message = "expected a function, not a coroutine function: await lost_async() in a task";
         return Err(PyTypeError::new_err(message));

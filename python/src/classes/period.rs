@@ -2,6 +2,8 @@
 
 use pyo3::prelude::*;
 
+use crate::interpreter::imports::import;
+
 /// The time from one firing of a schedule to the next. You get it from
 /// `Run.period`. As text, it is its start in RFC 3339.
 #[pyclass(frozen, module = "leaselock")]
@@ -41,5 +43,5 @@ impl Period {
 }
 
 fn to_datetime(py: Python<'_>, text: String) -> PyResult<Bound<'_, PyAny>> {
-    py.import("datetime")?.getattr("datetime")?.call_method1("fromisoformat", (text,))
+    import(py, "datetime")?.getattr("datetime")?.call_method1("fromisoformat", (text,))
 }

@@ -9,6 +9,8 @@ use pyo3::exceptions::{PyBaseException, PyException, PySystemExit};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 
+use crate::interpreter::imports::import;
+
 /// How work has gone wrong, with the reason.
 #[derive(Clone, Debug)]
 pub(crate) enum Mark {
@@ -78,7 +80,7 @@ fn exit_code(exit: &Bound<'_, PyAny>) -> i64 {
 
 /// The exception that is ending the interpreter, if the main thread has not caught one.
 pub(crate) fn uncaught_exception(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
-    let sys = py.import("sys")?;
+    let sys = import(py, "sys")?;
     // An interactive session, which has a prompt, goes on after an exception.
     if sys.hasattr("ps1")? { Ok(None) } else { sys.getattr_opt("last_value") }
 }

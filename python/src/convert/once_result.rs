@@ -15,6 +15,7 @@ use pyo3::types::IntoPyDict;
 
 use crate::convert::options::Options;
 use crate::convert::{errors, values};
+use crate::interpreter::imports::import;
 
 /// Returns the JSON text to record for `result`.
 ///
@@ -65,8 +66,8 @@ pub(crate) fn warn_of_mistake(
 ) -> PyResult<()> {
     let py = result.py();
     // Being callable is not enough, since a trained model or a response of Flask is that too.
-    let is_function = py.import("inspect")?.call_method1("isroutine", (result,))?.is_truthy()?
-        || result.is_instance(&py.import("functools")?.getattr("partial")?)?;
+    let is_function = import(py, "inspect")?.call_method1("isroutine", (result,))?.is_truthy()?
+        || result.is_instance(&import(py, "functools")?.getattr("partial")?)?;
 
     let mistake = if is_function {
         "it has returned a function: are the parentheses of a call missing?".to_owned()
@@ -78,7 +79,7 @@ pub(crate) fn warn_of_mistake(
 
     // A filter could turn a `RuntimeWarning` into an error, and a script may exit before our log
     // thread has had its turn. So we call the logger ourselves.
-    let logger = py.import("logging")?.call_method1("getLogger", ("leaselock",))?;
+    let logger = import(py, "logging")?.call_method1("getLogger", ("leaselock",))?;
     logger.call_method1("warning", (format!("{key}: the job counts as done, but {mistake}"),))?;
     Ok(())
 }
@@ -144,5 +145,5 @@ fn decode<'py>(py: Python<'py>, json: &str, options: &Options) -> PyResult<Bound
 /// Lets Python write `json` again, so that the order of keys no longer matters.
 fn canonical_json<'py>(py: Python<'py>, json: &str) -> PyResult<Bound<'py, PyAny>> {
     let keywords = [("sort_keys", true)].into_py_dict(py)?;
-    py.import("json")?.call_method("dumps", (values::from_json(py, json)?,), Some(&keywords))
+    import(py, "json")?.call_method("dumps", (values::from_json(py, json)?,), Some(&keywords))
 }

@@ -20,6 +20,7 @@ use crate::convert::errors;
 use crate::convert::polling::Polling;
 use crate::convert::timeout::Timeout;
 use crate::convert::values::{self, Json, Seconds};
+use crate::interpreter::imports::import;
 use crate::interpreter::{callbacks, gil, threads};
 
 /// The keyword arguments of a call.
@@ -195,7 +196,7 @@ fn default_owner(py: Python<'_>) -> PyResult<&'static str> {
     }
 
     // An embedded interpreter may have no `argv`, and a program may have put anything there.
-    let argv = py.import("sys")?.getattr_opt("argv")?;
+    let argv = import(py, "sys")?.getattr_opt("argv")?;
     let argv = argv.and_then(|argv| argv.extract::<Vec<OsString>>().ok()).unwrap_or_default();
     let mut path = argv.first().map_or(Path::new(""), Path::new);
     // `python -m package` runs this file of the package's folder.

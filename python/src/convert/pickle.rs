@@ -7,6 +7,8 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::interpreter::imports::import;
+
 /// What `__reduce__` returns: a function, and the tuple of its arguments.
 pub(crate) type Recipe<'py> = (Bound<'py, PyAny>, Bound<'py, PyAny>);
 
@@ -18,6 +20,6 @@ pub(crate) fn recipe<'py>(
 ) -> PyResult<Recipe<'py>> {
     let py = function.py();
     // `__reduce__` has no place for keyword arguments, so we bind them to the function.
-    let partial = py.import("functools")?.call_method("partial", (function,), keywords)?;
+    let partial = import(py, "functools")?.call_method("partial", (function,), keywords)?;
     Ok((partial, arguments.into_bound_py_any(py)?))
 }

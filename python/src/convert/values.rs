@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat};
 use serde::Serialize;
 
-use crate::interpreter::imports::get_if_imported;
+use crate::interpreter::imports::{get_if_imported, import};
 
 /// About 31,000 years. It is a round number that fits into a `u64`.
 const MAX_MICROSECONDS: f64 = 1e18;
@@ -90,7 +90,7 @@ pub(crate) fn to_json(value: &Bound<'_, PyAny>) -> PyResult<String> {
     keywords.set_item("ensure_ascii", false)?;
     keywords.set_item("default", wrap_pyfunction!(plain_scalar, value.py())?)?;
 
-    let dumps = value.py().import("json")?.getattr("dumps")?;
+    let dumps = import(value.py(), "json")?.getattr("dumps")?;
     dumps.call((value,), Some(&keywords))?.extract()
 }
 
@@ -115,7 +115,7 @@ fn plain_scalar<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
 
 /// Calls `json.loads`.
 pub(crate) fn from_json(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
-    Ok(py.import("json")?.call_method1("loads", (json,))?.unbind())
+    Ok(import(py, "json")?.call_method1("loads", (json,))?.unbind())
 }
 
 /// Turns a value of the library into dicts and lists. It goes by way of JSON, so the keys are those
@@ -134,7 +134,7 @@ pub(crate) fn to_bytes(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
 
     // `memoryview` accepts only buffers. `bytes(value)` would also turn the number 5 into five
     // zeros, and accept a list.
-    let memoryview = value.py().import("builtins")?.getattr("memoryview")?;
+    let memoryview = import(value.py(), "builtins")?.getattr("memoryview")?;
     let copy = memoryview
         .call1((value,))
         .and_then(|view| view.call_method0("tobytes"))

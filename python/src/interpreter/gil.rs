@@ -1,15 +1,18 @@
 //! Lets threads that Python did not start run Python code, until the interpreter exits.
 //!
 //! At its exit, Python joins only its own threads. It ends any other thread that asks for the GIL
-//! afterwards, in the middle of whatever that thread is doing, and with Rust frames on the stack
-//! that crashes the process. So our threads take the GIL only through [`attach`], which counts
-//! them. Before the exit, [`close`] turns new ones away and waits for those that are still inside.
+//! afterwards, in the middle of whatever that thread is doing, such as a callback or a log message.
+//! So our threads take the GIL only through [`attach`], which counts them. Before the exit, [`close`]
+//! turns new ones away and waits for those that are still inside. If one takes too long,
+//! [`thread_exit`] keeps it from crashing the process.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use pyo3::prelude::*;
+
+use crate::interpreter::thread_exit;
 
 /// Whether the interpreter is about to exit.
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
@@ -51,6 +54,7 @@ impl Drop for Admission {
 /// Waits for the GIL and runs `run`. If the interpreter is exiting, returns `None` instead.
 pub(crate) fn attach<T>(run: impl FnOnce(Python<'_>) -> T) -> Option<T> {
     let _admission = Admission::request()?;
+    thread_exit::protect_current_thread();
     Python::try_attach(run)
 }
 

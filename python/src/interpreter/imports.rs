@@ -1,4 +1,4 @@
-//! Finds what the program has imported, and copes with repeated imports of this package.
+//! Finds Python modules, and copes with repeated imports of this package.
 //!
 //! Python can run a package's modules again, as Temporal's sandbox and `importlib.reload` do, and
 //! it can run them in several interpreters of one process. The native classes and the statics of
@@ -12,6 +12,8 @@ use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
+
+use crate::interpreter::thread_exit;
 
 /// The dict in which the first import leaves its Python modules and classes, by name.
 ///
@@ -44,6 +46,13 @@ pub(crate) fn ensure_one_interpreter() -> PyResult<()> {
     Ok(())
 }
 
+/// Imports `module`. Unlike after `Python::import`, this thread can then call its functions without
+/// crashing an interpreter that exits meanwhile: see [`thread_exit`].
+pub(crate) fn import<'py>(py: Python<'py>, module: &str) -> PyResult<Bound<'py, PyModule>> {
+    thread_exit::protect_current_thread();
+    py.import(module)
+}
+
 /// Returns `module.name` if the program has already imported `module`.
 ///
 /// A program that has not imported gevent or NumPy does not use it, and importing it just to ask
@@ -56,6 +65,7 @@ pub(crate) fn get_if_imported<'py>(
     // This is not always a dict: Temporal's sandbox puts a mapping of its own there.
     static MODULES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
+    thread_exit::protect_current_thread();
     let module = MODULES.import(py, "sys", "modules")?.call_method1("get", (module,))?;
     if module.is_none() { Ok(None) } else { module.getattr_opt(name) }
 }

@@ -12,7 +12,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::interpreter::greenlets::are_locks_patched;
-use crate::interpreter::imports::get_if_imported;
+use crate::interpreter::imports::{get_if_imported, import};
 use crate::interpreter::{gil, threads};
 
 const STDERR: i32 = 2;
@@ -81,7 +81,7 @@ fn emit(py: Python<'_>, level: u8, text: &str) -> PyResult<()> {
         return write_to_stderr(py, text);
     }
 
-    let logger = py.import("logging")?.call_method1("getLogger", ("leaselock",))?;
+    let logger = import(py, "logging")?.call_method1("getLogger", ("leaselock",))?;
     logger.call_method1("log", (level, "%s", text))?;
     Ok(())
 }

@@ -9,4 +9,5 @@ pub(crate) mod gil;
 pub(crate) mod greenlets;
 pub(crate) mod imports;
 pub(crate) mod log;
+mod thread_exit;
 pub(crate) mod threads;

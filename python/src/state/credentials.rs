@@ -12,6 +12,7 @@ use leaselock::credentials::{CallbackError, Credentials, Occasion};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
+use crate::interpreter::imports::import;
 use crate::interpreter::{callbacks, gil, threads};
 
 type Callback =
@@ -51,7 +52,7 @@ struct FunctionId {
 impl FunctionId {
     fn of(function: &Bound<'_, PyAny>) -> PyResult<Self> {
         // Python makes a new method object each time that it evaluates `session.get_credentials`.
-        let method_type = function.py().import("types")?.getattr("MethodType")?;
+        let method_type = import(function.py(), "types")?.getattr("MethodType")?;
         if function.get_type().is(&method_type) {
             let object = function.getattr("__self__")?.as_ptr().addr();
             let function = function.getattr("__func__")?.as_ptr().addr();
