@@ -299,9 +299,10 @@ def test_busy_threads_do_not_crash_the_exit(tmp_path, what):
 def assert_exits_while_stuck(code):
     """Runs `code`, which must make another thread call `stay`, and exits while that thread is there."""
     begin = """
-        import asyncio, sys, threading, time, leaselock
+        import asyncio, ctypes, sys, threading, time, leaselock
         is_stuck = threading.Event()
 
+        # The exit clears the modules, so both functions keep `sleep` in a parameter.
         def stay(*_, sleep=time.sleep):
             is_stuck.set()
             while True:
@@ -312,20 +313,21 @@ def assert_exits_while_stuck(code):
             def __del__(self, sleep=time.sleep):
                 sleep(0.3)
 
-        sys.late = Late()
+        sys.late = Late()  # The stuck thread could keep a global variable alive.
         store = leaselock.open("memory:///")
     """
     output = python(textwrap.dedent(begin) + textwrap.dedent(code) + "\nis_stuck.wait(); sys.exit(3)")
     assert (output.returncode, output.stderr) == (3, "")
 
 
-@pytest.mark.parametrize("call", ["lock.acquire()", "asyncio.run(lock.acquire_async())", "guard.on_lost(id)"])
-def test_daemon_thread_below_native_code_does_not_crash_the_exit(call):
-    assert_exits_while_stuck(f"""
+def daemon_stuck_in(call, before="pass"):
+    """Code for a thread that stays in the first Python function that `call` reaches through native code."""
+    return f"""
         lock = store.lock("x")
         guard = store.lock("y").acquire()
         is_in_native_code = False
 
+        # Python tells a profiler of each call and return, with the prefix "c_" for native functions.
         def stay_in_first_call_from_native_code(frame, event, function):
             global is_in_native_code
             if event.startswith("c_") and type(function.__self__).__module__ == "leaselock":
@@ -333,33 +335,62 @@ def test_daemon_thread_below_native_code_does_not_crash_the_exit(call):
             elif event == "call" and is_in_native_code:
                 stay()
 
-        threading.setprofile(stay_in_first_call_from_native_code)
-        threading.Thread(target=lambda: {call}, daemon=True).start()
-    """)
+        def work():
+            {before}
+            sys.setprofile(stay_in_first_call_from_native_code)
+            {call}
+
+        threading.Thread(target=work, daemon=True).start()
+    """
+
+
+# `on_lost` stands for the methods that call Python code, but do not wait.
+@pytest.mark.parametrize("call", ["lock.acquire()", "asyncio.run(lock.acquire_async())", "guard.on_lost(print)"])
+def test_daemon_thread_in_a_native_method_does_not_crash_the_exit(call):
+    assert_exits_while_stuck(daemon_stuck_in(call))
 
 
 def test_callback_that_never_returns_does_not_crash_the_exit():
     assert_exits_while_stuck('threading.Thread(target=store.objects().update, args=("x", stay), daemon=True).start()')
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only on Linux does the package watch how threads end")
-def test_thread_that_ends_itself_is_not_held_up():
-    """The threads of a program that embeds Python can end like this."""
-    code = """
-        import ctypes, os, threading, time, leaselock
+@pytest.fixture
+def c_library(tmp_path):
+    """An expression that loads a library with two habits of C code."""
+    if sys.platform != "linux":
+        pytest.skip("only on Linux does the package watch how threads end")
+    source = """
+        #include <pthread.h>
+        #include <setjmp.h>
+        #include <stdlib.h>
 
-        def work():
-            leaselock.open("memory:///").lock("x").locked()
-            ctypes.CDLL(None).pthread_exit(None)
+        void jump(void) { jmp_buf target; if (!setjmp(target)) longjmp(target, 1); }
 
-        thread = threading.Thread(target=work, daemon=True)
-        thread.start()
-        while os.path.exists(f"/proc/self/task/{thread.native_id}"):
-            time.sleep(0.01)
-        os._exit(3)
+        static pthread_t worker;
+        static void join(void) { pthread_join(worker, NULL); }
+        void start_and_join_at_exit(void *(*work)(void *)) { pthread_create(&worker, NULL, work, NULL); atexit(join); }
     """
-    output = python(code)
-    assert (output.returncode, output.stderr) == (3, "")
+    path = str(tmp_path / "library.so")
+    subprocess.run(["cc", "-shared", "-fPIC", "-pthread", "-xc", "-", "-o", path], input=source, text=True, check=True)
+    return f"ctypes.CDLL({path!r})"
+
+
+def test_daemon_thread_does_not_crash_the_exit_after_a_longjmp(c_library):
+    assert_exits_while_stuck(daemon_stuck_in("lock.acquire()", before=f"lock.locked(); {c_library}.jump()"))
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="newer versions of Python may let this thread hang")
+def test_thread_that_has_left_native_code_does_not_delay_the_exit(c_library):
+    began = time.monotonic()
+    assert_exits_while_stuck(f"""
+        @ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_void_p)
+        def work(_):
+            store.lock("x").locked()
+            stay()
+
+        {c_library}.start_and_join_at_exit(work)
+    """)
+    assert time.monotonic() - began < PATIENCE / 2
 
 
 @unix_only

@@ -46,8 +46,8 @@ pub(crate) fn ensure_one_interpreter() -> PyResult<()> {
     Ok(())
 }
 
-/// Imports `module`. Unlike after `Python::import`, this thread can then call its functions without
-/// crashing an interpreter that exits meanwhile: see [`thread_exit`].
+/// Imports `module`. The caller is about to run Python code, so this also keeps the current thread
+/// from crashing an interpreter that exits meanwhile: see [`thread_exit`].
 pub(crate) fn import<'py>(py: Python<'py>, module: &str) -> PyResult<Bound<'py, PyModule>> {
     thread_exit::protect_current_thread();
     py.import(module)

@@ -7,39 +7,50 @@
 //! SIGSEGV. Other C libraries end the thread without unwinding.
 //!
 //! Python 3.14 lets such a thread hang instead (<https://github.com/python/cpython/issues/87135>).
-//! PyO3 does that for older versions, but only where it takes the GIL itself. We do it for the rest,
-//! in a cleanup handler of the thread. This module can go when Python 3.14 is our oldest version.
+//! PyO3 does that for older versions, but only where it takes the GIL itself. Elsewhere, a cleanup
+//! handler of ours makes the thread wait for the end of the process. This module can go when Python
+//! 3.14 is our oldest version.
 
-/// Makes it safe for the current thread to be inside Python code that we have called when the
-/// interpreter exits. This lasts for the life of the thread, and repeating it does nothing.
+/// From now on, the interpreter may exit while this thread is in Python code that we have called.
 ///
-/// PyO3 has no hook for the entry into native code. So we call this on the two ways by which we
-/// reach Python code: where our threads take the GIL, and where any thread looks up a module.
+/// PyO3 has no hook for the entry into native code. So we call this where our threads take the GIL,
+/// and where any thread looks up a module, as every wait does. That leaves out Python code that runs
+/// before a thread's first lookup, such as the `__float__` of an argument.
 pub(super) fn protect_current_thread() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
-        thread_local!(static HANDLER: glibc::CleanupHandler = glibc::CleanupHandler::push());
+        thread_local!(static HANDLER: glibc::CleanupHandler = glibc::CleanupHandler::new());
         // This fails only if the thread is ending already.
-        let _ = HANDLER.try_with(|_| ());
+        let _ = HANDLER.try_with(glibc::CleanupHandler::register);
     }
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[allow(unsafe_code, reason = "the cleanup handlers of threads have no safe interface")]
+#[allow(unsafe_code, reason = "cleanup handlers and return addresses have no safe interface")]
 mod glibc {
     use std::ffi::{c_int, c_void};
     use std::time::Duration;
-    use std::{ptr, thread};
+    use std::{mem, ptr, thread};
 
-    /// How long an ending thread waits for the end of the process. Without a limit, a program that
-    /// embeds Python, and joins its own threads after the interpreter's exit, could hang forever.
+    /// How long an ending thread waits for the end of the process, before it crashes after all.
+    /// Without a limit, a C library that joins this thread at the exit would hang forever.
     const PROCESS_EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// Room for the four fields of `struct _pthread_cleanup_buffer`, which only glibc uses.
-    type Buffer = [usize; 4];
+    /// Enough native frames for Python's default limit of 1,000 nested calls.
+    const MAX_FRAMES: u16 = 16_000;
 
-    // `pthread_cleanup_push` and its twin are macros. The Linux Standard Base has them as these
-    // functions.
+    /// `struct _pthread_cleanup_buffer` of `<pthread.h>`: an element of a thread's list of handlers.
+    #[repr(C)]
+    #[derive(Default)]
+    struct Buffer {
+        handler: usize,
+        argument: usize,
+        cancel_type: c_int,
+        previous: usize,
+    }
+
+    // `pthread_cleanup_push` and `pthread_cleanup_pop` are macros of C. The Linux Standard Base
+    // specifies these functions for the same purpose.
     unsafe extern "C" {
         fn _pthread_cleanup_push(
             buffer: *mut Buffer,
@@ -49,27 +60,33 @@ mod glibc {
         fn _pthread_cleanup_pop(buffer: *mut Buffer, execute: c_int);
     }
 
-    /// While this exists, `pthread_exit` on its thread first calls [`wait_if_python_exits`].
+    /// Makes `pthread_exit` on this thread call [`before_unwinding`].
     pub(super) struct CleanupHandler {
-        /// This must be on the heap. glibc runs a handler when the unwinding has passed its buffer,
-        /// and counts any address outside the stack as passed (`unwind_stop` in `nptl/unwind.c`). So
-        /// ours runs before the first frame is unwound.
+        /// A buffer is usually a local variable, and glibc runs its handler when that frame has been
+        /// unwound, which is too late for us. The handler of a buffer on the heap runs before any
+        /// frame is unwound (`unwind_stop` in glibc's `nptl/unwind.c`).
         buffer: *mut Buffer,
     }
 
     impl CleanupHandler {
-        pub(super) fn push() -> Self {
-            let buffer = Box::into_raw(Box::default());
-            // SAFETY: the buffer stays in place until `drop` has taken it out of glibc's list.
-            unsafe { _pthread_cleanup_push(buffer, wait_if_python_exits, ptr::null_mut()) };
-            Self { buffer }
+        pub(super) fn new() -> Self {
+            Self { buffer: Box::into_raw(Box::default()) }
+        }
+
+        /// Once is not enough, because a `longjmp` empties the thread's list. Pillow, for example,
+        /// makes one to report an error.
+        pub(super) fn register(&self) {
+            if !has_cleanup_handler() {
+                // SAFETY: the buffer is not in the list, and lives until `drop` has emptied the list.
+                unsafe { _pthread_cleanup_push(self.buffer, before_unwinding, ptr::null_mut()) };
+            }
         }
     }
 
     impl Drop for CleanupHandler {
         fn drop(&mut self) {
-            // SAFETY: the buffer comes from the box in `push`, on this thread, because the type is
-            // not `Send`. The thread is ending, so it needs no handler that was pushed later.
+            // SAFETY: the buffer comes from the box in `new`, on this thread, because the type is not
+            // `Send`. It never has a previous one, so the pop empties the list of this ending thread.
             unsafe {
                 _pthread_cleanup_pop(self.buffer, 0);
                 drop(Box::from_raw(self.buffer));
@@ -77,12 +94,43 @@ mod glibc {
         }
     }
 
-    extern "C" fn wait_if_python_exits(_: *mut c_void) {
-        // SAFETY: this function may be called at any time, and without the GIL.
-        let is_python_exiting = unsafe { pyo3::ffi::Py_IsInitialized() } == 0;
-        // Otherwise the thread ends of its own accord, and somebody may be waiting for that.
-        if is_python_exiting {
+    /// glibc shows its list only by linking a new buffer to it.
+    fn has_cleanup_handler() -> bool {
+        let mut probe = Buffer::default();
+        // SAFETY: the probe leaves the list before it goes out of scope.
+        unsafe {
+            _pthread_cleanup_push(&raw mut probe, before_unwinding, ptr::null_mut());
+            _pthread_cleanup_pop(&raw mut probe, 0);
+        }
+        probe.previous != 0
+    }
+
+    extern "C" fn before_unwinding(_: *mut c_void) {
+        // Any other thread must end at once, because the pool that owns it may be waiting for that.
+        if would_unwind_our_frames() {
             thread::sleep(PROCESS_EXIT_TIMEOUT);
+        }
+    }
+
+    fn would_unwind_our_frames() -> bool {
+        let mut frames = vec![ptr::null_mut(); MAX_FRAMES.into()];
+        // SAFETY: the vector has room for that many return addresses.
+        let count = unsafe { libc::backtrace(frames.as_mut_ptr(), MAX_FRAMES.into()) };
+        frames.truncate(count.try_into().unwrap_or(0));
+
+        let ours = shared_object_of(before_unwinding as *mut c_void);
+        let objects = frames.into_iter().map(shared_object_of);
+        // The innermost frames are those of this handler.
+        objects.skip_while(|object| *object == ours).any(|object| object == ours)
+    }
+
+    /// The base address of the shared object that contains `code`.
+    fn shared_object_of(code: *mut c_void) -> Option<*mut c_void> {
+        // SAFETY: `Dl_info` consists of pointers, which may be null, and `dladdr` takes any address.
+        unsafe {
+            let mut info: libc::Dl_info = mem::zeroed();
+            let is_found = libc::dladdr(code, &raw mut info) != 0;
+            is_found.then_some(info.dli_fbase)
         }
     }
 }
