@@ -313,7 +313,7 @@ def assert_exits_while_stuck(code):
             def __del__(self, sleep=time.sleep):
                 sleep(0.3)
 
-        sys.late = Late()  # The stuck thread could keep a global variable alive.
+        sys.late = Late()  # As a global variable, the stuck thread could keep it from being deleted.
         store = leaselock.open("memory:///")
     """
     output = python(textwrap.dedent(begin) + textwrap.dedent(code) + "\nis_stuck.wait(); sys.exit(3)")
@@ -356,7 +356,7 @@ def test_callback_that_never_returns_does_not_crash_the_exit():
 
 @pytest.fixture
 def c_library(tmp_path):
-    """An expression that loads a library with two habits of C code."""
+    """An expression that loads a C library, which can make a `longjmp`, and join a thread at the exit."""
     if sys.platform != "linux":
         pytest.skip("only on Linux does the package watch how threads end")
     source = """
@@ -376,6 +376,7 @@ def c_library(tmp_path):
 
 
 def test_daemon_thread_does_not_crash_the_exit_after_a_longjmp(c_library):
+    # The first call registers the package's cleanup handler, and the jump makes glibc forget it.
     assert_exits_while_stuck(daemon_stuck_in("lock.acquire()", before=f"lock.locked(); {c_library}.jump()"))
 
 
@@ -385,12 +386,12 @@ def test_thread_that_has_left_native_code_does_not_delay_the_exit(c_library):
     assert_exits_while_stuck(f"""
         @ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_void_p)
         def work(_):
-            store.lock("x").locked()
+            store.lock("x").locked()  # This registers the package's cleanup handler.
             stay()
 
         {c_library}.start_and_join_at_exit(work)
     """)
-    assert time.monotonic() - began < PATIENCE / 2
+    assert time.monotonic() - began < 60, "the handler has waited for its PROCESS_EXIT_TIMEOUT"
 
 
 @unix_only

@@ -11,11 +11,15 @@
 //! handler of ours makes the thread wait for the end of the process. This module can go when Python
 //! 3.14 is our oldest version.
 
-/// From now on, the interpreter may exit while this thread is in Python code that we have called.
+/// Lets the interpreter exit safely while this thread is in Python code that we have called.
 ///
-/// PyO3 has no hook for the entry into native code. So we call this where our threads take the GIL,
-/// and where any thread looks up a module, as every wait does. That leaves out Python code that runs
-/// before a thread's first lookup, such as the `__float__` of an argument.
+/// PyO3 has no hook for the entry into native code. So `gil.rs` calls this where our threads take
+/// the GIL, and `imports.rs` where any thread looks up the Python code that it will call. A thread is
+/// still unprotected:
+///
+/// - before its first lookup, for example in the `__float__` of an argument;
+/// - between a `longjmp` and its next lookup;
+/// - while C code has a cleanup handler of its own on that thread.
 pub(super) fn protect_current_thread() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
@@ -63,8 +67,9 @@ mod glibc {
     /// Makes `pthread_exit` on this thread call [`before_unwinding`].
     pub(super) struct CleanupHandler {
         /// A buffer is usually a local variable, and glibc runs its handler when that frame has been
-        /// unwound, which is too late for us. The handler of a buffer on the heap runs before any
-        /// frame is unwound (`unwind_stop` in glibc's `nptl/unwind.c`).
+        /// unwound, which is too late for us. It goes by the buffer's address, and takes one on the
+        /// heap for a frame that is gone already, so our handler runs first. That is not documented
+        /// (see `unwind_stop` in glibc's `nptl/unwind.c`), but `tests/test_process.py` checks it.
         buffer: *mut Buffer,
     }
 
@@ -73,8 +78,8 @@ mod glibc {
             Self { buffer: Box::into_raw(Box::default()) }
         }
 
-        /// Once is not enough, because a `longjmp` empties the thread's list. Pillow, for example,
-        /// makes one to report an error.
+        /// Registering once is not enough, because a `longjmp` makes glibc forget a buffer on the
+        /// heap. Pillow, for example, makes one to report an error.
         pub(super) fn register(&self) {
             if !has_cleanup_handler() {
                 // SAFETY: the buffer is not in the list, and lives until `drop` has emptied the list.
@@ -86,7 +91,8 @@ mod glibc {
     impl Drop for CleanupHandler {
         fn drop(&mut self) {
             // SAFETY: the buffer comes from the box in `new`, on this thread, because the type is not
-            // `Send`. It never has a previous one, so the pop empties the list of this ending thread.
+            // `Send`. It need not be in the list: the pop only sets the list's head to `previous`,
+            // which is always null here.
             unsafe {
                 _pthread_cleanup_pop(self.buffer, 0);
                 drop(Box::from_raw(self.buffer));
@@ -94,7 +100,7 @@ mod glibc {
         }
     }
 
-    /// glibc shows its list only by linking a new buffer to it.
+    /// Whether the list has anybody's handler. glibc shows that only by linking a new buffer to it.
     fn has_cleanup_handler() -> bool {
         let mut probe = Buffer::default();
         // SAFETY: the probe leaves the list before it goes out of scope.
@@ -106,7 +112,14 @@ mod glibc {
     }
 
     extern "C" fn before_unwinding(_: *mut c_void) {
-        // Any other thread must end at once, because the pool that owns it may be waiting for that.
+        // A program that is still running can also get here, even from a signal handler. It must not
+        // wait, nor take the locks of the allocator and the dynamic loader, as the search below does.
+        // SAFETY: this function may be called at any time, and without the GIL.
+        if unsafe { pyo3::ffi::Py_IsInitialized() } != 0 {
+            return;
+        }
+
+        // A thread without our frames must end at once, because somebody may be joining it.
         if would_unwind_our_frames() {
             thread::sleep(PROCESS_EXIT_TIMEOUT);
         }
