@@ -290,15 +290,22 @@ class Action(Newcomer):
             (action / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, action / name)
         self.env["ACT_DISABLE_VERSION_CHECK"] = "1"
-        return self.attempt(
+
+        # act 0.2.87 can lose the last lines of a step that fails, because it closes the step's terminal without
+        # reading the rest (`HostEnvironment.exec`). So we let the action's shell write to a file.
+        log, startup = self.home / "action.log", self.home / "startup.sh"
+        log.write_text("")
+        startup.write_text(f'[[ -z ${{GITHUB_ACTION_PATH-}} ]] || exec &>>"{log}"\n')
+        code, output = self.attempt(
             "act --no-cache-server --container-daemon-socket - -P host=-self-hosted -W workflow.yml "
-            f"--local-repository {uses.split()[-1]}={action}"
+            f"--local-repository {uses.split()[-1]}={action} --env BASH_ENV={startup}"
         )
+        return code, output + log.read_text()
 
     def assert_refused(self, result, reason):
         code, output = result
         self.assertNotEqual(code, 0)
-        self.assertIn(reason, output)
+        self.assertIn(reason, (self.home / "action.log").read_text(), output)
         self.assertNotIn("| the lock is mine", output)
 
     def test_it_installs_its_own_release(self):
