@@ -115,7 +115,8 @@ fn each_layer_of_the_python_binding_imports_only_lower_layers() {
 /// Rust reaches Python by names in strings, which neither the compiler nor the test above sees.
 #[test]
 fn only_one_file_of_the_python_binding_names_the_python_files() {
-    let mut names = vec![r#"py, "leaselock"#.to_owned(), r#"py(), "leaselock"#.to_owned()];
+    let imports = [r#"import("leaselock"#, r#"py, "leaselock"#, r#"py(), "leaselock"#];
+    let mut names = imports.map(str::to_owned).to_vec();
     for (path, text) in files("python/leaselock", &[".py"]) {
         let module = path.file_stem().expect("has a name").to_string_lossy();
         names.push(format!(r#""leaselock.{module}""#));
