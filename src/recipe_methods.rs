@@ -112,7 +112,7 @@ impl Once {
     /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure is another run's.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
     ///   replaces it.
-    /// - [`InvalidName`](ErrorKind::InvalidName): it is the plan or a group of a [batch](Store::each).
+    /// - [`InvalidName`](ErrorKind::InvalidName): it is a [batch](Store::each)'s own record.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
@@ -136,9 +136,8 @@ impl Once {
     /// ```
     pub async fn forget(&self, order: Forget) -> Result<Forgotten> {
         let key = self.key();
-        // A new plan could divide the items anew beside a running worker, and a group without its
-        // result would lose its checkpoint to `prune`.
-        if let Some((prefix, Part::Batch | Part::Group)) = Part::of(key) {
+        // Whoever asks for this expects the items to run again, which they would not.
+        if let Some((prefix, Part::Batch)) = Part::of(key) {
             let message = format!("{key:?} cannot be forgotten: the batch {prefix:?} needs it");
             return Err(Error::new(ErrorKind::InvalidName, message).with_hint(NEW_PREFIX_HINT));
         }

@@ -158,19 +158,7 @@ const BATCH_SCENES: &[Scene] = &[
         name: "batch",
         description: "100,000 items of 0.1 s on 32 workers, as a multiple of the work alone; \
                       this is by far the slowest to simulate",
-        traffic: Traffic::Batch(Batch::Run { in_groups: false }),
-        has_stalls: false,
-    },
-    Scene {
-        name: "batch-groups",
-        description: "the same in groups",
-        traffic: Traffic::Batch(Batch::Run { in_groups: true }),
-        has_stalls: false,
-    },
-    Scene {
-        name: "batch-repeat",
-        description: "repeating that call when one item is left",
-        traffic: Traffic::Batch(Batch::Repeat),
+        traffic: Traffic::Batch(Batch::Run),
         has_stalls: false,
     },
     Scene {
@@ -276,7 +264,7 @@ impl Scene {
             Traffic::Throughput { .. } => "per s",
             Traffic::HeldLeases => "bytes",
             Traffic::Standby => "$",
-            Traffic::Batch(Batch::Run { .. }) => "times",
+            Traffic::Batch(Batch::Run) => "times",
             _ => "s",
         }
     }

@@ -18,8 +18,6 @@ use crate::{errors, options};
 #[serde(rename_all = "camelCase")]
 struct BatchOptions {
     max_failures: Option<u32>,
-    #[serde(default)]
-    groups: bool,
 }
 
 /// The prefix of a batch, with its options.
@@ -49,11 +47,11 @@ impl Each {
             each = each.record_timeout(options::duration(ms));
         }
 
-        let BatchOptions { max_failures, groups } = options::parse(&options)?;
+        let BatchOptions { max_failures } = options::parse(&options)?;
         if let Some(limit) = max_failures {
             each = each.max_failures(limit);
         }
-        Ok(Self { each: each.groups(groups) })
+        Ok(Self { each })
     }
 
     /// Makes up to `count` workers for these items. It sends no request.
@@ -101,18 +99,9 @@ impl Batch {
         Call::new(async move {
             let mut batch = batch.lock().await;
             Ok(match batch.next().await.map_err(errors::from_library)? {
-                Some(next) => {
-                    Either::A(Claim { attempt: Attempt::new(&next.key, next.run), item: next.item })
-                }
+                Some(next) => Either::A(Claim { attempt: Attempt::new(next.run), item: next.item }),
                 None => Either::B(errors::to_json(&batch.report())?),
             })
         })
-    }
-
-    /// Saves and releases the worker's group, if it has one.
-    #[napi(catch_unwind)]
-    pub fn flush(&self) -> Call {
-        let batch = Rc::clone(&self.batch);
-        Call::new(async move { batch.lock().await.flush().await.map_err(errors::from_library) })
     }
 }

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::slice;
 
 use futures::future::try_join_all;
-use leaselock::each::ItemRun;
 use leaselock::election::Leadership;
 use leaselock::inspect::PastHolder;
+use leaselock::once::Run;
 use leaselock::{ErrorKind, LeasePhase, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 use napi_derive::napi;
 
@@ -23,7 +23,7 @@ pub(crate) enum Hold {
     Multi(MultiLockGuard),
     Leadership(Leadership),
     /// An attempt at work that runs once. A release leaves it without a success.
-    Run(ItemRun),
+    Run(Run),
 }
 
 impl Hold {
@@ -51,22 +51,16 @@ impl Hold {
             Self::Lock(guard) => guard.previous(),
             Self::Multi(guard) => guard.previous(),
             Self::Leadership(leadership) => leadership.guard().previous(),
-            Self::Run(run) => run.previous(),
+            Self::Run(run) => run.guard().previous(),
         }
     }
 
     fn mark_failed(&self, reason: &str) {
-        match self {
-            Self::Run(run) => run.mark_failed(reason),
-            _ => self.guards().iter().for_each(|guard| guard.mark_failed(reason)),
-        }
+        self.guards().iter().for_each(|guard| guard.mark_failed(reason));
     }
 
     fn mark_interrupted(&self, reason: &str) {
-        match self {
-            Self::Run(run) => run.mark_interrupted(reason),
-            _ => self.guards().iter().for_each(|guard| guard.mark_interrupted(reason)),
-        }
+        self.guards().iter().for_each(|guard| guard.mark_interrupted(reason));
     }
 
     async fn release(self) -> leaselock::Result<ReleaseOutcome> {
@@ -258,10 +252,6 @@ impl Guard {
     /// Sets the payload to this JSON text.
     #[napi(catch_unwind)]
     pub fn set_payload(&self, json: String) -> napi::Result<Call> {
-        if matches!(*self.hold()?, Hold::Run(ItemRun::Group(_))) {
-            let message = "an item in a group cannot set a payload, which is the group's progress";
-            return Err(errors::new(ErrorKind::InvalidOptions, message));
-        }
         let payload = options::payload(&json)?;
         self.request(async move |guard| guard.set_payload(payload.clone()).await)
     }
@@ -302,7 +292,7 @@ impl Guard {
         Ok(Call::new(async move {
             let released = match (hold, output) {
                 (Hold::Run(run), Some((store, text))) => {
-                    run.abandon_with_output(&store, &text).await
+                    store.output(run.guard().name()).abandon_and_keep(run, &text).await
                 }
                 (hold, _) => hold.release().await,
             };

@@ -1,8 +1,7 @@
 //! [`Once`]: work that runs once for each key or period. `ts/once.ts` calls the program's work.
 
 use leaselock::ErrorKind;
-use leaselock::each::ItemRun;
-use leaselock::once::Start;
+use leaselock::once::{Run, Start};
 use leaselock::schedule::Schedule;
 use napi::bindgen_prelude::{Either, Uint8ArraySlice};
 use napi_derive::napi;
@@ -42,13 +41,13 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    pub(crate) fn new(key: &str, run: ItemRun) -> Self {
+    pub(crate) fn new(run: Run) -> Self {
         let guard = run.guard();
         let period = guard
             .period()
             .map(|period| json!({ "start": period.start_text(), "end": period.end_text() }));
         let details = json!({
-            "key": key,
+            "key": guard.name(),
             "attempt": run.attempt(),
             "period": period,
             "missed_periods": guard.missed_periods(),
@@ -115,7 +114,7 @@ impl Once {
         let start = async move {
             let start = once.start_timeout(timeout_ms.map(options::duration)).await;
             Ok(match start.map_err(errors::from_library)? {
-                Start::Run(run) => Either::A(Attempt::new(once.key(), ItemRun::Key(run))),
+                Start::Run(run) => Either::A(Attempt::new(run)),
                 Start::Done(done) => {
                     let result = done.require_result(once.key()).map_err(errors::from_library)?;
                     Either::B(result.to_json())
@@ -160,10 +159,7 @@ fn record(guard: &Guard, result: Result<String, String>) -> napi::Result<Call> {
         return Err(errors::new(ErrorKind::Internal, "this guard belongs to no attempt"));
     };
     Ok(Call::new(async move {
-        let outcome = match run {
-            ItemRun::Key(run) => run.record(result.as_deref().map_err(String::clone)).await.outcome,
-            ItemRun::Group(run) => run.finish(),
-        };
+        let outcome = run.record(result.as_deref().map_err(String::clone)).await.outcome;
         outcome.map_err(errors::from_library)
     }))
 }

@@ -1,6 +1,5 @@
 // tests/it/primitives/each/ tests how workers divide a list.
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
@@ -196,14 +195,14 @@ test("a call halts at maxFailures", async () => {
   assert.deepEqual([report.halted, report.failures.map(({ item }) => item)], [true, FILES.slice(0, 2)]);
 });
 
-test("items in groups have keys only when they fail, and the batch can be inspected", async () => {
+test("each item has a key, and the batch can be inspected", async () => {
   const store = open("memory:///");
-  const each = store.each("job", { groups: true, maxAttempts: 1 });
+  const each = store.each("job", { maxAttempts: 1 });
   assert.equal(await each.inspect(), null);
   const ran = [];
   const work = async (item, run) => {
     ran.push([item, run.key]);
-    if (item === 2) await run.setPayload("which would replace the progress");
+    if (item === 2) throw new RangeError("bad input");
   };
 
   for (let call = 0; call < 2; call++)
@@ -213,11 +212,11 @@ test("items in groups have keys only when they fail, and the batch can be inspec
     ran.toSorted(),
     [1, 2, 3].map((item) => [item, `job/${item}`]),
   );
-  assert.equal((await store.once("job/1").inspect()).state, "absent");
-  assert.equal((await store.once("job/2").inspect()).history.at(-1).reason, "LeaselockError");
+  assert.equal((await store.once("job/1").inspect()).state, "done");
+  assert.equal((await store.once("job/2").inspect()).history.at(-1).reason, "RangeError");
   const batch = await each.inspect();
-  const failures = [{ item: "2", key: "job/2", attempts: 1, reason: "LeaselockError" }];
-  assert.deepEqual(batch, { ...batch, firstListLength: 3, succeeded: 2, running: [], failures, groups: 256 });
+  const failures = [{ item: "2", key: "job/2", attempts: 1, reason: "RangeError" }];
+  assert.deepEqual(batch, { ...batch, firstListLength: 3, succeeded: 2, running: [], failures });
 });
 
 test("a call that does not wait says how many items others are running", async (t) => {
@@ -237,18 +236,3 @@ test("a call that does not wait says how many items others are running", async (
   await slow;
 });
 
-test("an abort keeps the progress of the group", async () => {
-  // These all fall into the first of 256 groups.
-  const items = Array.from({ length: 5000 }, (_, number) => String(number)).filter(
-    (text) => createHash("sha256").update(text).digest()[0] === 0,
-  );
-  const each = open("memory:///").each("job", { groups: true });
-  const controller = new AbortController();
-  const ran = [];
-  const work = (item) => ran.push(item) === 5 && controller.abort();
-
-  await assert.rejects(each.run(items, work, { signal: controller.signal }), { name: "AbortError" });
-
-  assert.equal((await each.run(items, work)).ranHere, items.length - 5);
-  assert.deepEqual(ran.toSorted(), items.toSorted());
-});

@@ -14,9 +14,8 @@ test("the message of an error is stored only on request", async (t) => {
     await assert.rejects(store.once("once", { keepOutput }).run(fail), RangeError);
     await assert.rejects(store.oncePer("per", "3650d", { zone: "UTC", keepOutput }).run(fail), RangeError);
     await assert.rejects(store.each("keys", { keepOutput }).run(["a"], fail), ItemsFailedError);
-    await assert.rejects(store.each("groups", { groups: true, keepOutput }).run(["a"], fail), ItemsFailedError);
 
-    for (const key of ["once", "per", "keys/a", "groups/a"]) {
+    for (const key of ["once", "per", "keys/a"]) {
       const { token } = (await store.once(key).inspect()).history.at(-1);
       const { payload } = await store.lock(`${key}/=output`).inspect();
       assert.deepEqual(payload, keepOutput ? { token, text: "RangeError: the disk is full" } : null, key);

@@ -27,16 +27,10 @@ export interface EachOptions extends AttemptOptions {
   maxAttempts?: number | undefined;
   /** Begin no further item once this many attempts of one call have gone wrong. It then throws an `ItemsFailedError`. */
   maxFailures?: number | undefined;
-  /**
-   * Claim some hundreds of items with one lease, which is much cheaper and faster for a long list of short items. A crash
-   * then repeats some seconds of finished items. Every call of a batch has to pass it, or none. The batch ends
-   * with its `retentionMs`, which must be the same in all calls.
-   */
-  groups?: boolean | undefined;
 }
 
 /** @internal */
-export const EACH_OPTIONS = { ...ATTEMPT_OPTIONS, maxFailures: checkCount, groups: checkBoolean };
+export const EACH_OPTIONS = { ...ATTEMPT_OPTIONS, maxFailures: checkCount };
 
 /** The options of one call of `Each.run`. */
 export interface BatchOptions {
@@ -74,13 +68,8 @@ export interface BatchReport<T extends Item = Item> {
 export interface BatchInfo {
   prefix: string;
   firstListLength: number;
-  groups: number | null;
-  retentionMs: number | null;
-  endsAt: Date | null;
-  hasEnded: boolean;
   succeeded: number;
-  /** The record of a group does not name its running item. */
-  running: { item: string | null; owner: Owner }[];
+  running: { item: string; owner: Owner }[];
   failures: ItemFailure<string>[];
 }
 
@@ -141,8 +130,7 @@ export class Each {
    * @throws {UnavailableError} The store has failed for too long. Repeat the call to go on.
    * @throws {UnconfirmedError} The store has not confirmed the success of an item. Repeat the call on the same `Store`.
    * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then. With "Deadlock"
-   * if the call comes from work that holds the key of one of the items. With "InvalidOptions" if the batch has
-   * ended, or the list or the options do not fit it.
+   * if the call comes from work that holds the key of one of the items.
    */
   async run<T extends Item>(
     items: Iterable<T> & object,
@@ -255,8 +243,6 @@ class Team {
       } catch (error) {
         errors.push(error);
         this.#claiming.abort(error);
-        // If this fails too, the latest items of its group run again.
-        await call(() => batch.flush()).catch(() => {});
       }
     };
     await Promise.all(batches.map(runWorker));

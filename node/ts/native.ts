@@ -84,7 +84,6 @@ export interface NativeEach {
 
 export interface NativeBatch {
   claim(): NativeCall<{ item: string; attempt: NativeAttempt } | string>;
-  flush(): NativeCall<void>;
 }
 
 export interface NativeElection {

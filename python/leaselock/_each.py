@@ -39,11 +39,6 @@ def each(self: Store, prefix: str, **options: Any) -> Each:
       later call.
     - max_failures: begin no further item once this many attempts of one
       call have gone wrong. The call then raises `ItemsFailed`.
-    - groups: claim some hundreds of items with one lease, which is much
-      cheaper and faster for a long list of short items. A crash then
-      repeats some seconds of finished items. Every call of a batch has to
-      pass it, or none. The batch ends with its `retention`, which must
-      be the same in all calls.
     - `Store.once` and `Store.lock` explain the other options. `trust_key`
       concerns only the prefix, because items may have any words.
     """
@@ -95,8 +90,6 @@ class Each(NativeEach):
         Raises:
         - `ItemsFailed`: some items were given up, or `max_failures` was
           reached.
-        - `InvalidOptions`: the list, `groups` or the `retention` of groups does
-          not fit the batch, or the batch has ended with that retention.
         - `InvalidName`: an item is empty or None. Nothing has run.
         - `Deadlock`: the call comes from work that holds one of its items.
         - `Unavailable`, `Unconfirmed`: the store has failed for too long.
@@ -211,8 +204,6 @@ class BatchCall:
         except BaseException:
             self.interrupt()
             raise
-        finally:
-            batch.flush().wait()
 
     async def work_through_async(self, batch: NativeBatch) -> None:
         """`work_through` for a coroutine function."""
@@ -224,13 +215,9 @@ class BatchCall:
                 except Exception as error:
                     if not self.goes_on_after(error, once):
                         raise
-        except GeneratorExit:  # The event loop has ended, so nothing can be awaited.
-            raise
         except BaseException:
             self.interrupt()
-            await batch.flush().start()
             raise
-        await batch.flush().start()
 
     def interrupt(self) -> None:
         """Let no worker begin another item."""

@@ -73,9 +73,9 @@ class BatchReport(TypedDict):
     halted: NotRequired[bool]
 
 class RunningItem(TypedDict):
-    """An item that a worker is running. The record of a group does not name it."""
+    """An item that a worker is running."""
 
-    item: Optional[str]
+    item: str
     owner: Owner
 
 class BatchInfo(TypedDict):
@@ -83,10 +83,6 @@ class BatchInfo(TypedDict):
 
     prefix: str
     first_list_length: int
-    groups: Optional[int]
-    retention_ms: Optional[int]
-    ends_at: Optional[str]
-    has_ended: bool
     succeeded: int
     running: list[RunningItem]
     failures: list[ItemFailure]
@@ -164,7 +160,6 @@ class OnceOptions(LockOptions, total=False):
 class EachOptions(LeaseOptions, total=False):
     max_attempts: Optional[int]
     max_failures: Optional[int]
-    groups: bool
     retry_after: Optional[Seconds]
     retention: Optional[Seconds]
     record_timeout: Optional[Seconds]
@@ -431,7 +426,6 @@ class NativeEach:
 @final
 class NativeBatch:
     def interrupt(self) -> None: ...
-    def flush(self) -> Call: ...
     def next(self) -> Call: ...
 
 @final

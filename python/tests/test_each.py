@@ -2,7 +2,6 @@
 
 import asyncio
 import datetime
-import hashlib
 import pickle
 import subprocess
 import sys
@@ -261,40 +260,6 @@ def test_call_halts_at_max_failures(store, run):
     assert raised.value.report["halted"] and [it["item"] for it in raised.value.report["failures"]] == FILES[:2]
 
 
-def test_items_in_groups_have_keys_only_when_they_fail(store, run):
-    each, ran = store.each("job", groups=True, max_attempts=2), []
-
-    def work(item):
-        ran.append(item)
-        return 1 / item
-
-    for _ in range(2):
-        with pytest.raises(leaselock.ItemsFailed, match=r"'0': ZeroDivisionError \(attempts: 2\)"):
-            run(each, range(40), work)
-        assert sorted(ran) == [0, *range(40)]
-    assert [store.once(f"job/{item}").inspect()["state"] for item in (0, 1)] == ["failed", "absent"]
-    with pytest.raises(leaselock.InvalidOptions, match="has begun in groups"):
-        run(store.each("job"), range(40), work)
-
-
-def test_interruption_keeps_the_progress_of_the_group(store):
-    # These all fall into the first of 256 groups.
-    items = [text for text in map(str, range(5000)) if hashlib.sha256(text.encode()).digest()[0] == 0]
-    ran = []
-
-    def work(item, guard):
-        assert guard.key == f"job/{item}"
-        ran.append(item)
-        if len(ran) == 6:
-            raise KeyboardInterrupt
-
-    # The traceback keeps the worker alive, so nothing is saved by its collection.
-    with pytest.raises(KeyboardInterrupt) as _raised:
-        store.each("job", groups=True).run(items, work)
-    assert store.each("job", groups=True).run(items, work)["ran_here"] == len(items) - 5
-    assert len(ran) == len(items) + 1
-
-
 def test_batch_can_be_inspected_but_not_forgotten(store):
     each = store.each("job")
     assert each.inspect() is None
@@ -332,8 +297,7 @@ def test_call_that_does_not_wait_says_how_many_items_others_are_running(store):
         other.result()
 
 
-@pytest.mark.parametrize("groups", [False, True])
-def test_work_that_abandons_its_run_is_not_started_without_end(store, groups):
+def test_work_that_abandons_its_run_is_not_started_without_end(store):
     starts = []
 
     def work(item, guard):
@@ -342,5 +306,5 @@ def test_work_that_abandons_its_run_is_not_started_without_end(store, groups):
             guard.abandon()
 
     with pytest.raises(leaselock.ItemsFailed, match="abandoned"):
-        store.each("job", max_attempts=3, groups=groups).run(["a"], work)
+        store.each("job", max_attempts=3).run(["a"], work)
     assert len(starts) <= 2

@@ -29,11 +29,10 @@ def test_message_is_stored_only_on_request(shared_url, command, options, text):
         store.once("blocking", **options).run(fail)
     with pytest.raises(OSError):
         asyncio.run(store.once_per("asyncio", "3650d", zone="UTC", **options).run_async(fail_async))
-    for prefix, groups in [("keys", False), ("groups", True)]:
-        with pytest.raises(leaselock.ItemsFailed):
-            store.each(prefix, groups=groups, **options).run(["a"], fail)
+    with pytest.raises(leaselock.ItemsFailed):
+        store.each("batch", **options).run(["a"], fail)
 
-    for key in ["blocking", "asyncio", "keys/a", "groups/a"]:
+    for key in ["blocking", "asyncio", "batch/a"]:
         assert kept(command, shared_url, key) == text, key
 
 

@@ -1,7 +1,7 @@
 //! What ran and what failed across many locks: the result of
 //! [`Listing::history`](crate::Listing::history).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashSet};
 use std::time::SystemTime;
 
 use futures::{Stream, TryStreamExt};
@@ -9,7 +9,7 @@ use leaselock::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastH
 use leaselock::{Result, Store};
 use serde::Serialize;
 
-use crate::recipes::each::{Each, Part, Plan};
+use crate::recipes::each::{Each, Part};
 use crate::recipes::internal::is_internal_name;
 use crate::recipes::json::rfc3339_or_null;
 
@@ -42,19 +42,14 @@ pub struct History {
 pub struct BatchHistory {
     /// The name of the batch. [`Each::inspect`] counts how it stands now.
     pub prefix: String,
-    /// Whether it has [groups](Each::groups).
-    #[serde(rename = "in_groups")]
-    pub is_in_groups: bool,
     /// The start of its first hold in that time.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub from: SystemTime,
     /// The end of its last one.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
-    /// How many of its items have succeeded in that time. Those in groups leave no trace, and are missing.
+    /// How many of its items have succeeded in that time.
     pub succeeded: usize,
-    /// How many of its groups are held now.
-    pub running_groups: usize,
 }
 
 /// A line of the history of one lock or key.
@@ -110,17 +105,12 @@ pub(crate) async fn collect(
     since: Option<SystemTime>,
 ) -> Result<History> {
     let mut history = History { since, ..History::default() };
-    // For each prefix that is known to be a batch, whether that has groups.
-    let mut has_groups = HashMap::new();
+    let mut batch_prefixes = HashSet::new();
     let mut keys_in: BTreeMap<String, usize> = BTreeMap::new();
     while let Some(info) = records.try_next().await? {
         match Part::of(&info.name) {
             Some((prefix, Part::Batch)) => {
-                let plan = Plan::of(&info).ok().flatten();
-                has_groups.insert(prefix.to_owned(), plan.is_some_and(|it| it.groups.is_some()));
-            }
-            Some((prefix, Part::Group)) => {
-                has_groups.insert(prefix.to_owned(), true);
+                batch_prefixes.insert(prefix.to_owned());
             }
             // The markers of scheduled jobs would look like the items of a batch.
             _ if is_internal_name(&info.name) => {}
@@ -135,13 +125,13 @@ pub(crate) async fn collect(
     for (prefix, keys) in keys_in {
         // If we may not read the plan, the keys are shown as they are.
         if keys > FEW_KEYS
-            && !has_groups.contains_key(&prefix)
-            && let Ok(Some(plan)) = Each::new(store.clone(), prefix.clone()).plan().await
+            && !batch_prefixes.contains(&prefix)
+            && let Ok(Some(_)) = Each::new(store.clone(), prefix.clone()).plan().await
         {
-            has_groups.insert(prefix, plan.groups.is_some());
+            batch_prefixes.insert(prefix);
         }
     }
-    history.fold_batches(&has_groups);
+    history.fold_batches(&batch_prefixes);
 
     history.ended.sort_by(|a, b| (a.hold.from, &a.name).cmp(&(b.hold.from, &b.name)));
     history.current.sort_by_key(|current| current.holder.acquired_at);
@@ -176,21 +166,21 @@ impl History {
         }
     }
 
-    /// Replaces the successes of each batch, and the holds of its own records, by one entry.
-    fn fold_batches(&mut self, has_groups: &HashMap<String, bool>) {
+    /// Replaces the successes of each batch, and the holds of its own record, by one entry.
+    fn fold_batches(&mut self, prefixes: &HashSet<String>) {
         let mut batches = BTreeMap::new();
         let ended = self.ended.iter().map(|it| (folder_of(&it.name, it.kind), it.hold.from));
         let current =
             self.current.iter().map(|it| (folder_of(&it.name, it.kind), it.holder.acquired_at));
         for (folder, start) in ended.chain(current) {
-            let Some(&is_in_groups) = has_groups.get(folder) else { continue };
+            if !prefixes.contains(folder) {
+                continue;
+            }
             let batch = batches.entry(folder.to_owned()).or_insert_with(|| BatchHistory {
                 prefix: folder.to_owned(),
-                is_in_groups,
                 from: start,
                 to: start,
                 succeeded: 0,
-                running_groups: 0,
             });
             batch.from = batch.from.min(start);
         }
@@ -213,10 +203,8 @@ impl History {
         }
 
         for mut current in std::mem::take(&mut self.current) {
-            if let Some(batch) = batches.get_mut(folder_of(&current.name, current.kind)) {
+            if batches.contains_key(folder_of(&current.name, current.kind)) {
                 current.item = item_of(&current.name);
-                let is_group = matches!(Part::of(&current.name), Some((_, Part::Group)));
-                batch.running_groups += usize::from(is_group && current.state == LockState::Held);
             }
             if !is_internal_name(&current.name) {
                 self.current.push(current);

@@ -8,7 +8,7 @@ use crate::recipes::output;
 /// Whether `name` is a record that a tool of this library keeps for itself, so that a list for people
 /// should leave it out.
 ///
-/// Its last part is then `=batch` or begins with `=group-` for a [batch](crate::each), or is `=output`
+/// Its last part is then `=batch` for a [batch](crate::each), or is `=output`
 /// for [kept output](crate::output). Or it is the marker of a scheduled job, in the folder
 /// [`=jobs/`](JOBS_FOLDER). No [escaped](crate::escape) text looks like that.
 ///
@@ -17,7 +17,7 @@ use crate::recipes::output;
 /// assert!(!leaselock::is_internal_name("etl/nightly"));
 /// ```
 pub fn is_internal_name(name: &str) -> bool {
-    let is_of_batch = matches!(Part::of(name), Some((_, Part::Batch | Part::Group)));
+    let is_of_batch = matches!(Part::of(name), Some((_, Part::Batch)));
     // A store that lies inside this one has such a folder too.
     let is_marker = name.split_inclusive('/').any(|part| part == JOBS_FOLDER);
     is_of_batch || is_marker || name.ends_with(output::SUFFIX)

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use leaselock::inspect::LockInfo;
-use leaselock::{Error, ErrorKind, FencingToken, Lock, Payload, Result, Store};
+use leaselock::once::Run;
+use leaselock::{Error, ErrorKind, FencingToken, Lock, Payload, ReleaseOutcome, Result, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::recipes::readable::inspect_readable;
@@ -72,6 +73,23 @@ impl Output {
         self.replace(Payload::from_serialize(&Kept { token, text })?, token).await
     }
 
+    /// [Abandons](Run::abandon) a run of this job, and then [keeps](Self::keep) `text` for it. If the text
+    /// cannot be stored, that is only logged.
+    ///
+    /// # Errors
+    /// As [`Run::abandon`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the release, but may lose the text.
+    pub async fn abandon_and_keep(&self, run: Run, text: &str) -> Result<ReleaseOutcome> {
+        let token = run.guard().token();
+        let released = run.abandon().await;
+        if let Err(error) = self.keep(token, text).await {
+            tracing::warn!(key = self.name, %error, "the output of a failed attempt was not kept");
+        }
+        released
+    }
+
     /// Reads the text of the attempt with this `token`, such as the [last failure](LockInfo::last_failure).
     /// `None` if that attempt has kept none, or a later one has replaced it. It takes one read.
     ///
@@ -101,13 +119,6 @@ impl Output {
         let Some(kept) = self.load().await? else { return Ok(false) };
         self.replace(Payload::from_json_str("{}")?, kept.token).await?;
         Ok(true)
-    }
-
-    /// As [`keep`](Self::keep), for a caller who has nobody to return an error to.
-    pub(super) async fn keep_or_warn(&self, token: FencingToken, text: &str) {
-        if let Err(error) = self.keep(token, text).await {
-            tracing::warn!(key = self.name, %error, "the output of a failed attempt was not kept");
-        }
     }
 
     fn lock(&self) -> Lock {

@@ -17,10 +17,9 @@ WORK = """
     leaselock run --once 'payments/Zoë 50%' -- echo payment >>ran
     leaselock run --once-per 3650d --zone UTC nightly -- echo job >>ran
     echo in/item | leaselock each import -- echo >>ran
-    echo grouped | leaselock each --groups long-import -- echo >>ran
     leaselock run --once --retention 1s expired -- echo expired >>ran
 """
-EVERYTHING = ["payment", "job", "in/item", "grouped", "expired"]
+EVERYTHING = ["payment", "job", "in/item", "expired"]
 
 
 class Move(TwoHosts):
@@ -80,7 +79,7 @@ class Move(TwoHosts):
         failure = self.first.start("leaselock", "--store", old, "run", "--once", "payments/unpaid", "--", "false")
         expect(failure.code(), 1, "a payment that fails")
         self.move(REPEAT_SUCCESSES, old, new)
-        expect(self.work_that_runs(new), ["job", "in/item", "grouped", "expired"], "the work after the page's lines")
+        expect(self.work_that_runs(new), ["job", "in/item", "expired"], "the work after the page's lines")
         expect(self.json_of(new, "show", "payments/unpaid")["state"], "absent", "the payment that has failed")
 
     def test_the_loop_takes_each_valid_success_without_a_schedule(self):
@@ -89,7 +88,7 @@ class Move(TwoHosts):
         # A plain hold of its name hides the success of a key from its state.
         self.first.run("leaselock", "--store", old, "acquire", "--ttl", "1s", "payments/Zoë 50%")
         self.move(REPEAT_SUCCESSES.replace("payments/", ""), old, new)
-        expect(self.work_that_runs(new), ["job", "grouped", "expired"], "the work after a loop over the whole store")
+        expect(self.work_that_runs(new), ["job", "expired"], "the work after a loop over the whole store")
 
 
 def whole_seconds(timestamp):

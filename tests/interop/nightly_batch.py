@@ -25,9 +25,7 @@ LEASELOCK = Path(sys.argv.pop(1)).resolve()
 PATIENCE = 120
 
 
-class WithKeys(unittest.TestCase):
-    options = ""
-
+class Nights(unittest.TestCase):
     def setUp(self):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (self.folder / "store").mkdir()
@@ -54,7 +52,7 @@ class WithKeys(unittest.TestCase):
         return host
 
     def start(self, host, line):
-        line = line.replace("leaselock each", f"leaselock each {self.options}").replace(PAGE_NIGHT, self.first_period)
+        line = line.replace(PAGE_NIGHT, self.first_period)
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         process = subprocess.Popen(["sh", "-c", f"exec {line}"], cwd=host, env=self.env, text=True, **pipes)
         self.addCleanup(process.terminate)
@@ -119,13 +117,6 @@ class WithKeys(unittest.TestCase):
         self.expect(host, PRUNE, 0)
         left = json.loads(self.expect(host, f"{PRUNE} --json", 0))
         self.assertEqual(left["kept"], {"result_forever": 1})
-        if self.options:
-            self.assertIn("ended", self.expect(host, f"leaselock show import/{PAGE_NIGHT}", 0))
-            self.expect(host, LATE_REPAIR, 64)
-
-
-class InGroups(WithKeys):
-    options = "--groups"
 
 
 if __name__ == "__main__":

@@ -149,7 +149,6 @@ def schedule_and_batch(holder, observer):
     each = store.each("app/batch", retention=3600)
     assert [each.run(range(17), str)["ran_here"] for _ in range(2)] == [17, 0]
     assert observer.show("app/batch")["succeeded"] == 17
-    assert store.each("app/groups", groups=True).run(range(3), str)["ran_here"] == 3
     store.shutdown()
 
 

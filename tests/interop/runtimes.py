@@ -317,8 +317,8 @@ class DaskEach(Batch):
         self.expect_loopback_only()
 
         # Dask replaces the process, and starts its three tasks again.
-        group = self.second.run("leaselock", "ls", "--json", "load/8/").splitlines()[0]
-        psutil.Process(json.loads(group)["holders"][0]["owner"]["pid"]).kill()
+        item = self.second.run("leaselock", "ls", "--json", "load/8/").splitlines()[0]
+        psutil.Process(json.loads(item)["holders"][0]["owner"]["pid"]).kill()
         (self.folder / "hold").unlink()
 
         expect(job.code(), 0, "the exit code of the driver")

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::Store;
-use leaselock::each::Each;
 use leaselock_benches::bucket::Bucket;
 use serde::{Deserialize, Serialize};
 
@@ -23,22 +22,10 @@ const WORK: f64 = 0.1;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Batch {
     /// Its time, as a multiple of the work alone.
-    Run { in_groups: bool },
-    /// The seconds of one further call in groups, whose list has one more item.
-    Repeat,
+    Run,
     /// The seconds of `history` over as many keys.
     History,
 }
-
-/// Lets this build with a library that has no groups. The method of one that has them comes first.
-#[allow(dead_code, reason = "only an older library needs it")]
-trait WithoutGroups: Sized {
-    fn groups(self, _on: bool) -> Self {
-        self
-    }
-}
-
-impl WithoutGroups for Each {}
 
 struct World {
     bucket: Bucket,
@@ -50,33 +37,28 @@ pub(super) async fn measure(scene: Batch) -> Measurement {
     let bucket = StoreModel::S3.new_bucket(true);
     let world = World { bucket, connections: RefCell::default(), done: RefCell::default() };
 
-    let in_groups = matches!(scene, Batch::Run { in_groups: true } | Batch::Repeat);
     let workers = if matches!(scene, Batch::History) { 1 } else { WORKERS };
-    world.run(workers, ITEMS, in_groups).await;
-    if let Batch::Run { .. } = scene {
+    world.run(workers, ITEMS).await;
+    if let Batch::Run = scene {
         return world.measurement(now() / (ITEMS as f64 * WORK / WORKERS as f64));
     }
 
     world.connections.borrow_mut().clear();
     let began_at = now();
-    if let Batch::Repeat = scene {
-        world.run(1, ITEMS + 1, in_groups).await;
-    } else {
-        let listing = world.start().await.listing("").since(Duration::from_secs(86_400));
-        listing.history().await.expect("the store works");
-    }
+    let listing = world.start().await.listing("").since(Duration::from_secs(86_400));
+    listing.history().await.expect("the store works");
     world.measurement(now() - began_at)
 }
 
 impl World {
-    async fn run(&self, workers: usize, items: usize, in_groups: bool) {
+    async fn run(&self, workers: usize, items: usize) {
         let work = async |item: &str, _: &_| {
             sleep(WORK).await;
             assert!(self.done.borrow_mut().insert(item.to_owned()), "{item} has run twice");
             Ok::<_, String>(())
         };
         let worker = async |_| {
-            let each = self.start().await.each("job").groups(in_groups);
+            let each = self.start().await.each("job");
             let list = (0..items).map(|number| format!("file-{number}.csv"));
             assert!(each.run(list, work).await.expect("the store works").is_success());
         };

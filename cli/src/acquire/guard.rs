@@ -9,8 +9,8 @@ use std::slice;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, try_join_all};
-use leaselock::each::ItemRun;
 use leaselock::inspect::PastHolder;
+use leaselock::once::Run;
 use leaselock::schedule::Period;
 use leaselock::{FencingToken, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutcome};
 
@@ -24,7 +24,7 @@ pub(crate) enum AnyGuard {
     /// Several locks that were acquired together.
     Locks(MultiLockGuard),
     /// The right to run the work of a key of `--once`, or of an item of `each`.
-    Run(ItemRun),
+    Run(Run),
 }
 
 /// The fencing tokens of a guard, and the id by which the record knows its holder.
@@ -83,7 +83,7 @@ impl AnyGuard {
         match self {
             Self::Lock(guard) => guard.previous(),
             Self::Locks(guard) => guard.previous(),
-            Self::Run(run) => run.previous(),
+            Self::Run(run) => run.guard().previous(),
         }
     }
 
@@ -142,7 +142,7 @@ impl AnyGuard {
             (Self::Run(run), WorkEnd::Succeeded) => run.fail("no reason was given").await,
             (Self::Run(run), WorkEnd::Failed(reason)) => run.fail(reason).await,
             (Self::Run(run), WorkEnd::Interrupted(reason)) => {
-                run.mark_interrupted(reason);
+                run.guard().mark_interrupted(reason);
                 run.abandon().await
             }
         }

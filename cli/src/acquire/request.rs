@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use leaselock::each::{Each, ItemRun};
+use leaselock::each::Each;
 use leaselock::inspect::{Completed, HolderInfo, LockInfo, LockState, Mode};
 use leaselock::once::{Once, Start};
 use leaselock::quorum::{Quorum, QuorumLock};
@@ -312,7 +312,7 @@ impl AcquireRequest {
             Self::Quorum(lock) => AnyGuard::Lock(lock.acquire_timeout(timeout).await?),
             Self::Locks(locks, _) => AnyGuard::Locks(locks.acquire_timeout(timeout).await?),
             Self::Once(once) => match once.start_timeout(timeout).await? {
-                Start::Run(run) => AnyGuard::Run(ItemRun::Key(run)),
+                Start::Run(run) => AnyGuard::Run(run),
                 // The work has succeeded before, perhaps while we waited, and must not run again.
                 Start::Done(done) => return Ok(AcquireOutcome::Done(done)),
             },

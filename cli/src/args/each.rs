@@ -46,21 +46,13 @@ pub(crate) struct EachArgs {
     #[arg(long, conflicts_with = "json")]
     pub(crate) dry_run: bool,
 
-    /// Claim items in groups, for a long list of short items
-    ///
-    /// This costs a small part of the requests, but a crash repeats some seconds of finished items.
-    /// Every call of a batch has to pass it, or none.
-    #[arg(long, conflicts_with = "max_hold")]
-    pub(crate) groups: bool,
-
     /// Wait this long before trying a failed item again
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retry_after: Option<Duration>,
 
     /// How long an item counts as done [default: forever]
     ///
-    /// Choose it longer than the batch and its repetitions, or items run again. With --groups, the
-    /// batch ends this long after its first call, and all calls must pass the same time.
+    /// Choose it longer than the batch and its repetitions, or items run again.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(hide_short_help = true)]
     pub(crate) retention: Option<Duration>,

@@ -3,8 +3,6 @@
 //! A batch has no record under its own name, and its items are escaped. But people know it by its
 //! prefix, and its items as they have written them.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use leaselock::each::{BatchInfo, Part, Plan};
 use leaselock::inspect::{LockInfo, LockState};
 use leaselock::{ErrorKind, Store, escape};
@@ -18,8 +16,6 @@ pub(super) enum Named {
     Record(Box<LockInfo>),
     /// A batch with this prefix.
     Batch(String),
-    /// An item that has no key, because it is in a group if it is in the batch with this prefix at all.
-    ItemInGroup(String),
 }
 
 /// Finds out what `name` stands for. A record of that very name comes first, but `PREFIX/` is always the batch.
@@ -40,13 +36,12 @@ pub(super) async fn resolve(store: &Store, name: &str) -> Result<Named, CliError
     for (slash, _) in name.rmatch_indices('/') {
         let (prefix, item) = (&name[..slash], &name[slash + 1..]);
         let Ok(escaped) = escape(item) else { continue };
-        let Some(plan) = plan_of(store, prefix).await? else { continue };
+        if plan_of(store, prefix).await?.is_none() {
+            continue;
+        }
         let info = store.lock(format!("{prefix}/{escaped}")).inspect().await?;
         if info.state != LockState::Absent {
             return Ok(Named::Record(Box::new(info)));
-        }
-        if plan.groups.is_some() {
-            return Ok(Named::ItemInGroup(prefix.to_owned()));
         }
     }
     Ok(Named::Record(Box::new(own?)))
@@ -97,24 +92,12 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
         field("batch", &format::printable(prefix)),
         field("first list", &format::counted(plan.first_list_length, "item", "items")),
     ];
-    if let Some(groups) = plan.groups {
-        lines.push(field("groups", &groups.to_string()));
-    }
-    if let Some(end) = plan.ends_at {
-        let end = humantime::format_rfc3339_seconds(SystemTime::from(end).max(UNIX_EPOCH));
-        lines.push(if batch.has_ended {
-            field("ended", &format!("{end}; its records may have expired since"))
-        } else {
-            field("ends", &end.to_string())
-        });
-    }
     lines.push(field("items", &counts));
 
     for run in running {
-        let item = run.item.as_deref().unwrap_or("an item of a group");
         lines.push(field(
             "running",
-            &format!("{}: {}", format::printable(item), format::owner(&run.owner)),
+            &format!("{}: {}", format::printable(&run.item), format::owner(&run.owner)),
         ));
     }
     for failure in failures {
@@ -125,10 +108,4 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
         }
     }
     lines
-}
-
-/// Why there is nothing to say about `name`, which is [`Named::ItemInGroup`].
-pub(super) fn no_key(name: &str, prefix: &str) -> String {
-    let name = format::printable(name);
-    format!("{name} has no record: in the groups of {prefix}, an item only gets one when it fails")
 }

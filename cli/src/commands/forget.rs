@@ -25,8 +25,8 @@ use crate::output::stdout;
 /// Erases the success, and says whose it was. It asks first, unless `--expect-token` or `--force`
 /// has already said which success may go.
 pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8, CliError> {
-    // The library would refuse these too, but only after our question.
-    if let Some((prefix, Part::Batch | Part::Group)) = Part::of(&args.key) {
+    // The library would refuse this too, but only after our question.
+    if let Some((prefix, Part::Batch)) = Part::of(&args.key) {
         return Err(refuse_batch(prefix));
     }
 
@@ -34,12 +34,6 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
     let info = match batches::resolve(&store, &args.key).await? {
         Named::Record(info) => info,
         Named::Batch(prefix) => return Err(refuse_batch(&prefix)),
-        Named::ItemInGroup(prefix) => {
-            let message = batches::no_key(&args.key, &prefix);
-            return Err(
-                CliError::new(exit::REFUSED, message).hint("to run it again, choose a new prefix")
-            );
-        }
     };
 
     match forget_key(global, args, &store, store.once(&info.name)).await {

@@ -34,9 +34,6 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
         Named::Batch(prefix) => {
             return print_merged(global, args, &store, &format!("{prefix}/"), None).await;
         }
-        Named::ItemInGroup(prefix) => {
-            return Err(CliError::new(exit::REFUSED, batches::no_key(name, &prefix)));
-        }
     };
     let name = format::printable(&info.name);
 
@@ -145,11 +142,8 @@ fn merged_table(history: &History) -> String {
         rows.push(current_row(&current.holder, current.kind, current.state, name));
     }
     for batch in &history.batches {
-        let remark = if batch.is_in_groups {
-            "(a batch in groups, whose items `show` counts)".to_owned()
-        } else {
-            format!("(a batch: {} succeeded)", format::counted(batch.succeeded, "item", "items"))
-        };
+        let remark =
+            format!("(a batch: {} succeeded)", format::counted(batch.succeeded, "item", "items"));
         rows.push([
             time(batch.from),
             format::duration(batch.to.duration_since(batch.from).unwrap_or_default()),
@@ -173,8 +167,7 @@ fn totals(history: &History) -> String {
         + history.batches.iter().map(|batch| batch.succeeded).sum::<usize>();
     let expired = current().filter(|it| it.state == LockState::Expired).count();
     let wrong = ended().filter(|it| it.hold.ended.may_be_half_done()).count() + expired;
-    let running = current().count() - expired
-        + history.batches.iter().map(|batch| batch.running_groups).sum::<usize>();
+    let running = current().count() - expired;
     format!("{well} succeeded, {wrong} went wrong, {running} running")
 }
 

@@ -74,12 +74,6 @@ async fn read(store: &Store, name: &str) -> Result<Shown, CliError> {
             shown.info = Some(*info);
         }
         Named::Batch(prefix) => shown.batch = store.each(prefix).inspect().await?,
-        Named::ItemInGroup(prefix) => {
-            format::print_status(&batches::no_key(name, &prefix));
-            let mut absent = LockInfo::default();
-            absent.name = name.to_owned();
-            shown.info = Some(absent);
-        }
     }
     Ok(shown)
 }

@@ -46,7 +46,7 @@ pub(crate) struct Job<'a> {
     pub(crate) args: &'a RunArgs,
     /// The names of the locks, sorted and without duplicates.
     pub(crate) locks: Vec<String>,
-    /// The same as one text, for messages. For an item of `each` it is its key, also in a group.
+    /// The same as one text, for messages. For an item of `each` it is its key.
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
     pub(crate) done_directory: DoneDirectory,
@@ -60,7 +60,7 @@ impl Job<'_> {
     /// The `run --once` that `each` makes for `item`.
     pub(crate) fn for_item(&self, item: &Item) -> Self {
         Self {
-            locks: vec![item.lock.clone()],
+            locks: vec![item.key.clone()],
             name: item.key.clone(),
             done_directory: self.done_directory.numbered(item.number),
             item: Some(item.text.clone()),

@@ -3,8 +3,7 @@
 //!
 //! `run` and `elect` get here once in each term of their campaign, and `each` once for each item.
 
-use leaselock::each::ItemRun;
-use leaselock::once::Recording;
+use leaselock::once::{Recording, Run};
 use leaselock::{ErrorKind, HolderId, ReleaseOutcome, Store};
 use nix::libc::SIGINT;
 
@@ -90,13 +89,7 @@ impl Term<'_> {
             self.job.run_child(self.stores, self.permits, &guard, self.signals, self.watchdog);
         let outcome = run.await;
 
-        let mut output = self.watchdog.capture().map(Capture::take_end);
-        if let AnyGuard::Run(ItemRun::Group(run)) = &guard
-            && let Some(text) = output.take()
-        {
-            // A failure in a group has no token yet, so the batch stores its output.
-            run.keep_output(text);
-        }
+        let output = self.watchdog.capture().map(Capture::take_end);
         let end = self.give_up(guard, outcome).await;
         self.summary.report.add_hold(started.elapsed());
 
@@ -270,15 +263,7 @@ impl Term<'_> {
     ///
     /// # Errors
     /// We do not know whether the success was recorded, so the work may run again.
-    async fn record_success(&mut self, run: ItemRun) -> Result<Option<String>, CliError> {
-        let run = match run {
-            ItemRun::Key(run) => run,
-            // The batch saves this success later, together with others.
-            ItemRun::Group(run) => {
-                return Ok(run.finish().err().map(|loss| redact::redact(&loss.to_string())));
-            }
-        };
-
+    async fn record_success(&mut self, run: Run) -> Result<Option<String>, CliError> {
         // This stays in the report if we return an error.
         self.summary.report.set_outcome(RunOutcome::Unrecorded);
         let result = serde_json::json!({ "exit_code": 0 }).to_string();

@@ -48,8 +48,6 @@ pub(crate) enum ToWatchdog {
 pub(crate) struct Item {
     pub(crate) text: String,
     pub(crate) key: String,
-    /// The name of the lease under which it runs: its key, or its group.
-    pub(crate) lock: String,
     /// The user's command with the item in it.
     pub(crate) command: Vec<OsString>,
     /// Tells this run from the others of its worker.

@@ -5,7 +5,6 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Output};
 
 use leaselock_test_support::emulators::Backend;
-use leaselock_test_support::groups::items_of_one_group;
 use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
@@ -350,9 +349,9 @@ fn empty_list_is_done_and_quiet_prints_nothing() {
 #[test]
 fn bad_input_is_refused_before_any_work() {
     let long = vec![b'x'; 200_000];
-    let cases: [(&[&str], &[u8], &str); 14] = [
+    let cases: [(&[&str], &[u8], &str); 13] = [
         (&["job", "--", "echo", ":::", "a"], b"", "and not after :::"),
-        (&["--groups", "--retention", "0s", "job", "--", "true"], b"a", "the retention must be"),
+        (&["--retention", "0s", "job", "--", "true"], b"a", "the retention must be"),
         (&["job", "--", "true"], b"a\n\xff\n", "line 2 of stdin is not UTF-8"),
         (&["job", "--", "true"], b"a\0b\0", "add -0"),
         (&["job", "--", "true"], &long, "too many for an argument"),
@@ -362,7 +361,6 @@ fn bad_input_is_refused_before_any_work() {
         (&["-j0", "job", "--", "true"], b"a", "--jobs"),
         (&["--max-attempts", "0", "job", "--", "true"], b"a", "--max-attempts"),
         (&["job", "--", "cp", "{}", "{.}.png"], b"a", "and not {.}"),
-        (&["--groups", "--max-hold", "1m", "job", "--", "true"], b"a", "cannot be used with"),
         (&["job", "true"], b"a", "put `--` before the command"),
         (&["--store=memory://", "--store=memory://", "job", "--", "true"], b"a", "several --store"),
     ];
@@ -444,25 +442,23 @@ fn reader_that_has_gone_stops_the_list() {
 
 #[test]
 fn broken_host_leaves_the_items_to_the_healthy_one() {
-    for groups in [&[][..], &["--groups"]] {
-        let sandbox = Sandbox::new();
-        let items: Vec<_> = (10..30).map(|number| number.to_string()).collect();
-        let start = |jobs, script| {
-            let options = [&[jobs, "--max-attempts", "3"], groups].concat();
-            Running::start(&mut each(&sandbox, &options, &items.join("\n"), script))
-        };
-        let healthy = start("-j1", WAIT);
-        wait_until("the first item", || {
-            items.iter().any(|it| sandbox.file(&format!("pid.{it}")).exists())
-        });
-        let broken = start("-j3", "echo >> failed; exit 1");
-        wait_until("failures", || fs::read(sandbox.file("failed")).is_ok_and(|it| it.len() >= 9));
+    let sandbox = Sandbox::new();
+    let items: Vec<_> = (10..30).map(|number| number.to_string()).collect();
+    let start = |jobs, script| {
+        let options = [jobs, "--max-attempts", "3"];
+        Running::start(&mut each(&sandbox, &options, &items.join("\n"), script))
+    };
+    let healthy = start("-j1", WAIT);
+    wait_until("the first item", || {
+        items.iter().any(|it| sandbox.file(&format!("pid.{it}")).exists())
+    });
+    let broken = start("-j3", "echo >> failed; exit 1");
+    wait_until("failures", || fs::read(sandbox.file("failed")).is_ok_and(|it| it.len() >= 9));
 
-        go(&sandbox);
-        assert_code(&healthy.output(), 0);
-        assert_code(&broken.output(), 0);
-        assert_eq!(done(&sandbox), items);
-    }
+    go(&sandbox);
+    assert_code(&healthy.output(), 0);
+    assert_code(&broken.output(), 0);
+    assert_eq!(done(&sandbox), items);
 }
 
 #[test]
@@ -556,84 +552,52 @@ fn output_that_cannot_be_written_is_an_error() {
 }
 
 #[test]
-fn signal_keeps_the_progress_of_a_group_and_a_crash_frees_it() {
-    for (signal, repeats) in [(Signal::SIGTERM, 0..=0), (Signal::SIGKILL, 1..=20)] {
-        let sandbox = Sandbox::new();
-        let items: String = items_of_one_group(30).join("\n");
-        let script = format!(
-            r#"[ "$LEASELOCK_NAME" = "job/$1" ] || exit
-            if [ ! -e go ] && [ "$(cat done | wc -l)" = 20 ]; then set -- last; {WAIT}; fi
-            {NOTE}"#
-        );
-        // A lease of an hour shows that the group is freed, and does not have to expire.
-        let options = ["--groups", "--ttl", "1h"];
-        let parent = Running::start(&mut each(&sandbox, &options, &items, &script));
-        let last = child(&sandbox, "last");
-        parent.signal(signal);
-        parent.output();
-        wait_until("the end of the child", || !lives(last));
-
-        go(&sandbox);
-        assert_code(&run_each(&sandbox, &options, &items, &script), 0);
-        let mut done = done(&sandbox);
-        assert!(repeats.contains(&(done.len() - 30)), "{}", done.len());
-        done.dedup();
-        assert_eq!(done.len(), 30);
-    }
-}
-
-#[test]
 fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
-    for groups in [&[][..], &["--groups"]] {
-        let (sandbox, schema) = (Sandbox::new(), Schema::read());
-        let script = format!(r#"[ "$1" != "in/shop 17.csv" ] || [ -e go ] || exit 3; {NOTE}"#);
-        let call = || run_each(&sandbox, groups, "a\nb\nin/shop 17.csv\n", &script);
-        let prints = |arguments: &[&str], code, text: &str| {
-            let output = sandbox.output(arguments);
-            assert_code(&output, code);
-            let printed = stdout(&output) + &stderr(&output);
-            assert!(printed.contains(text) && !printed.contains("/="), "{arguments:?}: {printed}");
-            printed
-        };
-        let failed = call();
-        assert_code(&failed, 123);
-        assert!(stderr(&failed).contains("job/in/shop 17.csv: attempt 1 failed"), "{failed:?}");
+    let (sandbox, schema) = (Sandbox::new(), Schema::read());
+    let script = format!(r#"[ "$1" != "in/shop 17.csv" ] || [ -e go ] || exit 3; {NOTE}"#);
+    let call = || run_each(&sandbox, &[], "a\nb\nin/shop 17.csv\n", &script);
+    let prints = |arguments: &[&str], code, text: &str| {
+        let output = sandbox.output(arguments);
+        assert_code(&output, code);
+        let printed = stdout(&output) + &stderr(&output);
+        assert!(printed.contains(text) && !printed.contains("/="), "{arguments:?}: {printed}");
+        printed
+    };
+    let failed = call();
+    assert_code(&failed, 123);
+    assert!(stderr(&failed).contains("job/in/shop 17.csv: attempt 1 failed"), "{failed:?}");
 
-        prints(&["show", "job"], 0, "\"in/shop 17.csv\" after 1 attempt: exit 3");
-        prints(&["show", "job/in/shop 17.csv"], 0, "job/in/shop 17.csv");
-        prints(&["history", "job/in/shop 17.csv"], 0, "exit 3");
-        prints(&["ls", "--all"], 0, "job/in/shop 17.csv");
-        for history in [&["history", "--since", "1h"][..], &["history", "job"]] {
-            let printed = prints(history, 0, "job/in/shop 17.csv");
-            assert!(printed.contains("(a batch") && !printed.contains("job/a"), "{printed}");
-        }
-        schema.check("batch count", &sandbox.show("job"));
-        let json = |arguments: &[&str]| serde_json::from_str(&stdout(&sandbox.output(arguments)));
-        schema.check("histories", &json(&["history", "--json", "--since", "1h"]).unwrap());
-
-        for has_lock_of_same_name in [false, true] {
-            if has_lock_of_same_name {
-                assert_code(&sandbox.output(&["run", "job", "--", "true"]), 0);
-                assert_eq!(sandbox.state("job"), "free");
-            }
-            prints(&["show", "job"], 0, "2 succeeded, 0 running, 1 failed");
-            assert_eq!(sandbox.show("job")["succeeded"], 2);
-            prints(&["history", "job/"], 0, "(a batch");
-            prints(&["status", "job"], 64, "leaselock show");
-            for name in ["job", "job/", "job/=batch", "job/=group-0"] {
-                prints(&["forget", "--force", name], 1, "choose a new prefix");
-                prints(&["forget", name], 1, "choose a new prefix");
-            }
-        }
-
-        if !groups.is_empty() {
-            prints(&["forget", "--force", "job/a"], 1, "only gets one when it fails");
-        }
-        prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");
-        go(&sandbox);
-        assert_eq!(report(&call())["ran_here"], 1);
-        prints(&["show", "job"], 0, "3 succeeded, 0 running, 0 failed");
+    prints(&["show", "job"], 0, "\"in/shop 17.csv\" after 1 attempt: exit 3");
+    prints(&["show", "job/in/shop 17.csv"], 0, "job/in/shop 17.csv");
+    prints(&["history", "job/in/shop 17.csv"], 0, "exit 3");
+    prints(&["ls", "--all"], 0, "job/in/shop 17.csv");
+    for history in [&["history", "--since", "1h"][..], &["history", "job"]] {
+        let printed = prints(history, 0, "job/in/shop 17.csv");
+        assert!(printed.contains("(a batch") && !printed.contains("job/a"), "{printed}");
     }
+    schema.check("batch count", &sandbox.show("job"));
+    let json = |arguments: &[&str]| serde_json::from_str(&stdout(&sandbox.output(arguments)));
+    schema.check("histories", &json(&["history", "--json", "--since", "1h"]).unwrap());
+
+    for has_lock_of_same_name in [false, true] {
+        if has_lock_of_same_name {
+            assert_code(&sandbox.output(&["run", "job", "--", "true"]), 0);
+            assert_eq!(sandbox.state("job"), "free");
+        }
+        prints(&["show", "job"], 0, "2 succeeded, 0 running, 1 failed");
+        assert_eq!(sandbox.show("job")["succeeded"], 2);
+        prints(&["history", "job/"], 0, "(a batch");
+        prints(&["status", "job"], 64, "leaselock show");
+        for name in ["job", "job/", "job/=batch"] {
+            prints(&["forget", "--force", name], 1, "choose a new prefix");
+            prints(&["forget", name], 1, "choose a new prefix");
+        }
+    }
+
+    prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");
+    go(&sandbox);
+    assert_eq!(report(&call())["ran_here"], 1);
+    prints(&["show", "job"], 0, "3 succeeded, 0 running, 0 failed");
 }
 
 #[test]

@@ -299,7 +299,7 @@ fn forget_erases_the_output_of_a_key_and_of_a_plain_lock() {
 
 #[test]
 fn each_keeps_the_output_of_a_failed_item_under_its_key() {
-    for options in [&[][..], &["--groups"], &["--jobs", "2"]] {
+    for options in [&[][..], &["--jobs", "2"]] {
         let sandbox = Sandbox::new();
         fs::write(sandbox.file("items"), "good\nbad 1\nfine\nbad 2\n").unwrap();
         let script = r#"echo "read $LEASELOCK_ITEM" >&2; [ "${LEASELOCK_ITEM% *}" != bad ]"#;

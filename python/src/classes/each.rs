@@ -24,7 +24,6 @@ use crate::state::shared_store::SharedStore;
 const EACH_OPTIONS: &[&str] = &[
     "max_attempts",
     "max_failures",
-    "groups",
     "retry_after",
     "retention",
     "trust_key",
@@ -74,7 +73,7 @@ impl NativeEach {
         if let Some(time) = self.options.record_timeout {
             each = each.record_timeout(time);
         }
-        Ok(each.groups(self.options.is_in_groups))
+        Ok(each)
     }
 }
 
@@ -146,14 +145,6 @@ impl NativeBatch {
     /// Lets every call of `next` return `None`, also one that is waiting in another thread.
     fn interrupt(&self) {
         self.is_interrupted.send_replace(true);
-    }
-
-    /// A call that saves and releases the worker's group, if it has one. It raises nothing, because
-    /// another exception is on its way.
-    fn flush(&self) -> PyResult<Call> {
-        let batch = self.shared()?;
-        let work = async move { batch.lock().await.flush().await };
-        Ok(Call::map_output(work, |py, _| Ok(py.None())))
     }
 
     /// A call that returns the `Run` of the next item, or `None` at the end.

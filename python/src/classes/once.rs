@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use leaselock::each::ItemRun;
 use leaselock::inspect::Completed;
 use leaselock::once::Start;
 use leaselock::schedule::Schedule;
@@ -127,7 +126,7 @@ impl NativeOnce {
         let holding = holding_at(py, place, |name| name == key)?;
         let work = async move {
             Ok(match once.start_timeout(timeout).await? {
-                Start::Run(run) => Started::Run(UndeliveredRun::new(ItemRun::Key(run))),
+                Start::Run(run) => Started::Run(UndeliveredRun::new(run)),
                 Start::Done(completed) => Started::Done(completed),
             })
         };

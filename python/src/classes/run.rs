@@ -12,15 +12,13 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use leaselock::ErrorKind;
-use leaselock::each::ItemRun;
 use leaselock::inspect::PastHolder;
+use leaselock::{ErrorKind, once};
 use pyo3::exceptions::{PyException, PyRuntimeWarning};
 use pyo3::prelude::*;
 
@@ -81,7 +79,7 @@ pub(crate) struct Run {
     store: Arc<SharedStore>,
     lease: Arc<LeaseView>,
     /// Empty once the program has ended the run, and in a forked child.
-    run: ForkLocalSlot<ItemRun>,
+    run: ForkLocalSlot<once::Run>,
     /// Whether the work has been called, or the program has got this run from `start`.
     has_begun: AtomicBool,
     /// With `keep_output`, the message of the exception that has ended the work.
@@ -89,14 +87,14 @@ pub(crate) struct Run {
 }
 
 /// A run on its way to Python, which a cancellation may drop at any point.
-pub(super) struct UndeliveredRun(Option<ItemRun>);
+pub(super) struct UndeliveredRun(Option<once::Run>);
 
 impl UndeliveredRun {
-    pub(super) fn new(run: ItemRun) -> Self {
+    pub(super) fn new(run: once::Run) -> Self {
         Self(Some(run))
     }
 
-    fn deliver(mut self) -> ItemRun {
+    fn deliver(mut self) -> once::Run {
         self.0.take().expect("only this method takes the run")
     }
 }
@@ -124,7 +122,7 @@ impl Run {
             key,
             token: run.guard().token().get(),
             attempt: run.attempt(),
-            previous: run.previous(),
+            previous: run.guard().previous(),
             period: run.guard().period().cloned().map(Period::from),
             missed_periods: run.guard().missed_periods(),
             options,
@@ -147,7 +145,7 @@ impl Run {
     }
 
     /// Moves the run out in order to end it. Only the first caller gets it.
-    fn take_run(&self) -> Option<ItemRun> {
+    fn take_run(&self) -> Option<once::Run> {
         self.lease.give_up();
         self.run.take()
     }
@@ -156,18 +154,21 @@ impl Run {
     /// history shows the run as failed for that reason. It does nothing if the run has ended.
     fn end_without_result(&self, failure: Option<String>, work: WorkOutcome) -> Call {
         if !self._has_begun() {
-            let release = self.take_run().map(ItemRun::release_unused);
+            let release = self.take_run().map(once::Run::release_unused);
             // Only an exception ends such a run, and our error would replace it.
             return Call::map_output(OptionFuture::from(release), |py, _| Ok(py.None()));
         }
 
         let run = self.take_run();
-        let output = self.output.get().and_then(|text| Some((self.store.get()?, text.clone())));
+        let output = self
+            .output
+            .get()
+            .and_then(|text| Some((self.store.get()?.output(&self.key), text.clone())));
         Call::returning_none(async move {
             let Some(run) = run else { return Ok(()) };
             let ended = match (failure, output) {
                 (Some(reason), _) => run.fail(reason).await,
-                (None, Some((store, text))) => run.abandon_with_output(&store, &text).await,
+                (None, Some((output, text))) => output.abandon_and_keep(run, &text).await,
                 (None, None) => run.abandon().await,
             };
             match (work, ended) {
@@ -232,11 +233,7 @@ impl Run {
         // We do not return an error of the encoding yet, not even Ctrl-C. The work is done, so we
         // record the success all the same, with the reason why its result is missing.
         let encoded = once_result::encode(result, &self.options);
-        let run = match self.take_run().ok_or_else(|| self.lease.not_held_error())? {
-            ItemRun::Key(run) => run,
-            // The batch saves this success later, together with others.
-            ItemRun::Group(run) => return Ok(Call::returning_none(ready(run.finish()))),
-        };
+        let run = self.take_run().ok_or_else(|| self.lease.not_held_error())?;
         let (storable, encoding_error) = match encoded {
             Ok(value) => (Ok(value), None),
             Err(error) => {
@@ -327,7 +324,7 @@ impl Run {
     /// Notes for the history that the work has ended with `exception`, which may be `None`.
     fn _note_exception(&self, exception: &Bound<'_, PyAny>) {
         if let Some(mark) = Mark::of_exception(exception) {
-            self.run.read(|run| mark.apply_to_run(run));
+            self.run.read(|run| mark.apply_to(run.guard()));
         }
         if self.options.keeps_output
             && let Some(message) = marks::message_of(exception)

@@ -4,7 +4,6 @@
 //! and everybody who can read the store can read the history.
 
 use leaselock::LockGuard;
-use leaselock::each::ItemRun;
 use pyo3::exceptions::{PyBaseException, PyException, PySystemExit};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
@@ -52,13 +51,6 @@ impl Mark {
         match self {
             Self::Failed(reason) => guard.mark_failed(reason),
             Self::Interrupted(reason) => guard.mark_interrupted(reason),
-        }
-    }
-
-    pub(crate) fn apply_to_run(&self, run: &ItemRun) {
-        match self {
-            Self::Failed(reason) => run.mark_failed(reason),
-            Self::Interrupted(reason) => run.mark_interrupted(reason),
         }
     }
 }

@@ -136,7 +136,7 @@ impl Agenda {
 
         match finding {
             Finding::Claimed => {
-                self.on_claimed(index);
+                self.claimed[index as usize] = true;
                 return;
             }
             Finding::Held | Finding::Busy | Finding::Left => self.busy.push_back(index),
@@ -158,11 +158,6 @@ impl Agenda {
             let distance = random() * self.queue.len() as f64;
             self.queue.rotate_left(distance as usize);
         }
-    }
-
-    /// Notes that this worker makes an attempt at the item.
-    pub(super) fn on_claimed(&mut self, index: Index) {
-        self.claimed[index as usize] = true;
     }
 
     /// Takes the outcome of [`Step::AwaitTeam`].

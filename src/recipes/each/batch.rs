@@ -1,5 +1,4 @@
-//! [`Batch`]: one worker. It joins its batch, works through the [`Groups`] if there are any, and performs the
-//! steps that its [`Agenda`] chooses for the items with keys.
+//! [`Batch`]: one worker. It joins its batch, and performs the steps that its [`Agenda`] chooses.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -7,20 +6,16 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::clock::{BootTime, WallTime};
 use leaselock::inspect::{Completed, EndReason, ListedName, LockInfo, PastHolder};
 use leaselock::once::{Run, Start};
-use leaselock::{ErrorKind, FencingToken, Result};
-use scopeguard::ScopeGuard;
+use leaselock::{Error, ErrorKind, FencingToken, Result};
 
 use crate::recipes::each::agenda::{Agenda, Finding, ListedWrite, Step};
 use crate::recipes::each::blame::{Blame, Others, Past, Verdict};
-use crate::recipes::each::end::check_date;
-use crate::recipes::each::groups::{self, Groups, Layout};
 use crate::recipes::each::items::{Index, Items};
-use crate::recipes::each::record::{BatchRecord, Notes, Plan};
+use crate::recipes::each::record::{BatchRecord, Notes};
 use crate::recipes::each::report::{Failure, Progress, Report, describe, last_reason};
-use crate::recipes::each::run::{Ending, ItemRun, deadlock};
 use crate::recipes::each::settings::Settings;
 use crate::recipes::each::survey::Survey;
 use crate::recipes::each::team::Team;
@@ -46,22 +41,16 @@ pub struct Batch {
     started_at: WallTime,
     /// The token of the batch's record when this worker joined.
     token_at_start: Option<FencingToken>,
-    /// `None` if the batch never ends.
-    lifetime: Option<Lifetime>,
 
     stage: Stage,
-    groups: Option<Groups>,
-    /// Whether this worker has run an item or paused since its last look at the groups.
-    are_groups_stale: bool,
     agenda: Agenda,
     survey: Option<Survey>,
     blame: Blame,
 
-    /// The item with a key that the caller has got last, until we have looked at how its run has ended.
+    /// The item that the caller has got last, until we have looked at how its run has ended.
     running: Option<Running>,
     /// The token of our last run of each item that is still on the agenda.
     own_tokens: HashMap<Index, FencingToken>,
-    /// These two count only the items with keys.
     done: usize,
     ran_here: usize,
     given_up: BTreeMap<Index, Failure>,
@@ -80,17 +69,8 @@ pub struct Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Joining,
-    Groups,
-    Keys,
+    Working,
     Ended,
-}
-
-/// What the last read of the store's clock has said about a batch that will end.
-#[derive(Clone, Copy, Debug)]
-struct Lifetime {
-    plan: Plan,
-    checked_at: ClockReading,
-    time_left: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -108,10 +88,11 @@ struct Running {
 pub struct Claim {
     /// The item, as it was in the list.
     pub item: String,
-    /// Its key, for [`Store::once`](crate::Store::once). In a group, that has no record until the item fails.
+    /// Its key, for [`Store::once`](crate::Store::once).
     pub key: String,
-    /// The lease under which its work runs. End it before you ask for the next item.
-    pub run: ItemRun,
+    /// The lease under which its work runs. End it before you ask for the next item. If you
+    /// [abandon](Run::abandon) it without a mark, no attempt is counted, so the worker gives the item up.
+    pub run: Run,
 }
 
 /// What has come of a try to start an item.
@@ -136,10 +117,7 @@ impl Batch {
             record: BatchRecord::new(&settings),
             started_at: settings.store.clock().now().wall,
             token_at_start: None,
-            lifetime: None,
             stage: Stage::Joining,
-            groups: None,
-            are_groups_stale: false,
             agenda: Agenda::new(items.len(), settings.waits),
             survey: None,
             blame: Blame::new(&settings, team.is_some()),
@@ -171,10 +149,7 @@ impl Batch {
     /// # Errors
     /// As [`Once::start`](crate::once::Once::start), for example after the store has failed for 30 s.
     /// You can call it again afterwards. The unreadable record of an item is only a [`Failure`].
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the list does not fit into the
-    ///   [groups](super::Each::groups) of the batch, this call and the first disagree about groups or their
-    ///   retention, or the batch has [ended](super::Each::retention).
-    /// - [`Deadlock`](ErrorKind::Deadlock): you call it within work that holds one of its items.
+    /// [`Deadlock`](ErrorKind::Deadlock) if you call it within work that holds one of its items.
     ///
     /// # Cancel safety
     /// Cancel safe: no item gets lost. But a check of all items, which takes a read for each, starts
@@ -192,12 +167,12 @@ impl Batch {
 
             let outcome = match self.stage {
                 Stage::Joining => self.join().await.map(|()| None),
-                Stage::Groups | Stage::Keys if self.must_halt() => self.halt().await.map(|()| None),
-                Stage::Groups | Stage::Keys if self.may_have_ended() => {
-                    self.check_lifetime().await.map(|()| None)
+                Stage::Working if self.must_halt() => {
+                    self.is_halted = true;
+                    self.end_work();
+                    Ok(None)
                 }
-                Stage::Groups => self.step_in_groups().await,
-                Stage::Keys => self.step_in_keys().await,
+                Stage::Working => self.step().await,
                 Stage::Ended => return Ok(None),
             };
             match outcome {
@@ -215,24 +190,6 @@ impl Batch {
                 }
             }
         }
-    }
-
-    /// Saves the progress of the worker's [group](super::Each::groups) and releases it. Call it if you
-    /// stop before [`next`](Self::next) has returned `None`. Dropping the batch does the same in the
-    /// background, which the end of the process may cut short. Without groups it sends no request.
-    ///
-    /// # Errors
-    /// The store has failed, so the latest items of the group will run again.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn flush(&mut self) -> Result<()> {
-        self.settle();
-        if let Some(groups) = &mut self.groups {
-            groups.end_turn().await?;
-        }
-        self.tell_observer();
-        Ok(())
     }
 
     /// How far the batch has come. It sends no request.
@@ -255,9 +212,8 @@ impl Batch {
 
         let mut open_items = Vec::new();
         if self.stage == Stage::Ended && !self.is_halted {
-            let in_groups = self.groups.iter().flat_map(Groups::held_items);
-            let held = in_groups.chain(self.agenda.polled().iter().copied());
-            open_items.extend(held.map(|index| self.items.text(index).to_owned()));
+            let held = self.agenda.polled().iter();
+            open_items.extend(held.map(|&index| self.items.text(index).to_owned()));
         }
         let total = self.items.len();
         let open = open_items.len();
@@ -267,8 +223,8 @@ impl Batch {
     // The beginning and the end.
 
     async fn join(&mut self) -> Result<()> {
-        let plan = self.record.join(&self.items).await?;
-        let info = self.read_and_check(plan).await?;
+        self.record.join(&self.items).await?;
+        let info = self.record.read().await?;
         self.token_at_start = info.token;
 
         let Self { settings, items, record, .. } = self;
@@ -280,58 +236,15 @@ impl Batch {
             }
         }
 
-        if let Some(count) = plan.groups {
-            let layout = Layout::new(&settings.prefix, items, count)?;
-            self.groups = Some(Groups::new(settings.clone(), items, layout, plan.ends_at));
-            // Few items have keys, and a survey would read those of all.
-            self.agenda.stop_listing();
-            self.stage = Stage::Groups;
-        } else {
-            self.survey = Some(Survey::new(settings, items, info.token));
-            self.agenda.add(items.indices());
-            self.stage = Stage::Keys;
-        }
+        self.survey = Some(Survey::new(settings, items, info.token));
+        self.agenda.add(items.indices());
+        self.stage = Stage::Working;
         Ok(())
-    }
-
-    /// Reads the batch's record, and with it the store's time. Fails unless we may work under `plan`.
-    async fn read_and_check(&mut self, plan: Plan) -> Result<LockInfo> {
-        let checked_at = self.settings.store.clock().now();
-        let info = self.record.read().await?;
-        let time_left = self.record.check_plan(&plan, &info).await?;
-        self.lifetime = time_left.map(|time_left| Lifetime { plan, checked_at, time_left });
-        Ok(info)
-    }
-
-    /// Whether to ask the store's clock before another item starts. After the end of the batch, its
-    /// successes expire and are pruned, so they would look like open items. Our clock may run slower
-    /// than the store's, so we trust it for only half of the time that was left.
-    fn may_have_ended(&self) -> bool {
-        let now = self.settings.store.clock().now();
-        self.lifetime.is_some_and(|known| now.since(known.checked_at) >= known.time_left / 2)
-    }
-
-    async fn check_lifetime(&mut self) -> Result<()> {
-        let Some(Lifetime { plan, .. }) = self.lifetime else { return Ok(()) };
-        match self.read_and_check(plan).await {
-            Err(ended) if ended.kind() == ErrorKind::InvalidOptions => {
-                self.flush().await?;
-                Err(ended)
-            }
-            outcome => outcome.map(drop),
-        }
     }
 
     fn must_halt(&self) -> bool {
         let failures = self.team.as_ref().map_or(self.failed_attempts, |team| team.failures());
         self.settings.max_failures.is_some_and(|limit| failures >= limit as usize)
-    }
-
-    async fn halt(&mut self) -> Result<()> {
-        self.flush().await?;
-        self.is_halted = true;
-        self.end_work();
-        Ok(())
     }
 
     /// Ends the worker when its agenda has nothing more to try.
@@ -344,14 +257,7 @@ impl Batch {
             return;
         }
 
-        let has_held_groups = self.groups.iter().flat_map(Groups::held_items).count() > 0;
-        if has_held_groups && self.are_groups_stale {
-            // Their holders may have died since, and we must not leave an item that nobody holds.
-            self.stage = Stage::Groups;
-            return;
-        }
-
-        let has_reached_end = !has_held_groups && self.agenda.polled().is_empty();
+        let has_reached_end = self.agenda.polled().is_empty();
         if has_reached_end && let Err(error) = self.note_end().await {
             tracing::debug!(%error, "the end of a list was not noted, so a repair may begin slowly");
         }
@@ -385,20 +291,6 @@ impl Batch {
 
     /// Takes in how the caller's last item has ended.
     fn settle(&mut self) {
-        if let Some((index, ending)) = self.groups.as_mut().and_then(Groups::settle) {
-            match ending {
-                Ending::Succeeded => self.blame.on_success(),
-                Ending::Unused => {}
-                Ending::Failed(reason) | Ending::Interrupted(reason) => {
-                    self.agenda.on_claimed(index);
-                    self.on_failure(
-                        Running { index, attempt: 1, has_failed_earlier: false },
-                        reason,
-                    );
-                }
-            }
-        }
-
         let has_succeeded = self.has_running_succeeded();
         let Some(running) = self.running.take() else { return };
         if has_succeeded {
@@ -445,35 +337,12 @@ impl Batch {
     /// The items that are known to be done, and how many of them this worker has run.
     fn successes(&self) -> (usize, usize) {
         let last = usize::from(self.has_running_succeeded());
-        let done_in_groups = self.groups.as_ref().map_or(0, Groups::done);
-        let ran_in_groups = self.groups.as_ref().map_or(0, Groups::ran_here);
-        (done_in_groups + self.done + last, ran_in_groups + self.ran_here + last)
+        (self.done + last, self.ran_here + last)
     }
 
     // The steps.
 
-    async fn step_in_groups(&mut self) -> Result<Option<Claim>> {
-        let waited = self.waited();
-        let groups = self.groups.as_mut().expect("this stage has groups");
-        match groups.step(&mut self.blame, waited).await? {
-            groups::Step::Run(index, run) => {
-                return Ok(Some(self.claim(index, ItemRun::Group(run))));
-            }
-            groups::Step::Again => {}
-            groups::Step::Wait => self.pause(SHORTEST_PAUSE),
-            groups::Step::End(moved) => {
-                // After a lost lease, another worker may have done what had failed here.
-                self.failed_here.retain(|&index, _| groups.has_moved(index));
-                self.are_groups_stale = false;
-                self.agenda.add(moved);
-                self.waiting_since = None;
-                self.stage = Stage::Keys;
-            }
-        }
-        Ok(None)
-    }
-
-    async fn step_in_keys(&mut self) -> Result<Option<Claim>> {
+    async fn step(&mut self) -> Result<Option<Claim>> {
         match self.agenda.next_step() {
             Step::Try(index) => return self.try_item(index).await,
             Step::List => self.list().await?,
@@ -497,9 +366,8 @@ impl Batch {
 
         let finding = match self.try_start(index).await {
             Ok(Tried::Started(Start::Run(run))) => {
-                // The start may have taken so long that it has found a success of this batch expired, or
-                // that its lease is lost already.
-                if self.may_have_ended() || !run.guard().is_held() {
+                // The start may have taken so long that its lease is lost already.
+                if !run.guard().is_held() {
                     // If the release fails, the lease expires.
                     let _ = run.release_unused().await;
                     return Ok(None);
@@ -574,15 +442,6 @@ impl Batch {
         loop {
             let error = match once.clone().max_attempts(limit).try_start().await {
                 Err(error) if error.kind() == ErrorKind::GaveUp => error,
-                Ok(Start::Run(run)) => {
-                    // The key may be free only because it was pruned. If our check of that fails or is
-                    // cancelled, the attempt is given back, by a release that goes on in the background.
-                    let run = scopeguard::guard(run, |run| drop(run.release_unused()));
-                    if let Some(end) = self.lifetime.and_then(|known| known.plan.ends_at) {
-                        check_date(&self.settings, run.guard().name(), end).await?;
-                    }
-                    return Ok(Tried::Started(Start::Run(ScopeGuard::into_inner(run))));
-                }
                 outcome => return outcome.map(Tried::Started),
             };
             let Some(info) = error.lock_info() else { return Err(error) };
@@ -625,7 +484,10 @@ impl Batch {
         let has_failed_earlier = attempt > 1 && run.guard().previous().is_some_and(is_old);
         self.running = Some(Running { index, attempt, has_failed_earlier });
         self.own_tokens.insert(index, run.guard().token());
-        self.claim(index, ItemRun::Key(run))
+        self.waiting_since = None;
+
+        let key = self.items.key(&self.settings.prefix, index);
+        Claim { item: self.items.text(index).to_owned(), key, run }
     }
 
     fn on_found_done(&mut self, index: Index, done: &Completed, was_polled: bool) {
@@ -659,7 +521,7 @@ impl Batch {
 
     async fn poll_survey(&mut self) -> Result<()> {
         let waited = self.waited();
-        let survey = self.survey.as_mut().expect("only a worker without groups skips items");
+        let survey = self.survey.as_mut().expect("the worker has joined");
 
         match survey.poll(&self.record, waited).await {
             Ok(Some(done)) => {
@@ -687,13 +549,6 @@ impl Batch {
 
     // What the steps share.
 
-    fn claim(&mut self, index: Index, run: ItemRun) -> Claim {
-        self.waiting_since = None;
-        self.are_groups_stale = true;
-        let key = self.items.key(&self.settings.prefix, index);
-        Claim { item: self.items.text(index).to_owned(), key, run }
-    }
-
     fn failure(&self, index: Index, attempts: u32, reason: String) -> Failure {
         let key = self.items.key(&self.settings.prefix, index);
         Failure { item: self.items.text(index).to_owned(), key, attempts, reason }
@@ -719,7 +574,6 @@ impl Batch {
     fn pause(&mut self, at_least: Duration) {
         let now = self.settings.now();
         self.waiting_since.get_or_insert(now);
-        self.are_groups_stale = true;
         let (shortest, longest) = self.settings.options.polling.bounds();
         let pause = (self.waited() / 4).max(at_least).max(shortest).min(longest);
         self.paused_until = Some(now.plus(pause));
@@ -754,4 +608,12 @@ async fn listed_writes(
         }
     }
     Ok((writes, names))
+}
+
+/// The error for a worker that has found `name` held by the run within which it was called.
+fn deadlock(name: &str) -> Error {
+    let message = format!(
+        "{name:?} is held by the work that this batch runs under, so it would wait for itself"
+    );
+    Error::new(ErrorKind::Deadlock, message).with_hint("give the inner batch another prefix")
 }

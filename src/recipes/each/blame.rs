@@ -35,7 +35,7 @@ const DOUBTFUL_AFTER: u32 = 3;
 
 /// For how long the others must have done nothing before a worker is deserted. An idle worker polls at
 /// least this often by default, so it has then had its chance.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The least time between two probes. It grows to a quarter of the time that the worker has been
 /// failing, so even a long batch sees only some dozens.
@@ -180,7 +180,7 @@ impl Blame {
     }
 
     /// Whether the worker is doubtful, and no probe is due.
-    pub(super) fn must_spare(&self, now: BootTime) -> bool {
+    fn must_spare(&self, now: BootTime) -> bool {
         self.is_doubtful() && self.streak.as_ref().is_some_and(|it| now < it.next_probe)
     }
 

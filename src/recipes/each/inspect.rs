@@ -1,22 +1,19 @@
 //! What the records of a batch tell somebody who does not work on it: a count, and a dry run.
 
-use std::collections::HashSet;
 use std::future::ready;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt};
 use leaselock::Result;
 use leaselock::clock::WallTime;
 use leaselock::inspect::{ListedName, LockInfo, Owner};
 use serde::Serialize;
 
-use crate::recipes::each::groups::{Checkpoint, Layout};
-use crate::recipes::each::items::{Index, Items, digest_of};
+use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::names::Part;
 use crate::recipes::each::record::{BatchRecord, Plan};
 use crate::recipes::each::report::{Failure, last_reason};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::each::survey::{is_certainly_done, read_keys};
-use crate::recipes::readable::inspect_readable;
 
 /// How a batch stands, as counted from its records: see [`Each::inspect`](super::Each::inspect).
 ///
@@ -26,11 +23,9 @@ use crate::recipes::readable::inspect_readable;
 pub struct BatchInfo {
     /// The name of the batch.
     pub prefix: String,
-    /// What its first call has decided.
+    /// What its first call has recorded.
     #[serde(flatten)]
     pub plan: Plan,
-    /// Whether [its end](Plan::ends_at) has come. Its records may then be expired or pruned.
-    pub has_ended: bool,
     /// The number of items that have a valid success, whichever list they came from.
     pub succeeded: usize,
     /// The items that are running, sorted by item. That of a dead worker is among them until its lease
@@ -44,8 +39,8 @@ pub struct BatchInfo {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct RunningItem {
-    /// The item, as in [`Part::Item`]. `None` if it runs in a group, whose record does not name it.
-    pub item: Option<String>,
+    /// The item, as in [`Part::Item`].
+    pub item: String,
     /// The worker, with its host.
     pub owner: Owner,
 }
@@ -67,38 +62,29 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     };
     let mut records = names.map_ok(read).try_buffer_unordered(CONCURRENT_READS).boxed();
 
-    let mut succeeded = HashSet::new();
+    let mut succeeded = 0;
     let mut running = Vec::new();
     let mut failures = Vec::new();
     while let Some(info) = records.try_next().await? {
         let last_part = &info.name[folder.len()..];
         let holder = if info.seems_expired(now.into()) { None } else { info.holders.first() };
         let item = match Part::of(&info.name) {
-            Some((_, Part::Group)) if info.problem.is_none() => {
-                succeeded.extend(Checkpoint::of(&info).done);
-                running
-                    .extend(holder.map(|it| RunningItem { item: None, owner: it.owner.clone() }));
-                continue;
-            }
             Some((_, Part::Item(item))) => item,
             _ => last_part.to_owned(),
         };
 
         if is_certainly_done(&info, now) {
-            succeeded.insert(digest_of(last_part));
+            succeeded += 1;
         } else if let Some(run) = holder.filter(|holder| holder.is_run) {
-            running.push(RunningItem { item: Some(item), owner: run.owner.clone() });
+            running.push(RunningItem { item, owner: run.owner.clone() });
         } else {
             failures.extend(failure_in(info, item));
         }
     }
 
-    // A worker can write a failure to a key and then lose its group, whose next holder succeeds.
-    failures.retain(|failure| !succeeded.contains(&digest_of(&failure.key[folder.len()..])));
     failures.sort_by(|a, b| a.item.cmp(&b.item));
     running.sort_by(|a, b| a.item.cmp(&b.item));
-    let has_ended = plan.ends_at.is_some_and(|end| end <= now);
-    Ok(Some(BatchInfo { prefix, plan, has_ended, succeeded: succeeded.len(), running, failures }))
+    Ok(Some(BatchInfo { prefix, plan, succeeded, running, failures }))
 }
 
 /// What has gone wrong with `item`, whose record `info` has neither a success nor a live run.
@@ -115,21 +101,12 @@ fn failure_in(info: LockInfo, item: String) -> Option<Failure> {
 
 /// The items that are neither done nor given up, in the order of the list.
 pub(super) async fn pending(settings: &Settings, items: &Items) -> Result<Vec<Index>> {
-    let record = BatchRecord::new(settings);
-    let info = record.read().await?;
+    // A real call would fail if it could not read the batch's record.
+    BatchRecord::new(settings).read().await?;
+
     let now = settings.store.clock().now().wall;
-    let plan = Plan::of(&info)?;
-    if let Some(plan) = &plan {
-        record.check_plan(plan, &info).await?;
-    }
-
-    let (mut pending, with_keys) = match plan.and_then(|plan| plan.groups) {
-        Some(count) => read_groups(settings, &Layout::new(&settings.prefix, items, count)?).await?,
-        None if settings.is_in_groups => (items.indices().collect(), Vec::new()),
-        None => (Vec::new(), items.indices().collect()),
-    };
-
-    let mut records = read_keys(settings, items, with_keys.into_iter());
+    let mut pending = Vec::new();
+    let mut records = read_keys(settings, items);
     while let Some((index, info)) = records.try_next().await? {
         let is_given_up = settings.max_attempts.is_some_and(|limit| info.attempts >= limit);
         if !is_given_up && !is_certainly_done(&info, now) {
@@ -138,20 +115,4 @@ pub(super) async fn pending(settings: &Settings, items: &Items) -> Result<Vec<In
     }
     pending.sort_unstable();
     Ok(pending)
-}
-
-/// The items that are open in their groups, and those that have moved to keys.
-async fn read_groups(settings: &Settings, layout: &Layout) -> Result<(Vec<Index>, Vec<Index>)> {
-    let locks: Vec<_> =
-        layout.groups().map(|it| (it, settings.store.lock(layout.key(it)))).collect();
-    let read = |(group, lock)| async move { inspect_readable(&lock).await.map(|it| (group, it)) };
-    let mut records = stream::iter(locks).map(read).buffer_unordered(CONCURRENT_READS).boxed();
-
-    let (mut open, mut moved) = (Vec::new(), Vec::new());
-    while let Some((group, info)) = records.try_next().await? {
-        let checkpoint = layout.checkpoint(group, &info)?;
-        open.extend(layout.open_members(group, &checkpoint));
-        moved.extend(layout.members_among(group, &checkpoint.moved));
-    }
-    Ok((open, moved))
 }

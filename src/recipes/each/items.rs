@@ -12,7 +12,7 @@ pub(super) type Index = u32;
 
 /// The beginning of the SHA-256 digest of an escaped item. The chance that two of a million items
 /// have the same one is below 10⁻¹⁷.
-pub(super) type Digest = [u8; 12];
+type Digest = [u8; 12];
 
 /// A list that is ready for [`Each::start_in`](super::Each::start_in). Cheap to clone.
 ///
@@ -112,16 +112,11 @@ impl Items {
         format!("{prefix}/{}", escape(self.text(index)).expect("no item is empty"))
     }
 
-    pub(super) fn digest(&self, index: Index) -> Digest {
+    fn digest(&self, index: Index) -> Digest {
         self.0.entries[index as usize].digest
     }
 
-    /// All items, in the order of their digests.
-    pub(super) fn sorted(&self) -> &[Index] {
-        &self.0.sorted
-    }
-
-    /// The place of an item among the [`sorted`](Self::sorted).
+    /// The place of an item in the order of the digests, which is the same for all workers.
     pub(super) fn rank(&self, index: Index) -> usize {
         self.0.sorted.partition_point(|&other| self.digest(other) < self.digest(index))
     }
@@ -139,7 +134,7 @@ impl Items {
     }
 }
 
-pub(super) fn digest_of(escaped: &str) -> Digest {
+fn digest_of(escaped: &str) -> Digest {
     let whole: [u8; 32] = Sha256::digest(escaped).into();
     *whole.first_chunk().expect("is longer")
 }

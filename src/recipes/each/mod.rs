@@ -1,9 +1,8 @@
 //! A list of items that any number of workers share, so that each item succeeds once.
 //!
-//! Every item is a key of [`once`](crate::once), or belongs to a [group](Each::groups) that is a lock, and
-//! that alone decides who runs it. The workers know nothing of each other, so they can start, stop and
-//! die at any time. What this module adds is the order in which a worker tries the items, and the knowledge
-//! of when it may stop.
+//! Every item is a key of [`once`](crate::once), and that alone decides who runs it. The workers know
+//! nothing of each other, so they can start, stop and die at any time. What this module adds is the order
+//! in which a worker tries the items, and the knowledge of when it may stop.
 //!
 //! A batch never begins again under its prefix, and no worker erases a success. How a batch stands is not
 //! stored, but [counted](Each::inspect) from the records of its items.
@@ -11,14 +10,11 @@
 mod agenda;
 mod batch;
 mod blame;
-mod end;
-mod groups;
 mod inspect;
 mod items;
 mod names;
 mod record;
 mod report;
-mod run;
 mod settings;
 mod survey;
 mod team;
@@ -42,7 +38,6 @@ pub use crate::recipes::each::names::Part;
 use crate::recipes::each::record::BatchRecord;
 pub use crate::recipes::each::record::Plan;
 pub use crate::recipes::each::report::{Failure, Progress, Report};
-pub use crate::recipes::each::run::{GroupRun, ItemRun};
 use crate::recipes::each::settings::Settings;
 use crate::recipes::each::team::Member;
 pub use crate::recipes::each::team::Team;
@@ -163,7 +158,7 @@ impl Each {
         self
     }
 
-    /// Whether a worker waits when others hold all remaining items, or their groups. Default: yes.
+    /// Whether a worker waits when others hold all remaining items. Default: yes.
     ///
     /// Without that, it ends, and its report says how many are [open](Report::open). It still stays for an
     /// item that nobody holds, such as one whose next attempt is not due. It leaves a
@@ -173,24 +168,6 @@ impl Each {
     #[must_use = "it returns the changed value"]
     pub fn wait(mut self, on: bool) -> Self {
         self.settings.waits = on;
-        self
-    }
-
-    /// Claims some hundreds of items with one lease, and saves their progress every 7.5 s, or each
-    /// quarter of a shorter TTL. For a long list of short items, that takes a fortieth of the money and
-    /// hardly any time. Default: no.
-    ///
-    /// - **A crash or a lost lease repeats the items since the last save.** The first crash of a group
-    ///   counts as no attempt.
-    /// - Only an item that has gone wrong gets a key. So you cannot forget the others, and the whole
-    ///   batch ends with its [retention](Self::retention).
-    /// - The guard is that of the group, and its [token](LockGuard::token) does not compare with those
-    ///   of an item's later attempts. There is no [`max_hold`](LockOptions::max_hold()).
-    /// - All calls of a batch must agree on this option. The first one chooses the number of groups.
-    ///   They have room for twice its items, and for at least 200,000, and a longer list is refused.
-    #[must_use = "it returns the changed value"]
-    pub fn groups(mut self, on: bool) -> Self {
-        self.settings.is_in_groups = on;
         self
     }
 
@@ -204,10 +181,6 @@ impl Each {
 
     /// How long an item counts as done: see [`Once::retention`](crate::once::Once::retention).
     /// Default: forever. Choose it longer than the batch and all its repetitions.
-    ///
-    /// A batch in [groups](Self::groups) *ends* this long after its first call, by the
-    /// [store's clock](Store::time_of_read). Workers then start no further item and fail, and later calls
-    /// are refused, as are calls with another retention.
     #[must_use = "it returns the changed value"]
     pub fn retention(mut self, time: Duration) -> Self {
         self.settings.retention = Some(time);
@@ -306,7 +279,7 @@ impl Each {
     /// # Errors
     /// [`InvalidName`](ErrorKind::InvalidName): an item is empty, or the prefix is no valid name, is
     /// too long, or seems to be made from a missing value. [`InvalidOptions`](ErrorKind::InvalidOptions): a
-    /// limit is 0, the retention is invalid, or there is a maximum hold in groups.
+    /// limit is 0, or the retention is invalid.
     ///
     /// # Examples
     /// ```
@@ -319,7 +292,7 @@ impl Each {
     /// let mut batch = store.each("import/2026-12-29").start(["a.csv", "b.csv"])?;
     /// while let Some(Claim { item, run, .. }) = batch.next().await? {
     ///     match run.guard().run(load(&item)).await? {
-    ///         Ok(()) => run.finish().await?,
+    ///         Ok(()) => run.finish(&()).await?,
     ///         Err(error) => {
     ///             run.fail(error.to_string()).await?;
     ///         }
@@ -373,7 +346,7 @@ impl Each {
     }
 
     /// A dry run: the items that are neither done nor given up, in the order of the list. It reads the
-    /// record of each item or group, and writes nothing.
+    /// record of each item, and writes nothing.
     ///
     /// # Errors
     /// As [`start`](Self::start) and [`Batch::next`].
@@ -389,10 +362,10 @@ impl Each {
     /// Counts the items that have succeeded, are running or have failed. `None` if the batch has never begun.
     ///
     /// It lists the names below the prefix. Every key directly below it counts as an item and costs one
-    /// read, as does each group. In groups, the count lags by up to one save.
+    /// read.
     ///
     /// # Errors
-    /// As [`plan`](Self::plan). The unreadable record of an item or a group is only a [`Failure`].
+    /// As [`plan`](Self::plan). The unreadable record of an item is only a [`Failure`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -419,8 +392,7 @@ impl Each {
             check_key(prefix, &[])?;
         }
         store.validate_name(Kind::Once, prefix)?;
-        let last_group = names::group_key(prefix, u32::MAX as usize);
-        store.validate_name(Kind::Once, &last_group)?;
+        store.validate_name(Kind::Once, &names::batch_key(prefix))?;
         // An escaped item can only be too long, which under most prefixes not even the longest is.
         let longest = format!("{prefix}/{}", escape([0xFF; 200])?);
         if store.validate_name(Kind::Once, &longest).is_err() {
@@ -435,7 +407,7 @@ impl Each {
         if self.settings.max_failures == Some(0) {
             return Err(invalid_options("the limit on failures must be at least 1, not 0"));
         }
-        // The first key would refuse it too, but only after the plan had recorded it for ever.
+        // The first key would refuse it too, but only after the batch had begun, and a dry run never.
         if let Some(retention) = self.settings.retention {
             if !RETENTIONS.contains(&retention) {
                 let message = format!("the retention must be 1 s to 100 years, not {retention:?}");
@@ -445,11 +417,6 @@ impl Each {
                 return Err(invalid_options("a retention needs the store's clock")
                     .with_hint("leave out the retention, or leave `store_clock` on"));
             }
-        }
-        if self.settings.is_in_groups && options.max_hold.is_some() {
-            let message =
-                "items in groups cannot have a maximum hold, because they share one lease";
-            return Err(invalid_options(message).with_hint("give the work a time limit of its own"));
         }
         Ok(())
     }

@@ -1,13 +1,12 @@
 //! The names of a batch's records.
 //!
 //! All are directly below its prefix. An item has its [escaped](crate::escape) text, and the batch's own
-//! records begin with `=` and a word. No item can have such a name, because `escape` puts two upper-case
+//! record is `=batch`. No item can have that name, because `escape` puts two upper-case
 //! hexadecimal digits after an `=`.
 
 use leaselock::escape;
 
 const BATCH: &str = "=batch";
-const GROUP: &str = "=group-";
 
 /// The advice for somebody who wants a batch to begin again.
 pub(crate) const NEW_PREFIX_HINT: &str =
@@ -19,8 +18,6 @@ pub(crate) const NEW_PREFIX_HINT: &str =
 pub enum Part {
     /// The record of the batch itself, which has its [`Plan`](super::Plan).
     Batch,
-    /// The record of one of its [groups](super::Each::groups).
-    Group,
     /// The key of this item. If the item has more than 150 bytes when it is escaped, its key keeps only
     /// the beginning, and this text ends with `…`.
     Item(String),
@@ -42,7 +39,6 @@ impl Part {
         let (prefix, last) = name.rsplit_once('/')?;
         let part = match last {
             BATCH => Self::Batch,
-            _ if last.starts_with(GROUP) => Self::Group,
             _ => Self::Item(item_in(last)?),
         };
         Some((prefix, part))
@@ -51,10 +47,6 @@ impl Part {
 
 pub(super) fn batch_key(prefix: &str) -> String {
     format!("{prefix}/{BATCH}")
-}
-
-pub(super) fn group_key(prefix: &str, group: usize) -> String {
-    format!("{prefix}/{GROUP}{group}")
 }
 
 /// The text of which [`escape`] makes `escaped`, if there is one, or as much of it as was kept.
@@ -88,7 +80,7 @@ mod tests {
 
     #[test]
     fn key_leads_back_to_its_item_or_to_none() {
-        for item in ["a", "in/a b.csv", "..", "=batch", "=group-1-2", "é\n", "a=41"] {
+        for item in ["a", "in/a b.csv", "..", "=batch", "é\n", "a=41"] {
             let key = format!("x/y/{}", escape(item).unwrap());
             assert_eq!(Part::of(&key), Some(("x/y", Part::Item(item.to_owned()))));
         }

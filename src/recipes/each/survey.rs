@@ -100,7 +100,7 @@ impl Survey {
     }
 
     async fn read_all(&self) -> Result<DoneItems> {
-        let mut records = read_keys(&self.settings, &self.items, self.items.indices());
+        let mut records = read_keys(&self.settings, &self.items);
         let mut done = DoneItems::all(self.items.len());
         while let Some((index, info)) = records.try_next().await? {
             if !is_certainly_done(&info, self.settings.store.clock().now().wall) {
@@ -111,12 +111,12 @@ impl Survey {
     }
 }
 
-/// The records of the items with these `indices`, in any order.
-pub(super) fn read_keys<I: Iterator<Item = Index> + Send + 'static>(
+/// The records of all `items`, in any order.
+pub(super) fn read_keys(
     settings: &Settings,
     items: &Items,
-    indices: I,
-) -> impl Stream<Item = Result<(Index, LockInfo)>> + Send + Unpin + use<I> {
+) -> impl Stream<Item = Result<(Index, LockInfo)>> + Send + Unpin + use<> {
+    let indices = items.indices();
     let (store, prefix, items) = (settings.store.clone(), settings.prefix.clone(), items.clone());
     let read = move |index: Index| {
         let once = store.once(items.key(&prefix, index));

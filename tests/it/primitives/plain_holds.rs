@@ -225,7 +225,7 @@ async fn each_waits_for_an_item_that_is_held_back() {
     let mut batch = store.each("import").start(["a", "b"]).expect("has valid items");
     let first = world.clock.passing(batch.next()).await.expect("claims").expect("has an item");
     assert_eq!(first.item, "a");
-    first.run.finish().await.expect("records");
+    first.run.finish(&()).await.expect("records");
 
     let second = tokio::spawn(async move { batch.next().await });
     world.clock.pass(MINUTE).await;

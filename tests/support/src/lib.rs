@@ -9,7 +9,6 @@ mod conditional_delete;
 pub mod directory_object;
 pub mod emulators;
 pub mod exclusion;
-pub mod groups;
 pub mod imports;
 pub mod loss;
 pub mod permissions;

@@ -86,8 +86,6 @@ pub(crate) struct Checker {
     is_calm: bool,
     listings_tell_ages: bool,
     answers_have_dates: bool,
-    /// How far the host of the store that dates an object can be ahead of the store's clock.
-    date_skew: Duration,
     /// The length of a period, if the work of the keys has a schedule.
     period: Option<Duration>,
 }
@@ -121,7 +119,6 @@ impl Checker {
             is_calm: plan.is_calm,
             listings_tell_ages: plan.store.dates_objects,
             answers_have_dates: plan.store.cloud.is_some(),
-            date_skew: plan.store.skew,
             period: plan.once.and_then(|once| once.period),
         }
     }

@@ -122,7 +122,6 @@ pub(crate) struct OncePlan {
 pub(crate) struct BatchPlan {
     /// Number of items in all lists together.
     pub(crate) items: usize,
-    pub(crate) has_groups: bool,
     pub(crate) retention: Option<Duration>,
     /// The limits of most calls.
     pub(crate) limits: AttemptLimits,

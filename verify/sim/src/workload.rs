@@ -31,7 +31,7 @@ use rand::rngs::SmallRng;
 
 use crate::checker::{Claim, HandoffGroup, Mode, Observer, Outcome};
 use crate::clock::scaled;
-use crate::plan::items::{BATCH_RECORD, GROUPS};
+use crate::plan::items::BATCH_RECORD;
 use crate::plan::{Habits, Part, Plan};
 use crate::process::SimClock;
 use crate::rng::{Draw, stream};
@@ -626,7 +626,7 @@ pub(crate) async fn break_lease(store: Store, clock: SimClock, name: &str, force
 /// An operator forgets the key with the number `which`.
 pub(crate) async fn forget(store: Store, clock: SimClock, which: usize) {
     let once = store.once(lock(&clock.world).plan.name_of(which));
-    let is_protected = once.key() == BATCH_RECORD || GROUPS.contains(&once.key());
+    let is_protected = once.key() == BATCH_RECORD;
     let order = Forget::force().reason("the simulation").by("an operator");
     let result = once.forget(order).await;
 

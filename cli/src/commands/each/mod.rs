@@ -61,11 +61,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
     // Otherwise each worker would repeat the warning or the error about the choice of the store.
     global.store = vec![open::only_url(&global)?];
 
-    let options = BatchOptions {
-        is_in_groups: args.groups,
-        waits: !args.no_wait,
-        max_failures: args.max_failures,
-    };
+    let options = BatchOptions { waits: !args.no_wait, max_failures: args.max_failures };
     let run_args = RunArgs {
         once: true,
         trust_key: args.trust_key,

@@ -42,7 +42,6 @@ pub(super) struct Parent {
 /// The options of `each` that `run` does not have.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchOptions {
-    pub(super) is_in_groups: bool,
     pub(super) waits: bool,
     pub(super) max_failures: Option<u32>,
 }
@@ -58,8 +57,7 @@ pub(super) enum FromWorker {
 
 impl BatchOptions {
     pub(super) fn each(self, job: &Job<'_>, store: &Store) -> Each {
-        let each =
-            request::each(job.args, &job.name, store).groups(self.is_in_groups).wait(self.waits);
+        let each = request::each(job.args, &job.name, store).wait(self.waits);
         match self.max_failures {
             Some(limit) => each.max_failures(limit),
             None => each,
@@ -155,7 +153,6 @@ async fn work(
     let outer_locks = Holding::new().inherited(nested::outer_locks());
     let end = outer_locks.scope(Box::pin(worker.run_items())).await;
     *ctrl_c = worker.ctrl_c;
-    worker.save_progress().await;
 
     // Without a watchdog, processes of the child may have survived, so the lease has to expire.
     // Otherwise a claim that is still in flight would keep its item from others until it expires.
@@ -203,18 +200,6 @@ impl Worker<'_> {
         Ok(FromWorker::Finished(self.batch.report()))
     }
 
-    /// Saves what is finished in our group, so that it does not run again after an interruption.
-    async fn save_progress(&mut self) {
-        tokio::select! {
-            biased;
-            saved = self.batch.flush() => if let Err(error) = saved {
-                let cause = CliError::from(error).message;
-                self.job.inform(&format!("the latest items may run again: {cause}"));
-            },
-            _ = self.signals.repeated_termination_signal() => {}
-        }
-    }
-
     /// Runs the child for one item, and records how it has ended. `number` counts our runs.
     ///
     /// # Errors
@@ -224,7 +209,6 @@ impl Worker<'_> {
         let attempt = run.attempt();
         let item = Item {
             key,
-            lock: run.guard().name().to_owned(),
             command: template::command_for(&item, &self.job.args.command),
             text: item,
             number,

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture};
-use leaselock::each::ItemRun;
 use leaselock::once::Run;
 use leaselock::{ErrorKind, LeasePhase, LeaseStatus, LossReason, ReleaseOutcome};
 use serde_json::json;
@@ -288,9 +287,7 @@ impl Holder<'_> {
     async fn end_hold(&mut self, guard: AnyGuard, line: LastLine) -> Result<u8, CliError> {
         match (guard, line) {
             (guard, LastLine::Release(end)) => Ok(self.release(guard, end).await),
-            (AnyGuard::Run(ItemRun::Key(run)), LastLine::Finish(result)) => {
-                self.finish(run, &result).await
-            }
+            (AnyGuard::Run(run), LastLine::Finish(result)) => self.finish(run, &result).await,
             // For any other guard, `serve` answers `finish` with an error and goes on.
             (_, LastLine::Finish(_)) => unreachable!("only a run accepts `finish`"),
         }

@@ -170,8 +170,8 @@ impl<'a> Listing<'a> {
 
     /// Returns the record if the options ask for it, and counts it if it is only too idle.
     fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
-        // Of our own records, only those of a batch matter, and only while they keep a worker waiting.
-        let is_of_batch = matches!(Part::of(&info.name), Some((_, Part::Batch | Part::Group)));
+        // Of our own records, only that of a batch matters, and only while it keeps a worker waiting.
+        let is_of_batch = matches!(Part::of(&info.name), Some((_, Part::Batch)));
         let is_in_the_way = is_of_batch && !is_idle(&info);
         if leaselock::is_internal_name(&info.name) && !is_in_the_way {
             return None;

@@ -37,35 +37,24 @@ async fn beside_broken_workers(
 
 #[tokio::test(start_paused = true)]
 async fn healthy_workers_finish_what_broken_ones_fail() {
-    finish_beside_broken_workers(Some(3), 1, 1, false).await;
-    finish_beside_broken_workers(None, 1, 1, true).await;
+    finish_beside_broken_workers(Some(3), 1, 1).await;
+    finish_beside_broken_workers(None, 1, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn healthy_workers_finish_beside_many_broken_ones_and_with_long_items() {
-    for (limit, broken, work_time, is_in_groups) in [
-        (Some(3), 4, 1, false),
-        (Some(2), 4, 1, false),
-        (Some(3), 1, 120, false),
-        (None, 1, 1, false),
-        (None, 4, 1, false),
-        (Some(3), 4, 1, true),
-    ] {
-        finish_beside_broken_workers(limit, broken, work_time, is_in_groups).await;
+    for (limit, broken, work_time) in
+        [(Some(3), 4, 1), (Some(2), 4, 1), (Some(3), 1, 120), (None, 4, 1)]
+    {
+        finish_beside_broken_workers(limit, broken, work_time).await;
     }
 }
 
-async fn finish_beside_broken_workers(
-    limit: Option<u32>,
-    broken: usize,
-    work_time: u32,
-    is_in_groups: bool,
-) {
+async fn finish_beside_broken_workers(limit: Option<u32>, broken: usize, work_time: u32) {
     let fleet = Fleet { work_time: SECOND * work_time, ..Fleet::new() };
-    let options =
-        |each: Each| limit.into_iter().fold(each.groups(is_in_groups), Each::max_attempts);
-    let case = format!("{limit:?} {broken} {work_time} {is_in_groups}");
+    let options = |each: Each| limit.into_iter().fold(each, Each::max_attempts);
+    let case = format!("{limit:?} {broken} {work_time}");
     for report in beside_broken_workers(&fleet, broken, Duration::ZERO, options).await {
         assert!(report.is_success() && report.ran_here >= 10, "{case}: {report:?}");
     }
@@ -82,28 +71,25 @@ async fn broken_worker_that_comes_first_waits_for_others_to_start() {
 
 #[tokio::test(start_paused = true)]
 async fn broken_worker_that_is_started_again_and_again_uses_up_no_item() {
-    for (limit, is_in_groups) in [(Some(3), false), (None, false), (None, true)] {
+    for limit in [Some(3), None] {
         let fleet = Fleet::new();
         let items = files(30);
-        let options =
-            |each: Each| limit.into_iter().fold(each.groups(is_in_groups), Each::max_attempts);
+        let options = |each: Each| limit.into_iter().fold(each, Each::max_attempts);
         let process = fleet.process().await;
         let healthy =
             fleet.worker(&process, options(process.store.each("job")), &items, |_| End::Succeeds);
-        // It would otherwise wait for the healthy worker's groups, and fail no item twice.
-        let part = if is_in_groups { &items[27..] } else { &items[..] };
         let restarted = async {
             for _ in 0..12 {
                 let each = options(fleet.process().await.store.each("job")).max_failures(10);
                 let _ =
-                    each.run(part, async |_, _| Err("no mount")).await.expect("the store works");
+                    each.run(&items, async |_, _| Err("no mount")).await.expect("the store works");
             }
         };
         let (report, ()) = fleet.run(async { tokio::join!(healthy, restarted) }).await;
 
-        assert!(report.expect("survives").is_success(), "{limit:?} {is_in_groups}");
+        assert!(report.expect("survives").is_success(), "{limit:?}");
         let has_failed_twice = fleet.attempts.borrow().iter().any(|(_, attempt)| *attempt >= 3);
-        assert!(has_failed_twice, "{limit:?} {is_in_groups}");
+        assert!(has_failed_twice, "{limit:?}");
     }
 }
 
@@ -120,7 +106,7 @@ async fn worker_tries_what_it_has_given_up_before_its_first_success() {
     fleet.workers(1, |each| each, &items[1..4], |_| End::Fails).await;
     bad.run.fail("bad input").await.expect("is held");
     while let Some(claim) = sound.next().await.expect("the store works") {
-        claim.run.finish().await.expect("is held");
+        claim.run.finish(&()).await.expect("is held");
     }
     assert_eq!(failures(&sound.report()), [("f0000", 1)]);
 }
@@ -186,28 +172,26 @@ async fn worker_that_breaks_half_way_leaves_the_rest_to_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn workers_that_all_fail_use_up_the_attempts_without_long_waits() {
-    fail_every_attempt(4, false).await;
+    fail_every_attempt(4).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn lone_workers_and_groups_use_up_the_attempts_without_long_waits() {
-    for (workers, is_in_groups) in [(1, false), (1, true), (4, true)] {
-        fail_every_attempt(workers, is_in_groups).await;
-    }
+async fn lone_worker_uses_up_the_attempts_without_long_waits() {
+    fail_every_attempt(1).await;
 }
 
-async fn fail_every_attempt(workers: usize, is_in_groups: bool) {
+async fn fail_every_attempt(workers: usize) {
     let fleet = Fleet { work_time: Duration::ZERO, ..Fleet::new() };
     let (items, start) = (files(40), fleet.world.clock.now());
-    let options = |each: Each| each.max_attempts(3).groups(is_in_groups);
+    let options = |each: Each| each.max_attempts(3);
     for report in fleet.workers(workers, options, &items, |_| End::Fails).await {
         assert!(report.failures.iter().map(|it| it.attempts).eq([3; 40]), "{report:?}");
     }
     assert_eq!(fleet.take_attempts().len(), 120);
     // The requests alone take a third of this.
     let time = fleet.world.clock.now().since(start);
-    assert!(time < 50 * SECOND, "{workers} workers, {is_in_groups}: {time:?}");
+    assert!(time < 50 * SECOND, "{workers} workers: {time:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,50 +210,45 @@ async fn workers_share_the_retries_after_an_outage_of_their_work() {
 
 #[tokio::test(start_paused = true)]
 async fn item_that_kills_a_whole_call_takes_no_other_with_it() {
-    for (is_in_groups, most_deaths) in [(false, 3), (true, 4)] {
-        let fleet = Fleet::new();
-        let mut deaths = 0;
-        let report = loop {
-            let process = fleet.process().await;
-            let each = process.store.each("job").max_attempts(3).groups(is_in_groups);
-            let killed = Notify::new();
-            let working = each.run_concurrently(files(40), 8, async |item, guard| {
-                fleet.attempts.borrow_mut().push((item.to_owned(), guard.attempt()));
-                fleet.world.clock.pass(SECOND).await;
-                if item == "f0005" {
-                    process.connection.set_line(Line::Down);
-                    killed.notify_one();
-                }
-                fleet.world.clock.pass(3 * SECOND).await;
-                Ok::<_, String>(())
-            });
-            let call = async {
-                tokio::select! {
-                    report = working => Some(report.expect("the store works")),
-                    () = killed.notified() => None,
-                }
-            };
-            match fleet.run(call).await {
-                Some(report) => break report,
-                None => deaths += 1,
+    let fleet = Fleet::new();
+    let mut deaths = 0;
+    let report = loop {
+        let process = fleet.process().await;
+        let each = process.store.each("job").max_attempts(3);
+        let killed = Notify::new();
+        let working = each.run_concurrently(files(40), 8, async |item, guard| {
+            fleet.attempts.borrow_mut().push((item.to_owned(), guard.attempt()));
+            fleet.world.clock.pass(SECOND).await;
+            if item == "f0005" {
+                process.connection.set_line(Line::Down);
+                killed.notify_one();
+            }
+            fleet.world.clock.pass(3 * SECOND).await;
+            Ok::<_, String>(())
+        });
+        let call = async {
+            tokio::select! {
+                report = working => Some(report.expect("the store works")),
+                () = killed.notified() => None,
             }
         };
+        match fleet.run(call).await {
+            Some(report) => break report,
+            None => deaths += 1,
+        }
+    };
 
-        assert_eq!((failures(&report), report.done), (vec![("f0005", 3)], 39));
-        assert_eq!(deaths, most_deaths);
-        let is_last = |(item, attempt): &(String, u32)| item != "f0005" && *attempt == 3;
-        assert!(
-            is_in_groups || fleet.attempts.borrow().iter().any(is_last),
-            "no neighbour died twice"
-        );
-    }
+    assert_eq!((failures(&report), report.done), (vec![("f0005", 3)], 39));
+    assert_eq!(deaths, 3);
+    let is_last = |(item, attempt): &(String, u32)| item != "f0005" && *attempt == 3;
+    assert!(fleet.attempts.borrow().iter().any(is_last), "no neighbour died twice");
 }
 
 #[tokio::test(start_paused = true)]
 async fn call_halts_at_its_limit_on_failures() {
-    for (concurrency, is_in_groups) in [(1, false), (3, false), (3, true)] {
+    for concurrency in [1, 3] {
         let fleet = Fleet::new();
-        let each = fleet.process().await.store.each("job").max_failures(3).groups(is_in_groups);
+        let each = fleet.process().await.store.each("job").max_failures(3);
         let (begun, ended) = (Cell::new(0), Cell::new(0));
         // The items end one after the other, and every second one fails.
         let work = async |_: &str, _: &_| {
@@ -290,8 +269,7 @@ async fn call_halts_at_its_limit_on_failures() {
         let batch = fleet.inspect().await;
         assert_eq!((batch.succeeded, batch.failures.len()), (report.ran_here, 3));
 
-        let rest =
-            fleet.workers(1, |it| it.groups(is_in_groups), &files(40), |_| End::Succeeds).await;
+        let rest = fleet.workers(1, |it| it, &files(40), |_| End::Succeeds).await;
         assert_eq!(rest[0].ran_here, 40 - report.ran_here);
     }
 }
@@ -299,15 +277,13 @@ async fn call_halts_at_its_limit_on_failures() {
 #[tokio::test]
 async fn item_that_is_given_back_unused_is_no_failure() {
     let store = leaselock::open("memory:///").await.expect("opens");
-    for is_in_groups in [false, true] {
-        let each = store.each(format!("job-{is_in_groups}")).max_failures(1).groups(is_in_groups);
-        let mut batch = each.start(["a"]).expect("is valid");
-        for _ in 0..2 {
-            let claim = batch.next().await.expect("the store works").expect("goes on");
-            assert_eq!(claim.run.attempt(), 1);
-            claim.run.release_unused().await.expect("releases");
-        }
-        let start = store.once(format!("{}/a", each.prefix())).try_start().await;
-        assert!(matches!(start, Ok(Start::Run(run)) if run.attempt() == 1));
+    let each = store.each("job").max_failures(1);
+    let mut batch = each.start(["a"]).expect("is valid");
+    for _ in 0..2 {
+        let claim = batch.next().await.expect("the store works").expect("goes on");
+        assert_eq!(claim.run.attempt(), 1);
+        claim.run.release_unused().await.expect("releases");
     }
+    let start = store.once("job/a").try_start().await;
+    assert!(matches!(start, Ok(Start::Run(run)) if run.attempt() == 1));
 }

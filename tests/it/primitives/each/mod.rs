@@ -1,7 +1,6 @@
 //! Workers that share a list of items, in simulated time.
 
 mod blame;
-mod groups;
 mod no_wait;
 mod record;
 
@@ -11,7 +10,6 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::join_all;
 use leaselock::ErrorKind;
 use leaselock::clock::Clock as _;
@@ -554,7 +552,7 @@ async fn bad_input_is_refused_before_any_work() {
     }
     assert!(store.each("import/None").trust_key(true).start(["a"]).is_ok());
 
-    let each = store.each("job").groups(true);
+    let each = store.each("job");
     for (time, has_clock) in [(Duration::ZERO, true), (Duration::MAX, true), (SECOND, false)] {
         let each = each.clone().retention(time).store_clock(has_clock);
         assert_eq!(each.start(["a"]).expect_err("is refused").kind(), ErrorKind::InvalidOptions);
@@ -576,7 +574,7 @@ async fn cancelled_calls_of_next_lose_no_item() {
             tokio::select! {
                 biased;
                 claim = batch.next() => match claim.expect("the store works") {
-                    Some(claim) => claim.run.finish().await.expect("is recorded"),
+                    Some(claim) => claim.run.finish(&()).await.expect("is recorded"),
                     None => break,
                 },
                 () = fleet.world.clock.pass(limit) => cancellations += 1,
@@ -587,6 +585,30 @@ async fn cancelled_calls_of_next_lose_no_item() {
 
     assert!(cancellations > 10, "{cancellations}");
     assert_eq!((batch.report().done, batch.report().ran_here), (40, 20));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_start_hands_out_no_lost_lease() {
+    // The outage begins in every part of the claims.
+    for half_trips in 0..40 {
+        let fleet = Fleet::new();
+        let process = fleet.process().await;
+        let each = process.store.each("job").max_attempts(3);
+        let mut batch = each.ttl(SECOND * 2).start(files(1)).expect("is valid");
+        let outage = async {
+            fleet.world.clock.pass(ROUND_TRIP / 2 * half_trips).await;
+            process.connection.set_line(Line::Down);
+            fleet.world.clock.pass(SECOND * 2).await;
+            process.connection.set_line(Line::Up);
+        };
+        let working = async {
+            while let Some(claim) = batch.next().await.expect("outlasts the outage") {
+                assert!(claim.run.guard().is_held(), "after {half_trips} half trips");
+                let _ = claim.run.fail("no").await;
+            }
+        };
+        fleet.run(async { tokio::join!(working, outage) }).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -616,7 +638,7 @@ async fn batch_within_the_work_of_its_own_item_is_a_deadlock() {
     let nested = claim.run.guard().run(inner.next()).await.expect("is held");
     assert_eq!(nested.expect_err("would wait for itself").kind(), ErrorKind::Deadlock);
 
-    claim.run.finish().await.expect("records");
+    claim.run.finish(&()).await.expect("records");
     assert!(inner.next().await.expect("the store works").is_none());
 }
 

@@ -5,10 +5,9 @@ use leaselock::each::{Batch, Claim};
 use super::*;
 
 /// Lets another process begin the item `slow`, which runs for as long as the result is kept.
-async fn begin_slow_item(fleet: &Fleet, is_in_groups: bool) -> (Process, Batch, Claim) {
+async fn begin_slow_item(fleet: &Fleet) -> (Process, Batch, Claim) {
     let process = fleet.process().await;
-    let mut batch =
-        process.store.each("job").groups(is_in_groups).start(["slow"]).expect("is valid");
+    let mut batch = process.store.each("job").start(["slow"]).expect("is valid");
     let claim = batch.next().await.expect("the store works").expect("is free");
     (process, batch, claim)
 }
@@ -19,10 +18,10 @@ fn slow_item_and_files(count: usize) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn call_reports_what_has_failed_and_what_other_calls_are_running() {
-    for (is_in_groups, concurrency) in [(false, 1), (false, 4), (true, 1), (true, 4)] {
+    for concurrency in [1, 4] {
         let fleet = Fleet::new();
-        let _other = begin_slow_item(&fleet, is_in_groups).await;
-        let each = fleet.process().await.store.each("job").groups(is_in_groups).wait(false);
+        let _other = begin_slow_item(&fleet).await;
+        let each = fleet.process().await.store.each("job").wait(false);
         // The other workers of the call leave while these two items are running.
         let work = async |item: &str, _: &_| {
             fleet.world.clock.pass(if item < "f0002" { 10 * SECOND } else { SECOND }).await;
@@ -37,25 +36,23 @@ async fn call_reports_what_has_failed_and_what_other_calls_are_running() {
 
 #[tokio::test(start_paused = true)]
 async fn item_whose_holder_has_died_meanwhile_is_not_left() {
-    for is_in_groups in [false, true] {
-        let fleet = Fleet { work_time: 60 * SECOND, ..Fleet::new() };
-        let (other, _batch, _claim) = begin_slow_item(&fleet, is_in_groups).await;
-        // The second attempt runs under a key, after the worker has found the slow item held.
-        let end = |_: &str| {
-            other.connection.set_line(Line::Down);
-            if fleet.attempts.borrow().len() == 1 { End::Fails } else { End::Succeeds }
-        };
-        let options = |each: Each| each.groups(is_in_groups).max_attempts(3).wait(false);
-        let reports = fleet.workers(1, options, &slow_item_and_files(1), end).await;
+    let fleet = Fleet { work_time: 60 * SECOND, ..Fleet::new() };
+    let (other, _batch, _claim) = begin_slow_item(&fleet).await;
+    // The second attempt runs after the worker has found the slow item held.
+    let end = |_: &str| {
+        other.connection.set_line(Line::Down);
+        if fleet.attempts.borrow().len() == 1 { End::Fails } else { End::Succeeds }
+    };
+    let options = |each: Each| each.max_attempts(3).wait(false);
+    let reports = fleet.workers(1, options, &slow_item_and_files(1), end).await;
 
-        assert_eq!((reports[0].ran_here, reports[0].open), (2, 0), "{is_in_groups}");
-    }
+    assert_eq!((reports[0].ran_here, reports[0].open), (2, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_bad_item_does_not_keep_a_worker_that_has_had_a_success() {
     let fleet = Fleet::new();
-    let _other = begin_slow_item(&fleet, false).await;
+    let _other = begin_slow_item(&fleet).await;
     let options = |each: Each| each.max_attempts(3).wait(false);
     let reports =
         fleet.workers(1, options, &slow_item_and_files(2), ends_if("f0001", End::Fails)).await;
@@ -66,7 +63,7 @@ async fn one_bad_item_does_not_keep_a_worker_that_has_had_a_success() {
 #[tokio::test(start_paused = true)]
 async fn worker_stays_for_an_attempt_that_is_not_due() {
     let fleet = Fleet::new();
-    let _other = begin_slow_item(&fleet, false).await;
+    let _other = begin_slow_item(&fleet).await;
     let end = |item: &str| if fleet.attempts_of(item) == [1] { End::Fails } else { End::Succeeds };
     let options = |each: Each| each.max_attempts(3).retry_after(60 * SECOND).wait(false);
     let reports = fleet.workers(1, options, &slow_item_and_files(1), end).await;
@@ -78,7 +75,7 @@ async fn worker_stays_for_an_attempt_that_is_not_due() {
 #[tokio::test(start_paused = true)]
 async fn failing_worker_stays_until_another_has_taken_the_last_attempt() {
     let fleet = Fleet::new();
-    let _other = begin_slow_item(&fleet, false).await;
+    let _other = begin_slow_item(&fleet).await;
     let items = slow_item_and_files(1);
     let broken = async {
         let options = |each: Each| each.max_attempts(2).wait(false);

@@ -12,45 +12,39 @@ fn failed_items(batch: &BatchInfo) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn count_is_true_for_any_mixture_of_lists() {
-    for is_in_groups in [false, true] {
-        let fleet = Fleet::new();
-        let items = files(10);
-        let options = |each: Each| each.groups(is_in_groups);
-        let each = fleet.process().await.store.each("job");
-        assert!(each.inspect().await.expect("reads").is_none());
+    let fleet = Fleet::new();
+    let items = files(10);
+    let each = fleet.process().await.store.each("job");
+    assert!(each.inspect().await.expect("reads").is_none());
 
-        let end = |item: &str| if item < "f0005" { End::Succeeds } else { End::Fails };
-        fleet.workers(2, options, &items[..8], end).await;
-        for list in [&items[6..7], &[], &items[8..]] {
-            fleet.workers(1, options, list, |_| End::Succeeds).await;
-        }
-
-        let batch = fleet.inspect().await;
-        assert_eq!((batch.plan.first_list_length, batch.succeeded), (8, 8));
-        assert_eq!(failed_items(&batch), ["f0005: &str", "f0007: &str"]);
-        assert_eq!(batch.plan.groups, is_in_groups.then_some(256));
+    let end = |item: &str| if item < "f0005" { End::Succeeds } else { End::Fails };
+    fleet.workers(2, |each| each, &items[..8], end).await;
+    for list in [&items[6..7], &[], &items[8..]] {
+        fleet.workers(1, |each| each, list, |_| End::Succeeds).await;
     }
+
+    let batch = fleet.inspect().await;
+    assert_eq!((batch.plan.first_list_length, batch.succeeded), (8, 8));
+    assert_eq!(failed_items(&batch), ["f0005: &str", "f0007: &str"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn count_has_a_running_item_until_its_lease_expires() {
-    for is_in_groups in [false, true] {
-        let fleet = Fleet::new();
-        let options = |each: Each| each.groups(is_in_groups).owner("ana");
-        let end =
-            |_: &str| if fleet.attempts.borrow().len() < 4 { End::Succeeds } else { End::Crashes };
-        fleet.workers(1, options, &files(6), end).await;
+    let fleet = Fleet::new();
+    let options = |each: Each| each.owner("ana");
+    let end =
+        |_: &str| if fleet.attempts.borrow().len() < 4 { End::Succeeds } else { End::Crashes };
+    fleet.workers(1, options, &files(6), end).await;
 
-        let batch = fleet.inspect().await;
-        let [running] = &batch.running[..] else { panic!("{batch:?}") };
-        assert_eq!((batch.succeeded, running.owner.label.as_str()), (3, "ana"));
-        assert_eq!(running.item.as_deref(), if is_in_groups { None } else { Some("f0003") });
+    let batch = fleet.inspect().await;
+    let [running] = &batch.running[..] else { panic!("{batch:?}") };
+    assert_eq!((batch.succeeded, running.owner.label.as_str()), (3, "ana"));
+    assert_eq!(running.item, "f0003");
 
-        fleet.world.clock.pass(60 * SECOND).await;
-        let batch = fleet.inspect().await;
-        assert!(batch.running.is_empty());
-        assert_eq!(failed_items(&batch).join(""), if is_in_groups { "" } else { "f0003: expired" });
-    }
+    fleet.world.clock.pass(60 * SECOND).await;
+    let batch = fleet.inspect().await;
+    assert!(batch.running.is_empty());
+    assert_eq!(failed_items(&batch), ["f0003: expired"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,21 +68,19 @@ async fn count_reads_each_key_directly_below_the_prefix_and_no_other() {
 
 #[tokio::test(start_paused = true)]
 async fn history_folds_the_successes_and_names_the_failed_item() {
-    for (is_in_groups, succeeded) in [(false, 39), (true, 0)] {
-        let fleet = Fleet::new();
-        let items = [files(39), vec!["shop 17.csv".to_owned()]].concat();
-        let options = |each: Each| each.groups(is_in_groups).max_attempts(1);
-        fleet.workers(3, options, &items, ends_if("shop 17.csv", End::Fails)).await;
+    let fleet = Fleet::new();
+    let items = [files(39), vec!["shop 17.csv".to_owned()]].concat();
+    let options = |each: Each| each.max_attempts(1);
+    fleet.workers(3, options, &items, ends_if("shop 17.csv", End::Fails)).await;
 
-        let listing = fleet.process().await.store.listing("").since(HOUR);
-        let history = listing.history().await.expect("reads");
+    let listing = fleet.process().await.store.listing("").since(HOUR);
+    let history = listing.history().await.expect("reads");
 
-        let ended: Vec<_> = history.ended.iter().map(|it| it.item.as_deref()).collect();
-        assert_eq!(ended, [Some("shop 17.csv")]);
-        assert!(history.current.is_empty() && history.incomplete.is_empty(), "{history:?}");
-        let [batch] = &history.batches[..] else { panic!("{history:?}") };
-        assert_eq!((batch.is_in_groups, batch.succeeded), (is_in_groups, succeeded));
-    }
+    let ended: Vec<_> = history.ended.iter().map(|it| it.item.as_deref()).collect();
+    assert_eq!(ended, [Some("shop 17.csv")]);
+    assert!(history.current.is_empty() && history.incomplete.is_empty(), "{history:?}");
+    let [batch] = &history.batches[..] else { panic!("{history:?}") };
+    assert_eq!(batch.succeeded, 39);
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,17 +107,13 @@ async fn history_knows_the_few_items_of_a_later_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forget_refuses_a_batch_its_plan_and_its_groups() {
+async fn forget_refuses_a_batch_and_its_own_record() {
     let fleet = Fleet::new();
-    fleet.workers(1, |each| each.groups(true), &files(1), |_| End::Succeeds).await;
+    fleet.complete(1, &files(1)).await;
     let store = fleet.process().await.store;
-    let mut names: Vec<_> =
-        store.listing("job/").names().map(|it| it.expect("lists").name).collect().await;
-    assert_eq!(names.len(), 2);
-    names.push("job".to_owned());
 
-    for name in names {
-        let refusal = store.once(&name).forget(Forget::force()).await.expect_err(&name);
+    for name in ["job", "job/=batch"] {
+        let refusal = store.once(name).forget(Forget::force()).await.expect_err(name);
         assert!(refusal.hint().is_some_and(|hint| hint.contains("new prefix")), "{refusal}");
     }
     assert_eq!(fleet.inspect().await.succeeded, 1);
@@ -133,30 +121,28 @@ async fn forget_refuses_a_batch_its_plan_and_its_groups() {
 
 #[tokio::test(start_paused = true)]
 async fn dry_run_names_what_is_missing_and_writes_nothing() {
-    for is_in_groups in [false, true] {
-        let fleet = Fleet::new();
-        let pending = async |limit| {
-            let process = fleet.process().await;
-            let each = process.store.each("job").groups(is_in_groups).max_attempts(limit);
-            let items = Items::new(files(4)).expect("is valid");
-            let pending = each.pending(&items).await.expect("reads").join(" ");
-            assert_eq!(process.connection.counts().writes(), 0);
-            pending
-        };
-        assert_eq!(pending(1).await, "f0000 f0001 f0002 f0003");
+    let fleet = Fleet::new();
+    let pending = async |limit| {
+        let process = fleet.process().await;
+        let each = process.store.each("job").max_attempts(limit);
+        let items = Items::new(files(4)).expect("is valid");
+        let pending = each.pending(&items).await.expect("reads").join(" ");
+        assert_eq!(process.connection.counts().writes(), 0);
+        pending
+    };
+    assert_eq!(pending(1).await, "f0000 f0001 f0002 f0003");
 
-        let options = |each: Each| each.groups(is_in_groups).max_attempts(1);
-        fleet.workers(1, options, &files(3), ends_if("f0001", End::Fails)).await;
-        assert_eq!(pending(1).await, "f0003");
-        assert_eq!(pending(2).await, "f0001 f0003");
+    let options = |each: Each| each.max_attempts(1);
+    fleet.workers(1, options, &files(3), ends_if("f0001", End::Fails)).await;
+    assert_eq!(pending(1).await, "f0003");
+    assert_eq!(pending(2).await, "f0001 f0003");
 
-        let holder = fleet.process().await;
-        let _held =
-            holder.store.lock_all(["job/=batch", "job/f0000"]).acquire().await.expect("are free");
-        holder.connection.set_line(Line::Down);
-        fleet.world.clock.pass(HOUR).await;
-        assert_eq!(pending(1).await, "f0003", "a dead plain holder changes nothing");
-    }
+    let holder = fleet.process().await;
+    let _held =
+        holder.store.lock_all(["job/=batch", "job/f0000"]).acquire().await.expect("are free");
+    holder.connection.set_line(Line::Down);
+    fleet.world.clock.pass(HOUR).await;
+    assert_eq!(pending(1).await, "f0003", "a dead plain holder changes nothing");
 }
 
 #[tokio::test(start_paused = true)]
@@ -164,6 +150,6 @@ async fn unreadable_record_of_the_batch_stops_it() {
     let fleet = Fleet::new();
     fleet.world.bucket.put(&"job/=batch.lock".into(), "garbage".into()).await.expect("writes");
     let mut batch = fleet.process().await.store.each("job").start(["a"]).expect("is valid");
-    let error = batch.next().await.expect_err("cannot know about groups");
+    let error = batch.next().await.expect_err("cannot join");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
 }

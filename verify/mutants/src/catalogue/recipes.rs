@@ -13,79 +13,39 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("src/recipes/each/survey.rs", "!may_have_expired", "true")],
     },
     Mutant {
-        name: "batch-outlives-its-end",
-        mistake: "a worker goes on after the end of its batch, whose successes then expire",
-        caught_by: Rust(
-            "it",
-            "primitives::each::groups::worker_starts_no_item_after_the_end_of_its_batch",
-        ),
+        name: "survey-settles-busy-items",
+        mistake: "after a survey, a worker takes the items that others were running for done",
+        caught_by: SimulationOfEach,
         edits: &[replace(
-            "src/recipes/each/batch.rs",
-            "known.time_left / 2",
-            "known.time_left * 2",
+            "src/recipes/each/agenda.rs",
+            "self.busy.retain(|&index| «!is_done(index)»)",
+            "false",
         )],
     },
     Mutant {
-        name: "batch-ends-by-first-host",
-        mistake: "the end of a batch comes from the clock of its first worker",
+        name: "deadly-item-runs-in-company",
+        mistake: "an item that kills its whole call uses up the attempts of its neighbours",
         caught_by: Rust(
             "it",
-            "primitives::each::groups::wrong_clock_does_not_let_a_pruned_batch_run_again",
-        ),
-        edits: &[replace("src/recipes/each/record.rs", "info.last_modified", "None")],
-    },
-    Mutant {
-        name: "pruned-group-run-again",
-        mistake: "a worker whose clock is behind runs a group after the end of its batch",
-        caught_by: Rust(
-            "it",
-            "primitives::each::groups::wrong_clock_does_not_let_a_pruned_batch_run_again",
-        ),
-        edits: &[replace("src/recipes/each/end.rs", "WallTime::from(time) >= end", "false")],
-    },
-    Mutant {
-        name: "cancelled-check-costs-attempt",
-        mistake: "a claim that is cancelled during the check of its date counts as an attempt",
-        caught_by: Rust(
-            "it",
-            "primitives::each::groups::cancelled_calls_of_next_lose_no_item_and_book_no_attempt_twice",
-        ),
-        edits: &[replace("src/recipes/each/batch.rs", "drop(run.release_unused())", "drop(run)")],
-    },
-    Mutant {
-        name: "stale-key-counted",
-        mistake: "an item that has succeeded in its group is also shown as failed",
-        caught_by: Rust(
-            "it",
-            "primitives::each::groups::worker_that_has_lost_its_group_leaves_the_success_of_another_alone",
+            "primitives::each::blame::item_that_kills_a_whole_call_takes_no_other_with_it",
         ),
         edits: &[replace(
-            "src/recipes/each/inspect.rs",
-            "!succeeded.contains(&digest_of(&failure.key[folder.len()..]))",
-            "true",
+            "src/recipes/each/blame.rs",
+            "is_last && past.has_crashed && self.is_in_company",
+            "false",
         )],
     },
     Mutant {
-        name: "dead-group-left",
-        mistake: "a worker that does not wait leaves a group whose holder has died",
+        name: "dead-holder-left",
+        mistake: "a worker that does not wait leaves an item whose holder has died",
         caught_by: Rust(
             "it",
             "primitives::each::no_wait::item_whose_holder_has_died_meanwhile_is_not_left",
         ),
         edits: &[replace(
-            "src/recipes/each/batch.rs",
-            "has_held_groups && self.are_groups_stale",
+            "src/recipes/each/agenda.rs",
+            "self.held_in_a_row < self.busy.len()",
             "false",
-        )],
-    },
-    Mutant {
-        name: "late-failure-erases-success",
-        mistake: "a worker that has lost its group forgets the success of its item, which runs again",
-        caught_by: SimulationOfEach,
-        edits: &[replace(
-            "src/recipes/each/groups/turn.rs",
-            "Ok(Start::Done(_)) => «None»",
-            "once.forget(leaselock::once::Forget::force()).await?; return Ok(None)",
         )],
     },
     // Undoes 99f67c7c.

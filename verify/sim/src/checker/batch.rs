@@ -1,14 +1,11 @@
 //! Checks a batch of `each`, by comparing its records with the work that runs, and with what its calls
 //! report.
 //!
-//! An item can run under the lease of its group or of its key, and its success can be in either record.
-//! So these promises are about items. Those about a single record are left to the runs without a batch.
+//! These promises are about items. Those about a single record are left to the runs without a batch.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use leaselock::ErrorKind;
 use leaselock::each::{self, Report};
 use proto::record::{Kind, Record};
 
@@ -18,10 +15,7 @@ use super::ledger::batch::{Attempt, BatchCall, Success};
 use super::ledger::users::Writer;
 use crate::clock::Time;
 use crate::host::Host;
-use crate::plan::items::{BATCH_RECORD, GROUPS, ITEMS};
-
-/// "The times that a bucket reports can be that far behind" (docs/reference/bounds.md).
-pub(super) const CLOCK_LAG: Duration = Duration::from_secs(4);
+use crate::plan::items::{BATCH_RECORD, ITEMS};
 
 impl Checker {
     // The records.
@@ -44,9 +38,7 @@ impl Checker {
         if name == BATCH_RECORD {
             self.judge_plan(now, writer.process, Some(&record));
         }
-        // An operator may forget the key of an item, but not a group.
-        let may_forget = writer.operator && !GROUPS.contains(&name);
-        self.judge_successes(now, name, Some(&record), may_forget);
+        self.judge_success(now, name, Some(&record), writer.operator);
         self.batch.records.insert(name.to_owned(), (record, now));
         self.batch.disturbed = now;
     }
@@ -54,12 +46,10 @@ impl Checker {
     pub(super) fn batch_pruned(&mut self, now: Time, process: usize, name: &str) {
         if name == BATCH_RECORD {
             self.judge_plan(now, process, None);
-        } else if GROUPS.contains(&name) {
-            self.counts.add("each: groups pruned");
         } else {
             self.counts.add("each: keys pruned");
         }
-        self.judge_successes(now, name, None, false);
+        self.judge_success(now, name, None, false);
         self.batch.records.remove(name);
         self.batch.disturbed = now;
     }
@@ -67,10 +57,6 @@ impl Checker {
     pub(crate) fn batch_listing_spoiled(&mut self, now: Time) {
         self.counts.add("each: wrong listings");
         self.batch.disturbed = now;
-    }
-
-    pub(crate) fn has_batch_begun(&self) -> bool {
-        self.batch.plan.is_some()
     }
 
     fn judge_plan(&mut self, now: Time, process: usize, record: Option<&Record>) {
@@ -84,71 +70,43 @@ impl Checker {
         if plan == self.batch.plan {
             return;
         }
-        if self.has_batch_begun() {
+        if self.batch.plan.is_some() {
             self.violate(now, "a batch never begins again", || format!("p{process}: {plan:?}"));
         }
         self.batch.plan = plan;
-
-        if let Some(retention) = self.retention_of_batch()
-            && (self.batch.knows_time[process] || self.listings_tell_ages)
-        {
-            let first_call = self.store_clock.wall(self.batch.calls[0].began);
-            let earliest = first_call.plus(retention).minus(CLOCK_LAG);
-            let latest = self.store_clock.wall(now).plus(retention + self.date_skew);
-            let end = plan.and_then(|plan| plan.ends_at);
-            if !end.is_some_and(|end| (earliest..=latest).contains(&end)) {
-                self.violate(now, "a batch in groups ends with its retention", || {
-                    format!("{plan:?}")
-                });
-            }
-        }
     }
 
-    /// Checks the successes that come and go when the record with this `name` becomes `after`.
-    fn judge_successes(&mut self, now: Time, name: &str, after: Option<&Record>, may_forget: bool) {
-        let is_in_group = GROUPS.contains(&name);
-        let before = self.batch.records.get(name).map(|(record, _)| record);
-        let old = before.map(|record| successes_in(name, record)).unwrap_or_default();
-        let new = after.map(|record| successes_in(name, record)).unwrap_or_default();
+    /// Checks the success that comes or goes when the record with this `name` becomes `after`.
+    fn judge_success(&mut self, now: Time, name: &str, after: Option<&Record>, may_forget: bool) {
+        let Some(item) = ITEMS.iter().position(|item| item.key == name) else { return };
+        let mut successes = self.batch.successes.iter_mut();
+        let old = successes.find(|it| it.item == item && it.gone.is_none());
 
-        for &item in old.difference(&new) {
-            let mut successes = self.batch.successes.iter_mut();
-            let success = successes.rfind(|it| it.item == item && it.is_in_group == is_in_group);
-            let success = success.expect("was noted when it came");
-            success.gone = Some(now);
-            let success = *success;
-            if may_forget {
-                self.counts.add("each: successes forgotten");
-            } else if self.is_retained(success, now) {
-                self.violate(now, "the success of an item stays for its retention", || {
-                    format!("{} left {name}", ITEMS[item].text)
-                });
-            } else {
-                self.counts.add("each: successes expired");
+        match (old, after.and_then(|record| record.done.as_ref())) {
+            (Some(success), None) => {
+                success.gone = Some(now);
+                let success = *success;
+                if may_forget {
+                    self.counts.add("each: successes forgotten");
+                } else if self.is_retained(success, now) {
+                    self.violate(now, "the success of an item stays for its retention", || {
+                        format!("{} left {name}", ITEMS[item].text)
+                    });
+                } else {
+                    self.counts.add("each: successes expired");
+                }
             }
-        }
-
-        for &item in new.difference(&old) {
-            if !self.batch.finished.contains(&item) {
-                let promise = "only an item whose work ran to its end has a success";
-                self.violate(now, promise, || ITEMS[item].text.clone());
+            (None, Some(done)) => {
+                if !self.batch.finished.contains(&item) {
+                    let promise = "only an item whose work ran to its end has a success";
+                    self.violate(now, promise, || ITEMS[item].text.clone());
+                }
+                self.counts.add("each: successes recorded");
+                let retention = done.retention;
+                self.batch.successes.push(Success { item, retention, from: now, gone: None });
             }
-            let (from, retention) = if is_in_group {
-                self.counts.add("each: successes in checkpoints");
-                (self.batch.calls[0].began, self.retention_of_batch())
-            } else {
-                self.counts.add("each: successes in keys");
-                (now, after.and_then(|record| record.done.as_ref()?.retention))
-            };
-            self.batch.successes.push(Success { item, is_in_group, retention, from, gone: None });
+            (Some(_), Some(_)) | (None, None) => {}
         }
-        if new.len() > old.len() + 1 {
-            self.counts.add("each: saves of several successes");
-        }
-    }
-
-    fn retention_of_batch(&self) -> Option<Duration> {
-        self.batch.plan?.retention_ms.map(Duration::from_millis)
     }
 
     /// Whether the retention of `success` still lasts `at` that time, by the store's clock.
@@ -162,7 +120,7 @@ impl Checker {
     /// The work on an item begins. Returns the number of this attempt.
     pub(crate) fn attempt_begins(&mut self, now: Time, attempt: Attempt, hosts: &[Host]) -> usize {
         let Attempt { call, item, lease, .. } = attempt;
-        let BatchCall { process, is_misfit, .. } = self.batch.calls[call];
+        let process = self.batch.calls[call].process;
         let what = || format!("c{call} of p{process} began {}", ITEMS[item].text);
         self.count_attempt(&attempt);
         self.batch.attempts.push(attempt);
@@ -171,12 +129,6 @@ impl Checker {
         let is_done = self.batch.success_of(item).is_some_and(|it| self.is_retained(it, now));
         if is_done && !self.batch.freed.contains(&lease) {
             self.violate(now, "a recorded success never runs again within its retention", what);
-        }
-        if self.must_know_of_end(now, process, hosts) {
-            self.violate(now, "no item begins after its batch has ended", what);
-        }
-        if is_misfit {
-            self.violate(now, "a call that contradicts the plan is refused", what);
         }
         self.batch.attempts.len() - 1
     }
@@ -189,9 +141,6 @@ impl Checker {
         let Some(last) = attempts.iter().rfind(|other| other.item == attempt.item) else { return };
         if !last.is_over {
             self.counts.add("each: items taken over from a live worker");
-        }
-        if last.is_in_group && !attempt.is_in_group {
-            self.counts.add("each: items moved to keys");
         }
         if self.batch.successes.iter().any(|success| success.item == attempt.item) {
             self.counts.add("each: items repeated after their success had gone");
@@ -251,23 +200,6 @@ impl Checker {
         valid
     }
 
-    // The end of the batch. "If the store does not tell it, it is the time of this host."
-
-    /// Whether the batch has ended by every clock that `process` may go by.
-    pub(super) fn must_know_of_end(&self, at: Time, process: usize, hosts: &[Host]) -> bool {
-        let Some(end) = self.batch.plan.and_then(|plan| plan.ends_at) else { return false };
-        self.store_clock.wall(at) >= end.plus(CLOCK_LAG)
-            && (self.batch.knows_time[process] || hosts[process].clock.wall(at) >= end)
-    }
-
-    /// Whether it has ended by any of those clocks. That of the host may have been set back since.
-    pub(super) fn may_know_of_end(&self, at: Time, process: usize, hosts: &[Host]) -> bool {
-        let Some(end) = self.batch.plan.and_then(|plan| plan.ends_at) else { return false };
-        let by_host = hosts[process].clock.wall(at) >= end || hosts[process].disturbed_at.is_some();
-        let by_store = self.store_clock.wall(at).plus(self.date_skew) >= end;
-        by_store || (!self.batch.knows_time[process] && by_host)
-    }
-
     // The calls.
 
     /// Returns the number of the call.
@@ -295,9 +227,6 @@ impl Checker {
         {
             self.violate(now, "a report accounts for every item", what);
         }
-        if call.is_misfit {
-            self.violate(now, "a call that contradicts the plan is refused", what);
-        }
         if call.is_final && !report.is_success() {
             self.violate(now, "without faults every item gets done", what);
         }
@@ -323,36 +252,14 @@ impl Checker {
         error: &leaselock::Error,
         hosts: &[Host],
     ) {
-        let BatchCall { process, is_misfit, is_final, .. } = self.batch.calls[number];
+        let BatchCall { process, is_final, .. } = self.batch.calls[number];
         let is_shut_down = hosts[process].shutting_down;
-        match error.kind() {
-            ErrorKind::InvalidOptions if is_misfit => {
-                self.counts.add("each: calls refused for their options");
-            }
-            ErrorKind::InvalidOptions if self.may_know_of_end(now, process, hosts) => {
-                let has_worked = self.batch.attempts.iter().any(|attempt| attempt.call == number);
-                self.counts.add(match has_worked {
-                    true => "each: calls stopped by the end",
-                    false => "each: calls refused after the end",
-                });
-            }
-            _ if is_final => {
-                self.violate(now, "without faults every item gets done", || {
-                    format!("c{number}: {error}")
-                });
-            }
-            kind => self.judge_error(now, process, "a batch", kind, is_shut_down),
+        if is_final {
+            self.violate(now, "without faults every item gets done", || {
+                format!("c{number}: {error}")
+            });
+        } else {
+            self.judge_error(now, process, "a batch", error.kind(), is_shut_down);
         }
     }
-}
-
-/// The items whose success is in the `record` with this `name`.
-fn successes_in(name: &str, record: &Record) -> BTreeSet<usize> {
-    let items = 0..ITEMS.len();
-    if !GROUPS.contains(&name) {
-        return items.filter(|&item| ITEMS[item].key == name && record.done.is_some()).collect();
-    }
-    let Some(payload) = &record.payload else { return BTreeSet::new() };
-    let checkpoint: BTreeMap<String, String> = payload.deserialize().expect("is a checkpoint");
-    items.filter(|&item| checkpoint["done"].contains(&ITEMS[item].digest)).collect()
 }

@@ -9,12 +9,14 @@ use leaselock::clock::WallTime;
 use leaselock::each::BatchInfo;
 
 use super::Checker;
-use super::batch::CLOCK_LAG;
 use crate::clock::Time;
 use crate::host::Host;
-use crate::plan::items::{GROUPS, ITEMS};
+use crate::plan::items::ITEMS;
 
 const PROMISE: &str = "`inspect` is right once all is quiet";
+
+/// "The times that a bucket reports can be that far behind" (docs/reference/bounds.md).
+const CLOCK_LAG: Duration = Duration::from_secs(4);
 
 /// For how long a lease or a result may seem to last after its end, because the store's times are coarse.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
@@ -52,13 +54,6 @@ impl Checker {
         let reader_time = is_sure.then(|| host.clock.wall(began));
         let inspection = Inspection { began, knows_time, reader_time, info };
 
-        let is_end_wrong = match info.has_ended {
-            true => !self.may_know_of_end(now, process, hosts),
-            false => knows_time && self.must_know_of_end(began, process, hosts),
-        };
-        if is_end_wrong {
-            self.violate(now, PROMISE, || format!("the end of {info:?}"));
-        }
         self.judge_count_of_successes(now, inspection);
         self.judge_running(now, inspection, hosts);
         self.judge_failures(now, info);
@@ -69,8 +64,7 @@ impl Checker {
         let mut least = 0;
         let mut most = 0;
         for success in (0..ITEMS.len()).filter_map(|item| self.batch.success_of(item)) {
-            // A checkpoint counts until it is pruned.
-            let lasts = success.is_in_group || success.retention.is_none();
+            let lasts = success.retention.is_none();
             if lasts || (knows_time && self.is_retained(success, now + CLOCK_LAG)) {
                 least += 1;
             }
@@ -91,10 +85,7 @@ impl Checker {
         for running in &info.running {
             self.counts.add("each: running items inspected");
             let is_held = |name: &str| self.may_seem_held(name, &running.owner.label, inspection);
-            let is_right = match &running.item {
-                Some(text) => ITEMS.iter().any(|item| item.text == *text && is_held(&item.key)),
-                None => GROUPS.into_iter().any(is_held),
-            };
+            let is_right = ITEMS.iter().any(|item| item.text == running.item && is_held(&item.key));
             if !is_right {
                 self.violate(now, PROMISE, || format!("{running:?} is not running"));
             }
@@ -107,8 +98,7 @@ impl Checker {
         for (index, item) in ITEMS.iter().enumerate() {
             let Some(attempt) = self.valid_attempts(now, index, hosts).pop() else { continue };
             let label = format!("c{}", attempt.call);
-            let text = if attempt.is_in_group { None } else { Some(&item.text) };
-            if !info.running.iter().any(|it| it.item.as_ref() == text && it.owner.label == label) {
+            if !info.running.iter().any(|it| it.item == item.text && it.owner.label == label) {
                 self.violate(now, PROMISE, || format!("{label} runs {}: {info:?}", item.text));
             }
         }
@@ -132,14 +122,10 @@ impl Checker {
         let mut expected = Vec::new();
         for (index, item) in ITEMS.iter().enumerate() {
             let Some((record, _)) = self.batch.records.get(&item.key) else { continue };
-            let is_running = info.running.iter().any(|it| it.item.as_ref() == Some(&item.text));
+            let is_running = info.running.iter().any(|it| it.item == item.text);
             // A holder that is not running has crashed, which the record has not counted yet.
             let attempts = record.attempts + record.holders.len() as u32;
-            if is_running || attempts == 0 {
-                continue;
-            }
-            if self.batch.success_of(index).is_some() {
-                self.counts.add("each: stale keys inspected");
+            if is_running || attempts == 0 || self.batch.success_of(index).is_some() {
                 continue;
             }
             self.counts.add(match record.holders.is_empty() {

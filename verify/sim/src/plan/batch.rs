@@ -31,7 +31,6 @@ impl Plan {
             process.is_short_lived = false;
         }
 
-        let has_groups = rng.chance(55);
         // Only the longest list is worth a survey.
         let items = rng.one_of(&[2, 4, 4, 7, 7, 12, MOST_ITEMS]);
         // The work lasts for a good part of the run, or most faults would find it done.
@@ -43,7 +42,6 @@ impl Plan {
         let retention = rng.one_of(&[within_run, within_run, LULL / 2, LULL * 3 / 2]);
         self.batch = Some(BatchPlan {
             items,
-            has_groups,
             retention: rng.chance(60).then_some(retention),
             limits: AttemptLimits {
                 max_attempts: rng.one_of(&[None, None, Some(1), Some(2), Some(3), Some(5)]),

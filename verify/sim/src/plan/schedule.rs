@@ -125,9 +125,7 @@ pub(crate) fn batch_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let Some(batch) = plan.batch else { return Vec::new() };
     let draw_one = |rng: &mut SmallRng| {
         let process = rng.below(plan.processes.len());
-        // In groups, few items have keys.
-        let items = if batch.has_groups { 2 } else { batch.items };
-        let lock = rng.below(items::records(items).len());
+        let lock = rng.below(items::records(batch.items).len());
         let length = rng.between(plan.ttl, plan.ttl * 5);
         let kind = match rng.below(10) {
             0 | 1 => FaultKind::Break { process, lock, force: rng.chance(40) },

@@ -47,11 +47,9 @@ impl User {
             began: self.with_world(|world| world.now),
             list,
             waits: self.rng.chance(70),
-            is_misfit: self.rng.chance(5)
-                && self.with_world(|world| world.checker.has_batch_begun()),
             is_final: false,
         };
-        let each = self.draw_each(plan, call.is_misfit);
+        let each = self.draw_each(plan);
 
         if self.rng.chance(85) {
             return self.call_each(plan, each, call).await;
@@ -64,7 +62,7 @@ impl User {
         }
     }
 
-    /// After the end of faults, every item gets done, unless the batch has ended.
+    /// After the end of faults, every item gets done.
     pub(super) async fn final_batch(&mut self, plan: BatchPlan) {
         self.inspect_batch().await;
         let call = BatchCall {
@@ -72,7 +70,6 @@ impl User {
             began: self.with_world(|world| world.now),
             list: (0..plan.items).collect(),
             waits: true,
-            is_misfit: false,
             is_final: true,
         };
         // Without a limit, a worker would give up an item whose lease a late break has ended.
@@ -139,7 +136,7 @@ impl User {
                 run.release_unused().await.map(drop)
             } else {
                 match work.run(&item, run.guard()).await {
-                    Ok(()) => run.finish().await,
+                    Ok(()) => run.finish(&()).await,
                     Err(_) if self.rng.chance(20) => run.abandon().await.map(drop),
                     Err(reason) => run.fail(reason).await.map(drop),
                 }
@@ -148,9 +145,6 @@ impl User {
                 && error.kind() != ErrorKind::Lost
             {
                 return Err(error);
-            }
-            if self.rng.chance(10) {
-                batch.flush().await?;
             }
         }
     }
@@ -171,7 +165,7 @@ impl User {
         }
     }
 
-    fn draw_each(&mut self, plan: BatchPlan, is_misfit: bool) -> Each {
+    fn draw_each(&mut self, plan: BatchPlan) -> Each {
         let mut each = self.each(plan).retry_after(plan.limits.retry_after);
         if let Some(limit) = plan.limits.max_attempts
             && self.rng.chance(85)
@@ -188,16 +182,11 @@ impl User {
         if self.rng.chance(30) {
             each = each.record_timeout(Duration::ZERO);
         }
-
-        match plan.retention {
-            Some(time) if is_misfit && plan.has_groups => each.retention(time * 2),
-            _ if is_misfit => each.groups(!plan.has_groups),
-            _ => each,
-        }
+        each
     }
 
     fn each(&self, plan: BatchPlan) -> Each {
-        let each = self.store.each(PREFIX).ttl(self.ttl()).groups(plan.has_groups);
+        let each = self.store.each(PREFIX).ttl(self.ttl());
         match plan.retention {
             Some(time) => each.retention(time),
             None => each,
@@ -226,14 +215,13 @@ impl Work {
             call: self.call,
             item,
             lease: guard.id(),
-            is_in_group: guard.name() != ITEMS[item].key,
             status: watch.status(),
             watch,
             is_over: false,
         };
         let world = &mut *lock(&self.clock.world);
         world.note(Some(self.clock.process), Kind::Holding, || {
-            format!("u{} runs {} under {}", self.user, ITEMS[item].text, guard.name())
+            format!("u{} runs {}", self.user, ITEMS[item].text)
         });
         let number = world.attempt_begins(self.clock.process, attempt);
         RunningAttempt { work: self, number }

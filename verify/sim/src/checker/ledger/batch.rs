@@ -35,29 +35,25 @@ pub(crate) struct BatchCall {
     pub(crate) began: Time,
     pub(crate) list: Vec<usize>,
     pub(crate) waits: bool,
-    /// Whether its options contradict the plan in the store.
-    pub(crate) is_misfit: bool,
     /// Whether it began after the faults, and has no reason to leave an item undone.
     pub(crate) is_final: bool,
 }
 
-/// The work on one item, under the lease of its key or its group.
+/// The work on one item, under the lease of its key.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) call: usize,
     pub(crate) item: usize,
     pub(crate) lease: HolderId,
-    pub(crate) is_in_group: bool,
     pub(crate) watch: LeaseWatch,
     pub(crate) status: LeaseStatus,
     pub(crate) is_over: bool,
 }
 
-/// A success in the key of its item, or in the checkpoint of its group.
+/// A success in the key of its item.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Success {
     pub(crate) item: usize,
-    pub(crate) is_in_group: bool,
     pub(crate) retention: Option<Duration>,
     /// When its retention began.
     pub(crate) from: Time,

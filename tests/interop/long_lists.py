@@ -1,0 +1,108 @@
+#!/usr/bin/env python3
+"""Runs the recipes of "Long lists" in docs/tools/each.md: tests/interop/long_lists.py LEASELOCK
+
+Python must be able to import leaselock.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+PAGE = (Path(__file__).resolve().parents[2] / "docs/tools/each.md").read_text()
+SHELL, PYTHON = re.findall(r"long_lists\.py -->\n```\w+\n(.*?)\n```", PAGE, re.DOTALL)
+LEASELOCK = Path(sys.argv.pop(1)).resolve()
+#: Seconds.
+PATIENCE = 120
+
+#: Names that a shell, xargs or a list of lines would split, expand or drop.
+ODD_NAMES = [
+    *(b"a b", b" lead", b"trail ", b"tab\there", b"two\nlines", b"it's", b'"quoted', b"back\\slash"),
+    *(b"*", b"[0-9]", b"{a,b}", b"{}", b"$HOME", b"#hash", b"~", b"a;b", b"-n", b".hidden", b"Zo\xc3\xab", b"latin-\xe9"),
+]
+
+#: Both note each file that they load, and fail at one that is not empty.
+LOAD_SH = """#!/bin/sh
+for file; do
+    [ -e "$file" ] && [ ! -s "$file" ] || exit 1
+    printf '%s\\0' "${file#in/}" >>loaded
+done
+"""
+LOAD_PY = """
+import os
+import leaselock
+
+store = leaselock.open(os.environ["LEASELOCK_STORE"])
+
+def load(file):
+    assert os.path.getsize(f"in/{file}") == 0
+    with open("loaded", "ab") as log:
+        log.write(os.fsencode(file) + b"\\0")
+"""
+
+
+class InTheShell(unittest.TestCase):
+    command = ("bash", "-c", SHELL)
+
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (self.folder / "in").mkdir()
+        (self.folder / "store").mkdir()
+        (self.folder / "load.sh").write_text(LOAD_SH)
+        (self.folder / "load.sh").chmod(0o755)
+        self.files = [b"%03d.csv" % number for number in range(250)]
+
+    def create(self, names, content=""):
+        for name in names:
+            (self.folder / "in" / os.fsdecode(name)).write_text(content)
+
+    def load(self, locale="C.UTF-8"):
+        """Runs the recipe. Returns whether it has succeeded, and the files that it has loaded, sorted."""
+        log = self.folder / "loaded"
+        log.write_bytes(b"")
+        environment = {
+            **os.environ,
+            "PATH": f"{LEASELOCK.parent}:{os.environ['PATH']}",
+            "LC_ALL": locale,
+            "LEASELOCK_CONFIG": "",
+            "LEASELOCK_STORE": f"file://{self.folder}/store",
+        }
+        ended = subprocess.run(self.command, cwd=self.folder, env=environment, capture_output=True, timeout=PATIENCE, check=False)
+        return ended.returncode == 0, sorted(log.read_bytes().split(b"\0")[:-1])
+
+    def test_every_name_is_loaded_once_also_by_a_host_with_another_locale(self):
+        self.create(self.files + ODD_NAMES)
+        self.assertEqual(self.load(), (True, sorted(self.files + ODD_NAMES)))
+        self.assertEqual(self.load(locale="C"), (True, []))
+
+    def test_empty_folder_is_a_success_and_a_missing_one_is_not(self):
+        self.assertEqual(self.load(), (True, []))
+        (self.folder / "in").rmdir()
+        self.assertEqual(self.load(), (False, []))
+
+    def test_bad_file_fails_only_its_chunk(self):
+        self.create(self.files)
+        self.create([b"150.csv"], "bad")
+        self.assertEqual(self.load(), (False, self.files[:150] + self.files[200:]))
+
+        self.create([b"150.csv"])
+        self.assertEqual(self.load(), (True, self.files[100:200]))
+
+    def test_changed_list_repeats_its_chunks_and_skips_no_file(self):
+        self.create(self.files)
+        self.load()
+        self.create([b"999.csv"])
+        self.assertEqual(self.load(), (True, [*self.files[200:], b"999.csv"]))
+        self.create([b"0.csv"])
+        self.assertEqual(self.load(), (True, [b"0.csv", *self.files, b"999.csv"]))
+
+
+class InPython(InTheShell):
+    command = (sys.executable, "-c", LOAD_PY + PYTHON)
+
+
+if __name__ == "__main__":
+    unittest.main()
