@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::Result;
 use crate::options::{at_least, list};
 use crate::runner::Runner;
-use crate::simulation::batch::Batch;
+use crate::simulation::batch::{Batch, Shape};
 use crate::simulation::traffic::{Experiment, Holds, Measurement, Traffic};
 use crate::table::print_cells;
 
@@ -51,6 +51,9 @@ struct Scene {
 }
 
 const PAYMENT: Holds = Holds { shortest: 0.2, longest: 3.0 };
+
+const FAN_OUT: Shape = Shape { items: 16, work: 1.0, calls: 1, jobs: 16 };
+const LONG_LIST: Shape = Shape { items: 100_000, work: 0.1, calls: 32, jobs: 1 };
 
 const SCENES: &[Scene] = &[
     Scene {
@@ -150,6 +153,30 @@ const SCENES: &[Scene] = &[
         traffic: Traffic::Duplicates { keys: 10, duplicates: 100, holds: PAYMENT },
         has_stalls: false,
     },
+    Scene {
+        name: "fan-out",
+        description: "16 items of 1 s on 16 jobs of one call, from the first start to the last",
+        traffic: Traffic::Batch(Batch::Starts(FAN_OUT)),
+        has_stalls: false,
+    },
+    Scene {
+        name: "fan-out-hosts",
+        description: "the same with 16 calls on different hosts",
+        traffic: Traffic::Batch(Batch::Starts(Shape { calls: 16, jobs: 1, ..FAN_OUT })),
+        has_stalls: false,
+    },
+    Scene {
+        name: "batch-100",
+        description: "100 items of 1 s on 4 calls of 4 jobs, as a multiple of the work alone",
+        traffic: Traffic::Batch(Batch::Run(Shape { items: 100, calls: 4, jobs: 4, ..FAN_OUT })),
+        has_stalls: false,
+    },
+    Scene {
+        name: "batch-10000",
+        description: "the same with 10,000 items",
+        traffic: Traffic::Batch(Batch::Run(Shape { items: 10_000, calls: 4, jobs: 4, ..FAN_OUT })),
+        has_stalls: false,
+    },
 ];
 
 /// These take minutes, so they only run if `--scenes` names them.
@@ -158,13 +185,13 @@ const BATCH_SCENES: &[Scene] = &[
         name: "batch",
         description: "100,000 items of 0.1 s on 32 workers, as a multiple of the work alone; \
                       this is by far the slowest to simulate",
-        traffic: Traffic::Batch(Batch::Run),
+        traffic: Traffic::Batch(Batch::Run(LONG_LIST)),
         has_stalls: false,
     },
     Scene {
         name: "batch-history",
         description: "`history` over 100,000 keys",
-        traffic: Traffic::Batch(Batch::History),
+        traffic: Traffic::Batch(Batch::History(Shape { calls: 1, ..LONG_LIST })),
         has_stalls: false,
     },
 ];
@@ -264,7 +291,7 @@ impl Scene {
             Traffic::Throughput { .. } => "per s",
             Traffic::HeldLeases => "bytes",
             Traffic::Standby => "$",
-            Traffic::Batch(Batch::Run) => "times",
+            Traffic::Batch(Batch::Run(_)) => "times",
             _ => "s",
         }
     }

@@ -235,4 +235,3 @@ test("a call that does not wait says how many items others are running", async (
   ending.open();
   await slow;
 });
-

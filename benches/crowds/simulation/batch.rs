@@ -1,7 +1,7 @@
-//! A batch of `each` with 100,000 items of 0.1 s, on 32 processes.
+//! Batches of `each`, from a fan-out of a few items to a long list.
 
 use std::cell::RefCell;
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -13,57 +13,78 @@ use super::clock::{now, sleep};
 use super::cloud::{self, StoreModel};
 use super::traffic::Measurement;
 
-const ITEMS: usize = 100_000;
-const WORKERS: usize = 32;
-/// The seconds of work for an item.
-const WORK: f64 = 0.1;
-
 /// The scenes. Their requests are divided by the number of items.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Batch {
     /// Its time, as a multiple of the work alone.
-    Run,
-    /// The seconds of `history` over as many keys.
-    History,
+    Run(Shape),
+    /// The seconds from the start of its first item to that of its last.
+    Starts(Shape),
+    /// The seconds of `history` over its keys.
+    History(Shape),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Shape {
+    pub(crate) items: usize,
+    /// The seconds of work for an item.
+    pub(crate) work: f64,
+    /// Each call has a process of its own.
+    pub(crate) calls: usize,
+    /// How many items each call works on at a time.
+    pub(crate) jobs: usize,
 }
 
 struct World {
     bucket: Bucket,
     connections: RefCell<Vec<Bucket>>,
-    done: RefCell<HashSet<String>>,
+    /// The time at which each item has begun.
+    starts: RefCell<HashMap<String, f64>>,
 }
 
 pub(super) async fn measure(scene: Batch) -> Measurement {
     let bucket = StoreModel::S3.new_bucket(true);
-    let world = World { bucket, connections: RefCell::default(), done: RefCell::default() };
+    let world = World { bucket, connections: RefCell::default(), starts: RefCell::default() };
+    let (Batch::Run(shape) | Batch::Starts(shape) | Batch::History(shape)) = scene;
+    world.run(shape).await;
 
-    let workers = if matches!(scene, Batch::History) { 1 } else { WORKERS };
-    world.run(workers, ITEMS).await;
-    if let Batch::Run = scene {
-        return world.measurement(now() / (ITEMS as f64 * WORK / WORKERS as f64));
-    }
-
-    world.connections.borrow_mut().clear();
-    let began_at = now();
-    let listing = world.start().await.listing("").since(Duration::from_secs(86_400));
-    listing.history().await.expect("the store works");
-    world.measurement(now() - began_at)
+    let figure = match scene {
+        Batch::Run(_) => {
+            let workers = shape.calls * shape.jobs;
+            now() / (shape.items as f64 * shape.work / workers as f64)
+        }
+        Batch::Starts(_) => {
+            let mut starts: Vec<_> = world.starts.borrow().values().copied().collect();
+            starts.sort_by(f64::total_cmp);
+            starts[starts.len() - 1] - starts[0]
+        }
+        Batch::History(_) => {
+            world.connections.borrow_mut().clear();
+            let began_at = now();
+            let listing = world.start().await.listing("").since(Duration::from_secs(86_400));
+            listing.history().await.expect("the store works");
+            now() - began_at
+        }
+    };
+    world.measurement(figure, shape.items)
 }
 
 impl World {
-    async fn run(&self, workers: usize, items: usize) {
+    async fn run(&self, shape: Shape) {
         let work = async |item: &str, _: &_| {
-            sleep(WORK).await;
-            assert!(self.done.borrow_mut().insert(item.to_owned()), "{item} has run twice");
+            let earlier = self.starts.borrow_mut().insert(item.to_owned(), now());
+            assert!(earlier.is_none(), "{item} has run twice");
+            sleep(shape.work).await;
             Ok::<_, String>(())
         };
-        let worker = async |_| {
+        let call = async |_| {
             let each = self.start().await.each("job");
-            let list = (0..items).map(|number| format!("file-{number}.csv"));
-            assert!(each.run(list, work).await.expect("the store works").is_success());
+            let list = (0..shape.items).map(|number| format!("file-{number}.csv"));
+            let report = each.run_concurrently(list, shape.jobs, work).await;
+            assert!(report.expect("the store works").is_success());
         };
-        join_all((0..workers).map(worker)).await;
-        assert_eq!(self.done.borrow().len(), items);
+        join_all((0..shape.calls).map(call)).await;
+        assert_eq!(self.starts.borrow().len(), shape.items);
     }
 
     async fn start(&self) -> Store {
@@ -72,11 +93,11 @@ impl World {
         cloud::open_store(&connection, cloud::MAX_IN_FLIGHT).await
     }
 
-    fn measurement(&self, figure: f64) -> Measurement {
+    fn measurement(&self, figure: f64, items: usize) -> Measurement {
         let mut measurement = Measurement { figure, ..Measurement::default() };
         for counts in self.connections.borrow().iter().map(Bucket::counts) {
-            measurement.writes += (counts.writes() + counts.lists) as f64 / ITEMS as f64;
-            measurement.reads += counts.reads() as f64 / ITEMS as f64;
+            measurement.writes += (counts.writes() + counts.lists) as f64 / items as f64;
+            measurement.reads += counts.reads() as f64 / items as f64;
         }
         measurement
     }

@@ -59,7 +59,7 @@ pub(crate) enum Traffic {
     Standby,
     /// The bytes of heap for each held lease.
     HeldLeases,
-    /// A figure of a [batch](super::batch) of 100,000 items.
+    /// A figure of a [batch](super::batch) of `each`.
     Batch(Batch),
 }
 

@@ -51,8 +51,10 @@ pub(super) enum Finding {
     GivenUp,
     /// Another worker runs it.
     Held,
-    /// Its next attempt is not due yet, or we have lost a race for it.
-    Busy,
+    /// We have lost a race for it.
+    Outrun,
+    /// Its next attempt is not due yet.
+    NotDue,
     /// This worker leaves its next attempt to the others.
     Left,
     /// Its next attempt has to run alone.
@@ -139,7 +141,9 @@ impl Agenda {
                 self.claimed[index as usize] = true;
                 return;
             }
-            Finding::Held | Finding::Busy | Finding::Left => self.busy.push_back(index),
+            Finding::Held | Finding::Outrun | Finding::NotDue | Finding::Left => {
+                self.busy.push_back(index)
+            }
             Finding::Postponed => self.postponed.push(index),
             Finding::Done | Finding::GivenUp => {}
         }
@@ -153,8 +157,10 @@ impl Agenda {
         {
             *collisions = collisions.saturating_sub(1);
         }
-        // A short queue keeps the caller's order, since its collisions cost little.
-        if self.queue.len() > FEW {
+        // Workers that walked on together would race for every item, and so start one after the other.
+        // Unless we have met one, a short queue keeps the caller's order, since reading it costs little.
+        let has_met_worker = matches!(finding, Finding::Held | Finding::Outrun);
+        if has_met_worker || self.queue.len() > FEW {
             let distance = random() * self.queue.len() as f64;
             self.queue.rotate_left(distance as usize);
         }
@@ -222,7 +228,7 @@ impl Agenda {
     /// Whether a poll with this `finding` is followed by a pause. Ask before [`on_tried`](Self::on_tried).
     pub(super) fn pauses_after(&self, finding: Finding) -> bool {
         match finding {
-            Finding::Busy => true,
+            Finding::Outrun | Finding::NotDue => true,
             Finding::Held => self.waits,
             // A worker that does not wait makes no pause after a held item. If another item keeps it from
             // leaving, it has to pause there, or it would poll the two without rest.

@@ -237,7 +237,9 @@ impl Batch {
         }
 
         self.survey = Some(Survey::new(settings, items, info.token));
-        self.agenda.add(items.indices());
+        // The workers of a team begin evenly spread over the list, or all would race for its first item.
+        let first = self.team.as_ref().map_or(0, |team| team.number() * items.len() / team.size());
+        self.agenda.add(items.indices().skip(first).chain(items.indices().take(first)));
         self.stage = Stage::Working;
         Ok(())
     }
@@ -396,11 +398,11 @@ impl Batch {
                     return Err(deadlock(&info.name));
                 }
                 (ErrorKind::Busy, Some(info)) if !info.holders.is_empty() => Finding::Held,
-                (ErrorKind::Busy, Some(info)) if info.retry_in.is_some() => Finding::Busy,
+                (ErrorKind::Busy, Some(info)) if info.retry_in.is_some() => Finding::NotDue,
                 // Another worker has won a race for it, and may have ended since.
                 (ErrorKind::Busy, _) => {
                     self.blame.on_others_acting(Others::Working, self.settings.now());
-                    Finding::Busy
+                    Finding::Outrun
                 }
                 // One bad record must not keep the other items from running.
                 (ErrorKind::UnreadableRecord | ErrorKind::WrongKind, _) => {
@@ -420,7 +422,8 @@ impl Batch {
         let now = self.settings.now();
         if finding == Finding::Held {
             self.blame.on_others_acting(Others::Working, now);
-        } else if was_polled && matches!(finding, Finding::Busy | Finding::Left) {
+        } else if was_polled && matches!(finding, Finding::Outrun | Finding::NotDue | Finding::Left)
+        {
             must_wait |= self.blame.on_quiet_item(self.agenda.polled().len(), now);
         }
         if must_wait {

@@ -5,12 +5,18 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 /// One worker's link to the others of its call.
 ///
-/// Workers share their items through the store, and need a team for only three things: to count their
-/// [failures](super::Each::max_failures) together, to spare each other an item that fails on their host,
-/// and to find out which item has killed them all.
+/// Workers share their items through the store, and need a team for only four things: to begin at different
+/// items, to count their [failures](super::Each::max_failures) together, to spare each other an item that
+/// fails on their host, and to find out which item has killed them all.
 /// [`Each::start_many`](super::Each::start_many) makes one for workers in this process. Implement it
 /// for workers that are processes of their own. A worker drops it when it ends.
 pub trait Team: Send + Sync {
+    /// How many workers the team had at its start.
+    fn size(&self) -> usize;
+
+    /// The number of this worker, which is below the [`size`](Self::size).
+    fn number(&self) -> usize;
+
     /// Notes that an attempt of this worker has gone wrong. `item` is a number below the
     /// [length of the list](super::Items::len), and the same for all workers.
     fn count_failure(&self, item: usize);
@@ -30,10 +36,12 @@ pub trait Team: Send + Sync {
 /// A member of a team whose workers are all in this process.
 pub(super) struct Member {
     counts: Arc<Counts>,
+    number: usize,
     is_working: bool,
 }
 
 struct Counts {
+    size: usize,
     failures: AtomicUsize,
     /// One for each item.
     has_failed: Vec<AtomicBool>,
@@ -44,8 +52,11 @@ struct Counts {
 impl Member {
     pub(super) fn team_of(size: usize, items: usize) -> Vec<Self> {
         let has_failed = (0..items).map(|_| AtomicBool::new(false)).collect();
-        let counts = Arc::new(Counts { failures: 0.into(), has_failed, working: size.into() });
-        (0..size).map(|_| Self { counts: Arc::clone(&counts), is_working: true }).collect()
+        let counts =
+            Arc::new(Counts { size, failures: 0.into(), has_failed, working: size.into() });
+        (0..size)
+            .map(|number| Self { counts: Arc::clone(&counts), number, is_working: true })
+            .collect()
     }
 
     fn stop_working(&mut self) {
@@ -57,6 +68,14 @@ impl Member {
 }
 
 impl Team for Member {
+    fn size(&self) -> usize {
+        self.counts.size
+    }
+
+    fn number(&self) -> usize {
+        self.number
+    }
+
     fn count_failure(&self, item: usize) {
         self.counts.failures.fetch_add(1, SeqCst);
         self.counts.has_failed[item].store(true, SeqCst);

@@ -47,6 +47,14 @@ impl Board {
 }
 
 impl Team for Member {
+    fn size(&self) -> usize {
+        self.board.states.len()
+    }
+
+    fn number(&self) -> usize {
+        self.worker
+    }
+
     fn count_failure(&self, item: usize) {
         self.board.failures.fetch_add(1, SeqCst);
         self.board.has_failed[item].store(1, SeqCst);

@@ -3,6 +3,7 @@
 mod blame;
 mod no_wait;
 mod record;
+mod start;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,0 +1,71 @@
+//! The order and the time in which the items of a short list begin.
+
+use super::*;
+
+/// Runs 16 items of a second, and returns the time from the first start to the last.
+async fn time_between_starts(calls: usize, concurrency: usize) -> Duration {
+    let fleet = Fleet::new();
+    let starts = RefCell::new(Vec::new());
+    let work = async |_: &str, _: &_| {
+        starts.borrow_mut().push(fleet.world.clock.now());
+        fleet.world.clock.pass(SECOND).await;
+        Ok::<_, String>(())
+    };
+    let call = async |_| {
+        let each = fleet.process().await.store.each("job");
+        each.run_concurrently(files(16), concurrency, work).await.expect("the store works")
+    };
+    fleet.run(join_all((0..calls).map(call))).await;
+
+    let starts = starts.take();
+    assert_eq!(starts.len(), 16);
+    starts[15].since(starts[0])
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_of_one_call_start_together() {
+    let time = time_between_starts(1, 16).await;
+    assert!(time <= 4 * ROUND_TRIP, "{time:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_with_connections_of_their_own_waste_few_writes() {
+    let fleet = Fleet::new();
+    // The jobs of the command are processes, whose races all reach the store.
+    let job = async |number| {
+        let team = fleet.process().await.store.each("job").start_many(files(16), 16);
+        let mut batch = team.expect("is valid").swap_remove(number);
+        while let Some(claim) = batch.next().await.expect("the store works") {
+            fleet.world.clock.pass(SECOND).await;
+            claim.run.finish(&()).await.expect("is held");
+        }
+    };
+    fleet.run(join_all((0..16).map(job))).await;
+
+    let writes: u64 = fleet.connections.borrow().iter().map(|it| it.counts().writes()).sum();
+    println!("{} writes for an item", writes as f64 / 16.0);
+    assert!(writes <= 4 * 16, "{writes}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_of_different_calls_do_not_race_for_every_item() {
+    // They jump at random, so we judge the mean. Racing for every item takes over 30 round trips.
+    let mut total = Duration::ZERO;
+    for _ in 0..10 {
+        total += time_between_starts(16, 1).await;
+    }
+    assert!(total / 10 <= 22 * ROUND_TRIP, "{:?}", total / 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lone_worker_keeps_the_order_beside_items_that_are_done_or_not_due() {
+    let fleet = Fleet::new();
+    let items = files(16);
+    let options = |each: Each| each.retry_after(60 * SECOND);
+    fleet.workers(1, options, &items[..2], ends_if("f0001", End::Fails)).await;
+    fleet.take_attempts();
+
+    fleet.workers(1, |each| options(each).max_attempts(3), &items, |_| End::Succeeds).await;
+    let order: Vec<_> = fleet.attempts.take().into_iter().map(|(item, _)| item).collect();
+    assert_eq!(order, [&items[2..], &items[1..2]].concat());
+}
