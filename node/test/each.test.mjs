@@ -219,6 +219,15 @@ test("each item has a key, and the batch can be inspected", async () => {
   assert.deepEqual(batch, { ...batch, firstListLength: 3, succeeded: 2, running: [], failures });
 });
 
+test("a long item is shortened in the message, but not in the report", async () => {
+  const item = "in/x".repeat(50);
+  const each = open("memory:///").each("job");
+  const error = await each.run([item], () => Promise.reject(new RangeError())).catch((error) => error);
+
+  assert.equal(error.report.failures[0].item, item);
+  assert.ok(error.message.includes(`"${item.slice(0, 80)}…"`), error.message);
+});
+
 test("a call that does not wait says how many items others are running", async (t) => {
   const [first, second] = twoProcesses(t).map((store) => store.each("job"));
   const [begun, ending] = [gate(), gate()];

@@ -173,7 +173,7 @@ export class Each {
     const { failures, total } = report;
     const lines = [`${failures.length} of ${total} items of ${JSON.stringify(this.prefix)} have failed:`];
     for (const { item, reason, attempts } of failures.slice(0, NAMED_FAILURES)) {
-      lines.push(`  ${JSON.stringify(String(item))}: ${reason} (attempts: ${attempts})`);
+      lines.push(`  ${JSON.stringify(shorten(String(item)))}: ${reason} (attempts: ${attempts})`);
     }
     if (failures.length > NAMED_FAILURES) lines.push(`  and ${failures.length - NAMED_FAILURES} more, in its report`);
     if (report.halted) lines.push("no further item has begun, because of maxFailures");
@@ -181,6 +181,12 @@ export class Each {
     const thrown = failures.find((failure) => "error" in failure);
     return Object.assign(new ItemsFailedError(lines.join("\n")), { report }, thrown && { cause: thrown.error });
   }
+}
+
+/** An item as messages show it. As in the library, one of more than 150 characters keeps its first 80. */
+function shorten(item: string): string {
+  const characters = [...item];
+  return characters.length <= 150 ? item : `${characters.slice(0, 80).join("")}…`;
 }
 
 /** Returns the items by the text that identifies them in every process. Of equal items, the first one counts. */

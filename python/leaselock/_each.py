@@ -238,7 +238,7 @@ class BatchCall:
         # The store has failed to record a success. Going on would pile up work that is repeated.
         if once.has_work_returned and not isinstance(error, (Lost, ResultMissing)):
             return False
-        logging.getLogger("leaselock").warning("the item %r has failed", self._item_of(once.key), exc_info=error)
+        logging.getLogger("leaselock").warning("the item %r has failed", shorten(self._item_of(once.key)), exc_info=error)
         # A traceback keeps the variables of the work alive, so we keep only the latest.
         self._last_errors = {once.key: error}
         return True
@@ -250,7 +250,7 @@ class BatchCall:
         failures = report["failures"]
         lines = [f"{len(failures)} of {report['total']} items of {self._each.prefix!r} have failed:"]
         for failure in failures[:NAMED_FAILURES]:
-            lines.append(f"  {failure['item']!r}: {failure['reason']} (attempts: {failure['attempts']})")
+            lines.append(f"  {shorten(failure['item'])!r}: {failure['reason']} (attempts: {failure['attempts']})")
         if len(failures) > NAMED_FAILURES:
             lines.append(f"  and {len(failures) - NAMED_FAILURES} more, which the attribute `report` names")
         if report.get("halted"):
@@ -271,6 +271,12 @@ class BatchCall:
         return self._items[key.rpartition("/")[2]]
 
 
+def shorten(item: Any) -> Any:
+    """An item as messages show it. As in the library, one of more than 150 characters keeps its first 80."""
+    text = str(item)
+    return item if len(text) <= 150 else f"{text[:80]}…"
+
+
 def text_of(item: Any, number: int) -> str:
     """The text that identifies an item in every process."""
     import pathlib
@@ -287,7 +293,7 @@ def text_of(item: Any, number: int) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise InvalidName(f"item {number}, {text!r}, is not valid Unicode: rename it, or list its repr()") from None
+        raise InvalidName(f"item {number}, {shorten(text)!r}, is not valid Unicode: rename it, or list its repr()") from None
     return text
 
 

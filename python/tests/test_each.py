@@ -260,6 +260,16 @@ def test_call_halts_at_max_failures(store, run):
     assert raised.value.report["halted"] and [it["item"] for it in raised.value.report["failures"]] == FILES[:2]
 
 
+def test_long_item_is_shortened_in_messages_but_not_in_the_report(store, run, caplog):
+    item = "in/x" * 50
+    with pytest.raises(leaselock.ItemsFailed) as raised:
+        run(store.each("job"), [item], lambda _: 1 / 0)
+
+    assert raised.value.report["failures"][0]["item"] == item
+    for message in str(raised.value), caplog.text:
+        assert f"{item[:80]}…" in message and item not in message
+
+
 def test_batch_can_be_inspected_but_not_forgotten(store):
     each = store.each("job")
     assert each.inspect() is None

@@ -43,12 +43,7 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
 
     let mut blocks = Vec::new();
     if let Some(mut info) = shown.info {
-        // A user who has named an item has given all of it, of which its key may have only the beginning.
-        info.name = if info.name == args.lock {
-            batches::shown_name(&store, &info.name).await
-        } else {
-            args.lock.clone()
-        };
+        info.name = batches::shown_name(&store, &info.name).await;
         let mut lines = lines(&info);
         if let (Some(failure), Some(output)) = (info.last_failure(), shown.output) {
             lines.extend(failure_lines(failure, &output));

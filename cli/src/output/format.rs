@@ -6,6 +6,7 @@
 use std::io;
 use std::time::{Duration, SystemTime};
 
+use leaselock::each::shorten;
 use leaselock::inspect::{
     EndReason, HolderInfo, Kind, LockInfo, LockState, Mode, Owner, WaiterInfo, this_host,
 };
@@ -244,10 +245,11 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// The [`printable`] name of a key. That of an `item` of `each` has the item as it was in the list.
+/// The [`printable`] name of a key. That of an `item` of `each` has the item as it was in the list,
+/// or the beginning of a long one.
 pub(crate) fn key_with_item(key: &str, item: Option<&str>) -> String {
     match (key.rsplit_once('/'), item) {
-        (Some((prefix, _)), Some(item)) => printable(&format!("{prefix}/{item}")),
+        (Some((prefix, _)), Some(item)) => printable(&format!("{prefix}/{}", shorten(item))),
         _ => printable(key),
     }
 }

@@ -601,15 +601,24 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
 }
 
 #[test]
-fn long_item_is_shortened_only_where_the_list_is_not_at_hand() {
+fn long_item_is_shortened_for_people_but_not_in_the_json_report() {
     let sandbox = Sandbox::new();
     let item = "in/x".repeat(50);
-    let name = format!("job/{item}");
+    let output = run_each(&sandbox, &["--max-attempts", "1"], &item, "exit 3");
+    assert_eq!(report(&output)["failures"][0]["item"], item);
+    let printed = stderr(&output);
+    assert_eq!(printed.matches(&item).count(), 1, "{printed}");
+    assert!(printed.contains(&format!("job/{}…: attempt 1 failed", &item[..80])), "{printed}");
+    assert!(printed.contains("`leaselock show job` has the keys"), "{printed}");
 
-    let printed = stderr(&run_each(&sandbox, &[], &item, "exit 3"));
-    assert!(printed.contains(&format!("{name}: attempt 1 failed")), "{printed}");
-    assert!(stdout(&sandbox.output(&["show", &name])).contains(&name));
-    assert_eq!(sandbox.show("job")["failures"][0]["item"], "in/x".repeat(14) + "…");
+    let name = format!("job/{item}");
+    for arguments in [["show", "job"], ["show", &name], ["history", "job"], ["ls", "--all"]] {
+        let printed = stdout(&sandbox.output(&arguments));
+        assert!(printed.contains(&item[..40]) && !printed.contains(&item), "{printed}");
+    }
+    let failure = &sandbox.show("job")["failures"][0];
+    assert_eq!(failure["item"], "in/x".repeat(14) + "…");
+    assert_code(&sandbox.output(&["forget", "--force", failure["key"].as_str().unwrap()]), 0);
 }
 
 #[test]

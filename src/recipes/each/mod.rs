@@ -37,7 +37,7 @@ pub(crate) use crate::recipes::each::names::NEW_PREFIX_HINT;
 pub use crate::recipes::each::names::Part;
 use crate::recipes::each::record::BatchRecord;
 pub use crate::recipes::each::record::Plan;
-pub use crate::recipes::each::report::{Failure, Progress, Report};
+pub use crate::recipes::each::report::{Failure, Progress, Report, shorten};
 use crate::recipes::each::settings::Settings;
 use crate::recipes::each::team::Member;
 pub use crate::recipes::each::team::Team;

@@ -115,13 +115,22 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { item, attempts, reason, .. } = self;
         // The debug form would also escape backslashes, and the accents of many scripts.
-        let item = item.replace(char::is_control, "\u{fffd}");
+        let item = shorten(item).replace(char::is_control, "\u{fffd}");
         match attempts {
             0 => write!(f, "\"{item}\": {reason}"),
             1 => write!(f, "\"{item}\" after 1 attempt: {reason}"),
             _ => write!(f, "\"{item}\" after {attempts} attempts: {reason}"),
         }
     }
+}
+
+/// An item as messages and tables show it: one of more than 150 characters keeps its first 80, and
+/// ends with `…`. An item that holds a hundred file names would otherwise fill the screen.
+pub fn shorten(item: &str) -> String {
+    if item.chars().count() <= 150 {
+        return item.to_owned();
+    }
+    item.chars().take(80).chain(['…']).collect()
 }
 
 /// The [`Failure::reason`] for the key whose record is `info`.

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, IsTerminal};
 
-use leaselock::each::Items;
+use leaselock::each::{Items, shorten};
 
 use crate::output::exit::{self, CliError};
 use crate::output::format;
@@ -64,7 +64,8 @@ fn parse(
         return Err(refusal(&problem, "put the data into files, and list their names"));
     }
     String::from_utf8(bytes).map_err(|error| {
-        let problem = format!("is not UTF-8: {:?}", String::from_utf8_lossy(error.as_bytes()));
+        let problem =
+            format!("is not UTF-8: {:?}", shorten(&String::from_utf8_lossy(error.as_bytes())));
         refusal(&problem, "rename it, or convert the list with iconv")
     })
 }

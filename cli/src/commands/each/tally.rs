@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leaselock::each::{Progress, Report};
+use leaselock::each::{Progress, Report, shorten};
 use serde_json::json;
 
 use crate::commands::each::worker::FromWorker;
@@ -177,6 +177,9 @@ impl Tally {
             lines.push(format!(
                 "hint: to try again, raise --max-attempts, or use `leaselock forget {prefix}/ITEM`"
             ));
+            if failures.iter().any(|failure| shorten(&failure.item) != failure.item) {
+                lines.push(format!("hint: `leaselock show {prefix}` has the keys of long items"));
+            }
         }
         lines
     }
