@@ -71,6 +71,10 @@ export interface BatchInfo {
   succeeded: number;
   running: { item: string; owner: Owner }[];
   failures: ItemFailure<string>[];
+  /** The items whose last attempt was stopped from outside. They are not among the `failures`. */
+  interrupted: ItemFailure<string>[];
+  /** When the record of an item was last written. */
+  changedAt: Date | null;
 }
 
 /** An item whose last attempt has gone wrong. */

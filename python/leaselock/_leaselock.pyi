@@ -86,6 +86,8 @@ class BatchInfo(TypedDict):
     succeeded: int
     running: list[RunningItem]
     failures: list[ItemFailure]
+    interrupted: list[ItemFailure]
+    changed_at: Optional[str]
 
 class Leader(TypedDict):
     """The leader of an election."""

@@ -85,27 +85,43 @@ pub(super) fn escaped_item(key: &str) -> Option<(&str, String)> {
 
 /// How a batch stands, in the form of `show`.
 pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
-    let BatchInfo { prefix, plan, succeeded, running, failures, .. } = batch;
-    let counts =
-        format!("{succeeded} succeeded, {} running, {} failed", running.len(), failures.len());
     let mut lines = vec![
-        field("batch", &format::printable(prefix)),
-        field("first list", &format::counted(plan.first_list_length, "item", "items")),
+        field("batch", &format::printable(&batch.prefix)),
+        field("first list", &format::counted(batch.plan.first_list_length, "item", "items")),
+        field("items", &counts(batch)),
     ];
-    lines.push(field("items", &counts));
-
-    for run in running {
-        lines.push(field(
-            "running",
-            &format!("{}: {}", format::printable(&run.item), format::owner(&run.owner)),
-        ));
+    if let Some(time) = batch.changed_at {
+        lines.push(field("changed", &format::time_and_age(time)));
     }
-    for failure in failures {
-        lines.push(field("failed", &format::printable(&failure.to_string())));
-        // Items that were cut may look alike, and other commands do not know them by that name.
-        if failure.item.ends_with('…') {
-            lines.push(field("  key", &format::printable(&failure.key)));
+
+    for run in &batch.running {
+        let text = format!("{}: {}", format::printable(&run.item), format::owner(&run.owner));
+        lines.push(field("running", &text));
+    }
+    for (heading, failures) in [("failed", &batch.failures), ("interrupted", &batch.interrupted)] {
+        for failure in failures {
+            lines.push(field(heading, &format::printable(&failure.to_string())));
+            // Items that were cut may look alike, and other commands do not know them by that name.
+            if failure.item.ends_with('…') {
+                lines.push(field("  key", &format::printable(&failure.key)));
+            }
         }
     }
     lines
+}
+
+/// Such as `1699 of 20000 succeeded, 0 running, 2 failed, 2 interrupted`.
+fn counts(batch: &BatchInfo) -> String {
+    let BatchInfo { plan, succeeded, running, failures, interrupted, .. } = batch;
+    // With more items than the first list had, there were other lists, whose lengths nobody has recorded.
+    let begun = succeeded + running.len() + failures.len() + interrupted.len();
+    let mut text = succeeded.to_string();
+    if begun <= plan.first_list_length {
+        text += &format!(" of {}", plan.first_list_length);
+    }
+    text += &format!(" succeeded, {} running, {} failed", running.len(), failures.len());
+    if !interrupted.is_empty() {
+        text += &format!(", {} interrupted", interrupted.len());
+    }
+    text
 }

@@ -1,11 +1,12 @@
 //! What the records of a batch tell somebody who does not work on it: a count, and a dry run.
 
 use std::future::ready;
+use std::time::SystemTime;
 
 use futures::{StreamExt, TryStreamExt};
 use leaselock::Result;
 use leaselock::clock::WallTime;
-use leaselock::inspect::{ListedName, LockInfo, Owner};
+use leaselock::inspect::{EndReason, ListedName, LockInfo, Owner};
 use serde::Serialize;
 
 use crate::recipes::each::items::{Index, Items};
@@ -14,6 +15,7 @@ use crate::recipes::each::record::{BatchRecord, Plan};
 use crate::recipes::each::report::{Failure, last_reason};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::each::survey::{is_certainly_done, read_keys};
+use crate::recipes::json::rfc3339_or_null;
 
 /// How a batch stands, as counted from its records: see [`Each::inspect`](super::Each::inspect).
 ///
@@ -33,6 +35,12 @@ pub struct BatchInfo {
     pub running: Vec<RunningItem>,
     /// The items whose last attempt has failed or crashed, sorted by item. They may get another.
     pub failures: Vec<Failure>,
+    /// The same for those whose last attempt was stopped from outside, for example by Ctrl-C.
+    pub interrupted: Vec<Failure>,
+    /// When the record of an item was last written, by the store's clock, or else that of the batch.
+    /// `None` if the store does not date its objects.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub changed_at: Option<SystemTime>,
 }
 
 /// An item that a worker is running.
@@ -65,7 +73,10 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     let mut succeeded = 0;
     let mut running = Vec::new();
     let mut failures = Vec::new();
+    let mut interrupted = Vec::new();
+    let mut changed_at = None;
     while let Some(info) = records.try_next().await? {
+        changed_at = changed_at.max(info.last_modified);
         let last_part = &info.name[folder.len()..];
         let holder = if info.seems_expired(now.into()) { None } else { info.holders.first() };
         let item = match Part::of(&info.name) {
@@ -77,14 +88,23 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
             succeeded += 1;
         } else if let Some(run) = holder.filter(|holder| holder.is_run) {
             running.push(RunningItem { item, owner: run.owner.clone() });
+        } else if was_interrupted(&info) {
+            interrupted.extend(failure_in(info, item));
         } else {
             failures.extend(failure_in(info, item));
         }
     }
 
     failures.sort_by(|a, b| a.item.cmp(&b.item));
+    interrupted.sort_by(|a, b| a.item.cmp(&b.item));
     running.sort_by(|a, b| a.item.cmp(&b.item));
-    Ok(Some(BatchInfo { prefix, plan, succeeded, running, failures }))
+    let changed_at = changed_at.or(own_record.last_modified);
+    Ok(Some(BatchInfo { prefix, plan, succeeded, running, failures, interrupted, changed_at }))
+}
+
+/// Whether the last attempt was interrupted. A run that is still in the record is a later one, and has crashed.
+fn was_interrupted(info: &LockInfo) -> bool {
+    info.run().is_none() && info.last_failure().is_some_and(|it| it.ended == EndReason::Interrupted)
 }
 
 /// What has gone wrong with `item`, whose record `info` has neither a success nor a live run.

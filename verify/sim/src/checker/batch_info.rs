@@ -136,7 +136,9 @@ impl Checker {
         }
 
         expected.sort();
-        let found: Vec<_> = info.failures.iter().map(|it| (&it.item, it.attempts)).collect();
+        let gone_wrong = info.failures.iter().chain(&info.interrupted);
+        let mut found: Vec<_> = gone_wrong.map(|it| (&it.item, it.attempts)).collect();
+        found.sort();
         if found != expected {
             self.violate(now, PROMISE, || format!("{expected:?} have failed: {info:?}"));
         }
