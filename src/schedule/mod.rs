@@ -108,6 +108,18 @@ impl Schedule {
         Ok(Self { expression, pattern, zone })
     }
 
+    /// Reads a schedule in the form in which it is displayed, and in which
+    /// [records](crate::inspect::PeriodInfo::schedule) have it.
+    ///
+    /// # Errors
+    ///
+    /// As [`parse`](Self::parse), for example because this host does not know the zone.
+    pub fn from_record(text: &str) -> Result<Self> {
+        let with_zone = text.strip_suffix(')').and_then(|text| text.rsplit_once(" ("));
+        let (expression, zone) = with_zone.unwrap_or((text, "UTC"));
+        Self::parse(expression, Some(zone))
+    }
+
     /// The text that was parsed, with single blanks between its fields.
     pub fn expression(&self) -> &str {
         &self.expression

@@ -18,6 +18,7 @@ from shifted_clock import ShiftedClock
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/tools/each.md").read_text()
 NIGHTLY, LATE_REPAIR, PRUNE = re.findall(r"nightly_batch\.py -->\n```sh\n(.*?)\n```", PAGE, re.DOTALL)
+(FIND_PREFIX,) = re.findall(r"`(leaselock history --since .*?)`", PAGE)
 #: The night that the page repairs.
 PAGE_NIGHT = "2027-01-04T00:00:00+00:00"
 LEASELOCK = Path(sys.argv.pop(1)).resolve()
@@ -100,6 +101,18 @@ class Nights(unittest.TestCase):
         for call in calls:
             self.finish(call, 0)
         self.assertEqual(self.take_loaded(), "123")
+
+    def test_prefix_of_a_night_can_be_found_and_only_a_new_one_repeats_it(self):
+        host = self.host("a")
+        self.expect(host, NIGHTLY, 0, "123")
+        self.assertIn(f" {self.first_period} to ", self.expect(host, "leaselock show nightly", 0))
+        self.expect(host, "leaselock forget --force nightly", 0)
+        self.expect(host, NIGHTLY, 0)
+
+        self.clock.skip(timedelta(days=3))
+        self.assertIn(f"import/{self.first_period}", self.expect(host, FIND_PREFIX, 0))
+        (host / "list").rename(host / "old-list")
+        self.expect(host, LATE_REPAIR.replace(PAGE_NIGHT, f"{PAGE_NIGHT}-2"), 0, "123")
 
     def test_old_night_is_repaired_and_at_last_pruned(self):
         host = self.host("a")

@@ -4,11 +4,14 @@
 //! `break` and `forget` show the same [`lines`] before they ask for confirmation. Any client of the
 //! store can write the texts in a record, so they all pass through [`format::printable`].
 
+use std::time::SystemTime;
+
 use leaselock::Store;
 use leaselock::each::BatchInfo;
 use leaselock::inspect::{
     Completed, HolderInfo, Kind, LockInfo, LockState, PastHolder, PeriodInfo, WaiterInfo,
 };
+use leaselock::schedule::Schedule;
 use serde::Serialize;
 
 use crate::args::{GlobalArgs, ShowArgs};
@@ -145,12 +148,12 @@ pub(super) fn lines(info: &LockInfo) -> Vec<String> {
 /// The latest period in which a key of `--once-per` was called. We say if it is over, or the state
 /// `succeeded` would look healthy for a job that nothing starts any more.
 fn period_lines(period: &PeriodInfo) -> Vec<String> {
-    let start = humantime::format_rfc3339_seconds(period.start);
-    let end = if clock::age(period.end).is_zero() {
-        humantime::format_rfc3339_seconds(period.end).to_string()
-    } else {
-        time_and_age(period.end)
-    };
+    let start = spell_firing(period, period.start);
+    let mut end = spell_firing(period, period.end);
+    let age = clock::age(period.end);
+    if !age.is_zero() {
+        end += &format!(" ({} ago)", format::duration(age));
+    }
     let mut lines = vec![
         field("period", &format!("{start} to {end}")),
         field("  schedule", &format::printable(&period.schedule)),
@@ -159,6 +162,16 @@ fn period_lines(period: &PeriodInfo) -> Vec<String> {
         lines.push(field("  missed", &format!("{} before this one", period.missed)));
     }
     lines
+}
+
+/// The start or end of a period, as `LEASELOCK_PERIOD` has it. People copy it into the prefix of a
+/// batch, where another spelling would run all items again.
+fn spell_firing(period: &PeriodInfo, time: SystemTime) -> String {
+    match Schedule::from_record(&period.schedule).and_then(|schedule| schedule.period_at(time)) {
+        Ok(next) if next.start() == time => next.start_text(),
+        // This host does not know the zone, or has other rules for it.
+        _ => format!("{} (not in the job's zone)", humantime::format_rfc3339_seconds(time)),
+    }
 }
 
 /// The block about one holder. It ends with the time that is left of the lease, unless this entry

@@ -86,6 +86,19 @@ fn run_that_is_killed_in_the_next_period_gives_that_no_success() {
 }
 
 #[test]
+fn show_spells_a_period_as_the_job_has_got_it() {
+    for zone in ["UTC", "Europe/Berlin", "Asia/Kathmandu"] {
+        let sandbox = Sandbox::new();
+        let script = "echo period $LEASELOCK_PERIOD to $LEASELOCK_PERIOD_END";
+        let got = stdout(&run(&sandbox, &[DECADE, "--zone", zone], script));
+
+        let shown = stdout(&sandbox.output(&["show", "a"]));
+        let line = shown.lines().find(|line| line.starts_with("period")).unwrap();
+        assert!(line.split_whitespace().eq(got.split_whitespace()), "{got}{shown}");
+    }
+}
+
+#[test]
 fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
     let sandbox = Sandbox::new();
     assert_code(&run(&sandbox, &IN_UTC, "exit 3"), 3);

@@ -36,10 +36,8 @@ impl<'a> Periods<'a> {
         recorded: &'a PeriodInfo,
         grace: Option<Duration>,
     ) -> Result<Self> {
-        let text = latest_schedule(info, recorded);
-        let with_zone = text.strip_suffix(')').and_then(|text| text.rsplit_once(" ("));
-        let (expression, zone) = with_zone.unwrap_or((text, "UTC"));
-        Ok(Self { info, recorded, schedule: Schedule::parse(expression, Some(zone))?, grace })
+        let schedule = Schedule::from_record(latest_schedule(info, recorded))?;
+        Ok(Self { info, recorded, schedule, grace })
     }
 
     /// The first firing that is still owed a success. `succeeded_at` is the end of the last one.
