@@ -249,6 +249,8 @@ fn days_have_their_usual_names_and_numbers() {
     for sunday in ["@weekly", "0 0 * * 0", "0 0 * * 7", "0 0 * * Sun"] {
         assert_days(sunday, &["2024-01-07", "2024-01-14"]);
     }
+    // Before 5.1.3, croner let such a step run on to 7, the second number of Sunday.
+    assert_days("0 0 * * MON/2", &["2024-01-01", "2024-01-03", "2024-01-05", "2024-01-08"]);
     assert_days("0 0 * * SAT-SUN", &["2024-01-06", "2024-01-07", "2024-01-13"]);
     assert_days("0 0 31 * *", &["2024-01-31", "2024-03-31"]);
     assert_days("0 0 L * *", &["2024-01-31", "2024-02-29"]);
