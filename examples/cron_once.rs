@@ -33,7 +33,6 @@ async fn cron(host: &'static str, url: String) -> leaselock::Result<()> {
         Outcome::AlreadyDone(receipt) => {
             println!("{host} did not run it, as it was done: {receipt}")
         }
-        Outcome::Failed(error) => println!("{host} failed, and another host may try: {error}"),
         Outcome::Unstored { value, error } => println!("{host} ran it: {value}, but {error}"),
     }
     Ok(())
@@ -41,7 +40,7 @@ async fn cron(host: &'static str, url: String) -> leaselock::Result<()> {
 
 /// The job, which must succeed only once a day.
 #[allow(clippy::disallowed_methods, reason = "the job takes real time")]
-async fn close_the_day(host: &str, guard: &LockGuard) -> std::io::Result<String> {
+async fn close_the_day(host: &str, guard: &LockGuard) -> leaselock::Result<String> {
     // Unlike the clock, the period gives the same day however late the job starts.
     let period = guard.period().expect("the job has a schedule");
     tokio::time::sleep(Duration::from_millis(300)).await;

@@ -81,7 +81,7 @@ async fn serve(
             batches += 1;
             println!("term {}: batch {batches} is done", leadership.term());
         }
-        batches
+        Ok(batches)
     };
     election.lead_until(stopped.changed(), work).await
 }

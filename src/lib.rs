@@ -34,17 +34,35 @@
 //! let store = leaselock::open("memory:///").await?; // or s3://bucket/locks, file:///var/locks, …
 //! let lock = store.lock("etl/nightly").ttl(Duration::from_secs(30)).owner("nightly-etl");
 //!
-//! let guard = lock.acquire().await?;
-//! let answer = guard.run(async { 6 * 7 }).await?; // stops the work if the lease is lost
-//! assert_eq!(answer, 42);
-//! guard.release().await?;
-//!
-//! // The same in one line:
-//! let token = lock.with(async |guard| guard.token()).await?;
-//! # assert!(token.get() > 0);
+//! # async fn import(_: leaselock::FencingToken) -> leaselock::Result<u32> { Ok(42) }
+//! // Waits for the lock, stops the work if the lease is lost, and releases the lock.
+//! let rows = lock.with(async |guard| import(guard.token()).await).await?;
+//! assert_eq!(rows, 42);
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Work and its errors
+//!
+//! Work is an async closure that returns `Result<T, E>`, where `E: From<leaselock::Error>`. Its `Err` is
+//! recorded as a failure, and comes back as the `Err` of the call, as the library's own errors do. So `Ok`
+//! means that the work was done, and one `?` is enough however the tools are nested:
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> std::io::Result<()> {
+//! # let store = leaselock::open("memory:///").await?;
+//! # async fn charge(key: &str) -> std::io::Result<String> { Ok(key.to_owned()) }
+//! let (user, payment) = (store.lock("users/ana"), store.once("payments/42"));
+//! let pay = async |_: &leaselock::LockGuard| charge(payment.key()).await;
+//! let receipt = user.with(async |_| payment.run(pay).await).await?.into_value();
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! `E` can be [`Error`], [`std::io::Error`], `anyhow::Error`, a `Box<dyn Error>` or a type of your own. If
+//! the compiler cannot infer it, end the work with `Ok::<_, leaselock::Error>(value)`. The work of a
+//! [batch](each::Each::run) is the exception: its error only needs `Display`, and goes into the report.
 //!
 //! # More than a lock
 //!

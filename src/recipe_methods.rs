@@ -85,7 +85,7 @@ impl Store {
     ///     }
     ///     result
     /// };
-    /// let _failed = once.run(work).await?;
+    /// assert!(once.run(work).await.is_err());
     ///
     /// let token = once.inspect().await?.last_failure().expect("it has failed").token;
     /// assert_eq!(output.read(token).await?.as_deref(), Some("the disk is full"));
@@ -125,11 +125,11 @@ impl Once {
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
     /// let once = store.once("reports/2026-11");
-    /// # let _ = once.run(async |_guard| Ok::<_, ()>(1)).await?;
+    /// # let _ = once.run(async |_guard| Ok::<_, leaselock::Error>(1)).await?;
     /// let erased = once.forget(Forget::force().reason("the input was wrong")).await?;
     /// assert!(erased.done.is_some());
     ///
-    /// let again = once.run(async |_guard| Ok::<_, std::io::Error>(2)).await?;
+    /// let again = once.run(async |_guard| Ok::<_, leaselock::Error>(2)).await?;
     /// assert!(matches!(again, Outcome::Ran(2)));
     /// # Ok(())
     /// # }

@@ -213,7 +213,7 @@ impl Store {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn import(_: std::time::SystemTime) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn import(_: std::time::SystemTime) -> leaselock::Result<u32> { Ok(7) }
     /// let schedule = Schedule::parse("30 1 * * *", Some("Europe/Berlin"))?;
     /// let nightly = store.once_per("nightly", schedule).max_attempts(3);
     /// let outcome = nightly

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::stream::BoxStream;
 use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig};
 use proto::machine::{AcquireRequest, Role, Update, Wait};
@@ -190,7 +191,9 @@ impl Client {
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> impl Future<Output = Result<T>> + Send {
-        self.services.call(work)
+        // Without the box, the caller's future would contain the types of the whole storage layer, and
+        // two tools around it would exceed the compiler's limit on recursion.
+        self.services.call(work.boxed())
     }
 
     /// As [`call`](Self::call), for work that only reads and waits. It is dropped together with the
@@ -199,7 +202,7 @@ impl Client {
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> impl Future<Output = Result<T>> + Send {
-        self.services.call_cancellable(work)
+        self.services.call_cancellable(work.boxed())
     }
 
     /// Sleeps in a task of the library, because the caller may have no timers. A shutdown ends it with

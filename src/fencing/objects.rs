@@ -117,6 +117,7 @@ impl Objects {
     /// has claimed the object gets a [`Conflict`](ErrorKind::Conflict).
     ///
     /// # Errors
+    /// - The error of `change`, for example if it cannot parse the content. Nothing is written then.
     /// - [`Conflict`](ErrorKind::Conflict): other writers were faster until the timeout.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the change may have been written.
     /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
@@ -125,13 +126,24 @@ impl Objects {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
-    pub async fn update<B: Into<Bytes>>(
+    pub async fn update<B: Into<Bytes>, E: From<Error>>(
         &self,
         path: impl Into<Path>,
-        mut change: impl FnMut(Option<&Bytes>) -> Option<B>,
-    ) -> Result<Option<Bytes>> {
-        let change = |old: Option<&Bytes>| change(old).map(Into::into);
-        self.replace(path.into(), NO_TOKEN, &Attributes::new(), change).await
+        mut change: impl FnMut(Option<&Bytes>) -> Result<Option<B>, E>,
+    ) -> Result<Option<Bytes>, E> {
+        let mut failure = None;
+        let change = |old: Option<&Bytes>| match change(old) {
+            Ok(new) => new.map(Into::into),
+            Err(error) => {
+                failure = Some(error);
+                None
+            }
+        };
+        let written = self.replace(path.into(), NO_TOKEN, &Attributes::new(), change).await;
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(written?),
+        }
     }
 
     /// Writes an object that must not exist yet, such as an immutable data file under a unique

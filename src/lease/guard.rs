@@ -133,8 +133,8 @@ impl LockGuard {
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
     /// # let lock = store.lock("etl/nightly");
-    /// let first = lock.with(async |guard| guard.token()).await?;
-    /// let second = lock.with(async |guard| guard.token()).await?;
+    /// let first = lock.with(async |guard| Ok::<_, leaselock::Error>(guard.token())).await?;
+    /// let second = lock.with(async |guard| Ok::<_, leaselock::Error>(guard.token())).await?;
     /// assert!(second > first);
     /// # Ok(())
     /// # }
@@ -292,9 +292,9 @@ impl LockGuard {
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
     /// let once = store.once("imports/7");
-    /// let failed = once.run(async |_guard| Err::<u32, _>("the disk is full")).await?;
+    /// let failed = once.run(async |_guard| Err::<u32, _>(std::io::Error::other("the disk is full"))).await;
     ///
-    /// let second = once.run(async |guard| Ok::<_, ()>(guard.attempt())).await?;
+    /// let second = once.run(async |guard| Ok::<_, leaselock::Error>(guard.attempt())).await?;
     /// assert!(matches!(second, leaselock::once::Outcome::Ran(2)));
     /// # Ok(())
     /// # }
@@ -307,7 +307,8 @@ impl LockGuard {
     /// release, also by a drop, then leaves [`Failed`](crate::inspect::EndReason::Failed) and `reason` for
     /// the [history](crate::inspect::LockInfo::history) and the next holder's [`previous`](Self::previous).
     ///
-    /// A panic marks the guard by itself. An `Err` does not, because the guard never sees it:
+    /// A panic marks the guard by itself, and so does an `Err` of work in [`with`](Self::with). That
+    /// stores only the type of the error, so mark the guard if others should see more:
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -317,7 +318,7 @@ impl LockGuard {
     /// let lock = store.lock("etl/nightly");
     /// let imported = lock
     ///     .with(async |guard| import().await.inspect_err(|error| guard.mark_failed(error.to_string())))
-    ///     .await?;
+    ///     .await;
     ///
     /// let previous = lock.acquire().await?.previous().expect("was held before");
     /// assert_eq!(previous.ended, leaselock::inspect::EndReason::Failed);
@@ -625,6 +626,8 @@ impl LockGuard {
     /// Runs `work` while the lock is held, and drops it as soon as it is not. The clocks are read
     /// before each poll of the work, so it takes no further step after the host has slept.
     ///
+    /// Like a timeout, it does not look at the output. [`with`](Self::with) also records an `Err`.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
@@ -647,20 +650,52 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future drops the work. The guard stays, and its release says that the work was
     /// [interrupted](Self::mark_interrupted).
-    pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        self.watch().run(observe(std::slice::from_ref(self), work)).await
+    pub fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T>> {
+        // Each async function that took the work by value would keep a copy of it, so that two locks
+        // around some kilobytes could overflow the stack.
+        let work = Box::pin(work);
+        async move { self.watch().run(observe(std::slice::from_ref(self), work)).await }
     }
 
-    /// Runs `work` as [`run`](Self::run) does, and then releases the lock. If the lease ends first,
-    /// we return that error, and dropping the guard does whatever release is still needed. If the
-    /// store refuses the release, that error replaces the output of the finished work.
-    pub(crate) async fn run_and_release<T>(self, work: impl AsyncFnOnce(&Self) -> T) -> Result<T> {
-        let output = self.run(work(&self)).await?;
+    /// Runs `work` while the lock is held, and then releases the lock, as [`Lock::with`](crate::Lock::with)
+    /// does. Use it after an acquisition with a time limit, or without a wait:
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> std::io::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn import() -> std::io::Result<u32> { Ok(42) }
+    /// let guard = store.lock("etl/nightly").try_acquire().await?;
+    /// let rows = guard.with(async |_guard| import().await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The error of `work`, or else as [`run`](Self::run) and [`release`](Self::release).
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the work, and releases the lock in the background.
+    pub fn with<T, E: From<Error>>(
+        self,
+        work: impl AsyncFnOnce(&Self) -> Result<T, E>,
+    ) -> impl Future<Output = Result<T, E>> {
+        // The box keeps the caller's future small, whatever the closure has captured.
+        Box::pin(async move {
+            // If the lease ends first, dropping the guard does whatever release is still needed.
+            let output = self.run(work(&self)).await?;
+            if output.is_err() {
+                self.mark_failed_with::<E>();
+            }
+            after_release(output, self.release().await)
+        })
+    }
 
-        // The release may be the first request to find that the lease was taken away, and then
-        // fails. An unconfirmed one only delays the next holder: the work was done under the lock.
-        self.release().await?;
-        Ok(output)
+    /// Notes that the work has returned an error of the type `E`, unless it has said itself what went
+    /// wrong. The store gets only the type, because the text of an error may have secrets.
+    #[doc(hidden)]
+    pub fn mark_failed_with<E>(&self) {
+        self.state.mark_by_default(Explanation::failed(std::any::type_name::<E>()));
     }
 
     /// Releases the lock, with one write. The guard is invalid at once. The outcome is the store's
@@ -847,7 +882,9 @@ impl LockGuard {
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
     /// # let lock = store.lock("etl/nightly");
-    /// lock.with(async |guard| guard.mark_failed("the disk is full")).await?;
+    /// let failed = lock.acquire().await?;
+    /// failed.mark_failed("the disk is full");
+    /// failed.release().await?;
     /// lock.acquire().await?.release_unused().await?;
     ///
     /// let previous = lock.acquire().await?.previous().unwrap();
@@ -896,6 +933,19 @@ impl Drop for LockGuard {
             self.backend.handle_loss();
         }
     }
+}
+
+/// What `with` returns for the `output` of its work, once the lock has been `released`.
+pub(crate) fn after_release<T, E: From<Error>>(
+    output: Result<T, E>,
+    released: Result<ReleaseOutcome>,
+) -> Result<T, E> {
+    // The caller needs the work's own error more than that of the release.
+    let value = output?;
+    // The release may be the first request to find that the lease was taken away, and then fails.
+    // An unconfirmed one only delays the next holder: the work was done under the lock.
+    released?;
+    Ok(value)
 }
 
 /// Has the lock's record read, which tells the lease of waiters and of a loss. A store that does not

@@ -11,7 +11,7 @@ use proto::machine::Wait;
 use proto::record::Explanation;
 #[cfg(doc)]
 use proto::types::error::ErrorKind;
-use proto::types::error::Result;
+use proto::types::error::{Error, Result};
 use proto::types::holder::HolderId;
 
 use crate::admin::break_lease::{self, Break, BreakOutcome};
@@ -166,16 +166,18 @@ impl Lock {
     /// Write the work as `async |guard| { … }`. The older form `|guard| async move { … }` does not
     /// compile, because its future cannot borrow the guard.
     ///
-    /// The history says `failed` if the work panics, and `interrupted` if it is dropped. Its output
-    /// is not looked at, so after an `Err` the history says `released`, unless the work has called
-    /// [`LockGuard::mark_failed`].
+    /// The history says `failed` if the work panics, and `interrupted` if it is dropped. An `Err`
+    /// counts as failed too. The store gets only its type, because its text may have secrets.
+    ///
+    /// Errors of the work and of the lock both come back as `E`, so `Ok` means that the work was done.
+    /// `E` can be [`Error`], [`std::io::Error`], `anyhow::Error`, or any type that implements `From<Error>`.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
     /// # let lock = store.lock("etl/nightly");
-    /// # let import = async |_| 42;
+    /// # let import = async |_| Ok::<_, leaselock::Error>(42);
     /// let rows = lock.with(async |guard| import(guard.token()).await).await?;
     /// assert_eq!(rows, 42);
     /// # Ok(())
@@ -183,12 +185,16 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.
+    /// As [`acquire`](Self::acquire), and then as [`LockGuard::with`].
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the lock in the background.
-    pub async fn with<T>(&self, work: impl AsyncFnOnce(&LockGuard) -> T) -> Result<T> {
-        self.acquire().await?.run_and_release(work).await
+    pub fn with<T, E: From<Error>>(
+        &self,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> impl Future<Output = Result<T, E>> {
+        // The box keeps the caller's future small, whatever the closure has captured.
+        Box::pin(async move { self.acquire().await?.with(work).await })
     }
 
     /// Continues a [detached](LockGuard::detach) lease, with one read and one write that renews it.

@@ -32,7 +32,7 @@ use proto::types::token::FencingToken;
 
 use crate::driver::{LockTarget, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::lease::guard::{LockGuard, observe};
+use crate::lease::guard::{LockGuard, after_release, observe};
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
@@ -114,6 +114,21 @@ impl MultiLock {
         /// Cancel safe. Locks that were acquired are released in the background, and a write that
         /// has begun is completed there.
         acquire, try_acquire, acquire_timeout() -> MultiLockGuard, by contend
+    }
+
+    /// Acquires all locks, runs `work`, and releases them, as [`Lock::with`](crate::Lock::with) does for one.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire), and then as [`MultiLockGuard::with`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the work, and releases the locks in the background.
+    pub fn with<T, E: From<Error>>(
+        &self,
+        work: impl AsyncFnOnce(&MultiLockGuard) -> Result<T, E>,
+    ) -> impl Future<Output = Result<T, E>> {
+        // The box keeps the caller's future small, whatever the closure has captured.
+        Box::pin(async move { self.acquire().await?.with(work).await })
     }
 
     fn clock(&self) -> &Arc<dyn Clock> {
@@ -445,8 +460,31 @@ impl MultiLockGuard {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
-    pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        self.watch().run(observe(&self.guards, work)).await
+    pub fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T>> {
+        // `LockGuard::run` gives the reason for the box.
+        let work = Box::pin(work);
+        async move { self.watch().run(observe(&self.guards, work)).await }
+    }
+
+    /// Runs `work` while all locks are held, and then releases them. An `Err` counts as a failure in the
+    /// history of each.
+    ///
+    /// # Errors
+    /// As [`LockGuard::with`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the work, and releases the locks in the background.
+    pub fn with<T, E: From<Error>>(
+        self,
+        work: impl AsyncFnOnce(&Self) -> Result<T, E>,
+    ) -> impl Future<Output = Result<T, E>> {
+        Box::pin(async move {
+            let output = self.run(work(&self)).await?;
+            if output.is_err() {
+                self.guards.iter().for_each(LockGuard::mark_failed_with::<E>);
+            }
+            after_release(output, self.release().await)
+        })
     }
 
     /// Releases all locks, with one write each. The guard is invalid at once.

@@ -47,7 +47,8 @@ use crate::primitives::lock::Lock;
 /// three.release().await?;
 /// one.release().await?;
 ///
-/// licences.permits(2).with(async |_guard| println!("solving")).await?; // in one call
+/// # let solve = async || Ok::<_, leaselock::Error>(());
+/// licences.permits(2).with(async |_guard| solve().await).await?; // in one call
 /// # Ok(())
 /// # }
 /// ```

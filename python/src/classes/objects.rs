@@ -48,7 +48,7 @@ impl Objects {
             // The library's callback cannot fail. So we tell it to write nothing, which ends the
             // update, and keep the exception for later.
             let mut exception = None;
-            let callback = |old: Option<&Bytes>| {
+            let mut callback = |old: Option<&Bytes>| {
                 match gil::attach(|py| call_change(py, &change, old)) {
                     Some(Ok(new)) => new,
                     Some(Err(error)) => {
@@ -60,7 +60,7 @@ impl Objects {
                 }
             };
 
-            let written = objects.update(path, callback).await;
+            let written = objects.update(path, |old| Ok(callback(old))).await;
             match exception {
                 Some(exception) => UpdateOutcome::Raised(exception),
                 None => UpdateOutcome::Finished(written),

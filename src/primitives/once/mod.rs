@@ -16,7 +16,6 @@ mod run;
 mod success;
 
 use std::fmt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,20 +78,14 @@ pub const JOBS_FOLDER: &str = "=jobs/";
 /// key stays done and every retry gets the old result.
 ///
 /// ```
-/// use leaselock::once::Outcome;
-///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> leaselock::Result<()> {
 /// # let store = leaselock::open("memory:///").await?;
-/// # async fn charge(idempotency_key: &str, _: u32) -> std::io::Result<String> { Ok(idempotency_key.to_owned()) }
+/// # async fn charge(idempotency_key: &str, _: u32) -> leaselock::Result<String> { Ok(idempotency_key.to_owned()) }
 /// let cents = 999;
 /// let once = store.once("payments/42/2026-11").fingerprint(format!("{cents} cents"));
-/// match once.run(async |_guard| charge(once.key(), cents).await).await? {
-///     Outcome::Ran(receipt) => println!("paid: {receipt}"),
-///     Outcome::AlreadyDone(receipt) => println!("paid before: {receipt}"),
-///     Outcome::Unstored { value, error } => println!("paid: {value}, but {error}"),
-///     Outcome::Failed(error) => println!("not paid, the next call tries again: {error}"),
-/// }
+/// let receipt = once.run(async |_guard| charge(once.key(), cents).await).await?.into_value();
+/// println!("paid, now or before: {receipt}");
 /// # Ok(())
 /// # }
 /// ```
@@ -122,10 +115,10 @@ impl fmt::Debug for Once {
     }
 }
 
-/// The result of [`Once::run`].
-#[derive(Debug)]
-#[must_use = "the work may have failed"]
-pub enum Outcome<T, E> {
+/// The result of [`Once::run`]. In each case the work is done, so most callers only need
+/// [`into_value`](Self::into_value).
+#[derive(Clone, Debug)]
+pub enum Outcome<T> {
     /// The work ran here. This is its result, now in the record.
     Ran(T),
     /// The work ran before. This is the result in the record.
@@ -138,8 +131,27 @@ pub enum Outcome<T, E> {
         /// Why it could not be stored.
         error: Error,
     },
-    /// The work ran here and failed, so the next caller runs it again.
-    Failed(E),
+}
+
+impl<T> Outcome<T> {
+    /// What the work has returned, in this call or an earlier one.
+    pub fn into_value(self) -> T {
+        match self {
+            Self::Ran(value) | Self::AlreadyDone(value) | Self::Unstored { value, .. } => value,
+        }
+    }
+}
+
+/// The reason why a result was not stored is not compared.
+impl<T: PartialEq> PartialEq for Outcome<T> {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Ran(a), Self::Ran(b))
+            | (Self::AlreadyDone(a), Self::AlreadyDone(b))
+            | (Self::Unstored { value: a, .. }, Self::Unstored { value: b, .. }) => a == b,
+            _ => false,
+        }
+    }
 }
 
 /// The result of [`Once::start`].
@@ -221,7 +233,7 @@ impl Once {
     /// # let store = leaselock::open("memory:///").await?;
     /// // Those who ask within an hour get the same rate. The first caller after that fetches a new one.
     /// let once = store.once("rates/eur").retention(Duration::from_secs(3600));
-    /// let rate = once.run(async |_guard| Ok::<_, std::io::Error>(108)).await?;
+    /// let rate = once.run(async |_guard| Ok::<_, leaselock::Error>(108)).await?;
     /// # assert!(matches!(rate, leaselock::once::Outcome::Ran(108)));
     /// # Ok(())
     /// # }
@@ -246,10 +258,10 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn import() -> Result<u32, &'static str> { Err("the file is corrupt") }
+    /// # async fn import() -> leaselock::Result<u32> { Err(leaselock::Error::new(ErrorKind::Conflict, "bad file")) }
     /// let once = store.once("imports/7").max_attempts(2);
-    /// let first = once.run(async |_guard| import().await).await?;
-    /// let second = once.run(async |_guard| import().await).await?;
+    /// let first = once.run(async |_guard| import().await).await;
+    /// let second = once.run(async |_guard| import().await).await;
     ///
     /// let third = once.run(async |_guard| import().await).await;
     /// assert_eq!(third.unwrap_err().kind(), ErrorKind::GaveUp);
@@ -276,9 +288,9 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn import() -> Result<u32, &'static str> { Err("the server is down") }
+    /// # async fn import() -> leaselock::Result<u32> { Err(leaselock::Error::new(leaselock::ErrorKind::Conflict, "bad file")) }
     /// let once = store.once("imports/7").retry_after(Duration::from_secs(600));
-    /// let failed = once.run(async |_guard| import().await).await?;
+    /// let failed = once.run(async |_guard| import().await).await;
     ///
     /// let too_early = once.try_run(async |_guard| import().await).await;
     /// assert_eq!(too_early.unwrap_err().kind(), leaselock::ErrorKind::Busy);
@@ -304,7 +316,7 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// // A repeated payment is costly, so its success should outlast an outage of an hour.
     /// let once = store.once("payments/42").record_timeout(Duration::from_secs(3600));
     /// let outcome = once.run(async |_guard| charge(once.key()).await).await?;
@@ -335,7 +347,7 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42").fingerprint("999 cents");
     /// let paid = once.run(async |_guard| charge(once.key()).await).await?;
     ///
@@ -365,7 +377,7 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// #[derive(serde::Serialize)]
     /// struct Payment {
     ///     customer: u64,
@@ -422,6 +434,9 @@ impl Once {
     /// Runs `work` unless it has run. Waits while another process runs it. A loss of the lease
     /// drops the work at once.
     ///
+    /// An `Err` of the work is recorded as a failure, with only its type, and comes back as the error of
+    /// this call. The next caller then runs the work again.
+    ///
     /// Work that returns `Ok` is done, whether or not its result can be stored. A result is stored
     /// if it has at most 64 KiB as compact JSON, and if reading that JSON gives an equal value,
     /// which is why `T` needs `PartialEq`. Otherwise the outcome is
@@ -431,6 +446,9 @@ impl Once {
     /// The call costs one read if the work has run, and one read and two writes otherwise.
     ///
     /// # Errors
+    /// The error of the work, or one of these, converted to `E`. If the work uses this library too, its
+    /// errors have the same kinds, so give them a variant of their own in `E` if you must tell them apart.
+    ///
     /// If the work has not run in this call: as [`start`](Self::start), and also
     /// - [`ResultMissing`](ErrorKind::ResultMissing): the work was done before, but its result was
     ///   not stored.
@@ -456,7 +474,7 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
     ///
     /// let first = once.run(async |_guard| charge(once.key()).await).await?;
@@ -468,10 +486,10 @@ impl Once {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn run<T: Serialize + DeserializeOwned + PartialEq, E>(
+    pub async fn run<T: Serialize + DeserializeOwned + PartialEq, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
-    ) -> Result<Outcome<T, E>> {
+    ) -> Result<Outcome<T>, E> {
         self.run_and_record(self.start().await?, work).await
     }
 
@@ -491,7 +509,7 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
     /// match once.try_run(async |_guard| charge(once.key()).await).await {
     ///     Ok(outcome) => println!("{outcome:?}"),
@@ -501,10 +519,10 @@ impl Once {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn try_run<T: Serialize + DeserializeOwned + PartialEq, E>(
+    pub async fn try_run<T: Serialize + DeserializeOwned + PartialEq, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
-    ) -> Result<Outcome<T, E>> {
+    ) -> Result<Outcome<T>, E> {
         self.run_and_record(self.try_start().await?, work).await
     }
 
@@ -527,7 +545,7 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
     /// let limit = Duration::from_secs(5);
     /// match once.run_timeout(limit, async |_guard| charge(once.key()).await).await {
@@ -538,11 +556,11 @@ impl Once {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn run_timeout<T: Serialize + DeserializeOwned + PartialEq, E>(
+    pub async fn run_timeout<T: Serialize + DeserializeOwned + PartialEq, E: From<Error>>(
         &self,
         limit: impl Into<Option<Duration>>,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
-    ) -> Result<Outcome<T, E>> {
+    ) -> Result<Outcome<T>, E> {
         self.run_and_record(self.start_timeout(limit).await?, work).await
     }
 
@@ -570,7 +588,7 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
     /// match once.start().await? {
     ///     Start::Run(run) => match run.guard().run(charge(once.key())).await? {
@@ -667,7 +685,7 @@ impl Once {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn charge(_key: &str) -> std::io::Result<u32> { Ok(7) }
+    /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
     /// assert_eq!(once.inspect().await?.state, LockState::Absent);
     ///
@@ -943,14 +961,14 @@ impl Once {
     }
 
     /// Returns the earlier result, or else runs `work` and records how it has ended.
-    async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E>(
+    async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E: From<Error>>(
         &self,
         start: Start,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
-    ) -> Result<Outcome<T, E>> {
+    ) -> Result<Outcome<T>, E> {
         match start {
             Start::Run(run) => run.with(work).await,
-            Start::Done(done) => self.decode_result(&done).map(Outcome::AlreadyDone),
+            Start::Done(done) => Ok(Outcome::AlreadyDone(self.decode_result(&done)?)),
         }
     }
 
@@ -982,7 +1000,7 @@ impl Run {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
-    /// # async fn import() -> std::io::Result<u32> { Ok(7) }
+    /// # async fn import() -> leaselock::Result<u32> { Ok(7) }
     /// if let Start::Run(run) = store.once("imports/7").start().await? {
     ///     println!("attempt {}", run.attempt());
     ///     let outcome = run.with(async |_guard| import().await).await?;
@@ -991,16 +1009,16 @@ impl Run {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn with<T: Serialize + DeserializeOwned + PartialEq, E>(
+    pub async fn with<T: Serialize + DeserializeOwned + PartialEq, E: From<Error>>(
         self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
-    ) -> Result<Outcome<T, E>> {
+    ) -> Result<Outcome<T>, E> {
         // `LockGuard::run` discards the output of work that has outlived its lease. We keep it in
         // `returned`, because its success can often still be recorded.
         let mut returned = None;
-        let working = async { returned = Some(work(self.guard()).await) };
+        let working = Box::pin(async { returned = Some(work(self.guard()).await) });
         let holding = Holding::of_work_of_once(&self.guard().state);
-        let lease_outcome = self.guard().run(holding.scope(pin!(working))).await;
+        let lease_outcome = self.guard().run(holding.scope(working)).await;
 
         match (returned, lease_outcome) {
             (Some(Ok(value)), _) => match self.finish(&value).await {
@@ -1008,18 +1026,19 @@ impl Run {
                 Err(error) if error.kind() == ErrorKind::ResultMissing => {
                     Ok(Outcome::Unstored { value, error })
                 }
-                Err(error) => Err(error),
+                Err(error) => Err(error.into()),
             },
             (Some(Err(failure)), Ok(())) => {
                 let key = self.guard().name().to_owned();
+                self.guard().mark_failed_with::<E>();
                 // The caller needs the work's own error more than that of the release.
-                if let Err(error) = self.release_as_failed(std::any::type_name::<E>()).await {
+                if let Err(error) = self.abandon().await {
                     tracing::warn!(key, %error, "the lease of a failed run has to expire");
                 }
-                Ok(Outcome::Failed(failure))
+                Err(failure)
             }
             // The work was dropped, or it failed after the lease had ended.
-            (_, Err(ended)) => Err(ended),
+            (_, Err(ended)) => Err(ended.into()),
             (None, Ok(())) => {
                 unreachable!("`LockGuard::run` succeeds only after its work has returned")
             }

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use proto::inspect::result_missing;
 use proto::lease::ReleaseOutcome;
 use proto::protocol::once::Completion;
-use proto::record::{Explanation, Payload, StoredResult, cut_to_fit};
+use proto::record::{Payload, StoredResult, cut_to_fit};
 use proto::types::error::{Error, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -148,12 +148,6 @@ impl Run {
     /// Dropping the future does not stop the release.
     pub async fn abandon(self) -> Result<ReleaseOutcome> {
         self.guard.state.on_work_returned();
-        self.guard.release().await
-    }
-
-    /// As [`fail`](Self::fail), but a mark that the work has left on its guard comes first.
-    pub(super) async fn release_as_failed(self, reason: &str) -> Result<ReleaseOutcome> {
-        self.guard.state.mark_by_default(Explanation::failed(reason));
         self.guard.release().await
     }
 

@@ -181,16 +181,19 @@ impl QuorumLock {
         acquire, try_acquire, acquire_timeout() -> LockGuard, by contend
     }
 
-    /// Acquires the lock, runs `work`, and releases the lock. A loss of the lock drops the work at
-    /// once.
+    /// Acquires the lock, runs `work`, and releases the lock, as [`Lock::with`](crate::Lock::with) does.
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.
+    /// As [`acquire`](Self::acquire), and then as [`LockGuard::with`].
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the lock in the background.
-    pub async fn with<T>(&self, work: impl AsyncFnOnce(&LockGuard) -> T) -> Result<T> {
-        self.acquire().await?.run_and_release(work).await
+    pub fn with<T, E: From<Error>>(
+        &self,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> impl Future<Output = Result<T, E>> {
+        // The box keeps the caller's future small, whatever the closure has captured.
+        Box::pin(async move { self.acquire().await?.with(work).await })
     }
 
     /// Reads the record of each store once, and compares them.

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::inspect::Kind;
-use leaselock::once::{Outcome, check_key};
+use leaselock::once::check_key;
 use leaselock::{Error, ErrorKind, LockGuard, LockOptions, Result, Store, escape};
 
 pub use crate::recipes::each::batch::{Batch, Claim};
@@ -63,10 +63,7 @@ const RETENTIONS: RangeInclusive<Duration> =
 /// let files = ["in/a.csv", "in/b.csv", "in/c.csv"];
 /// let each = store.each("import/2026-12-29").max_attempts(3);
 /// let report = each.run(files, async |file, _guard| load(file).await).await?;
-/// for failure in &report.failures {
-///     eprintln!("{failure}");
-/// }
-/// assert!(report.is_success());
+/// assert_eq!(report.done, 3);
 /// # Ok(())
 /// # }
 /// ```
@@ -165,6 +162,9 @@ impl Each {
     /// [last attempt](Self::max_attempts) to others only if it has had no success, or three failures since.
     ///
     /// At least one worker has to wait, or nobody takes over from one that dies.
+    ///
+    /// **Do not turn it off inside [`once`](crate::once).** An `Ok` may then have open items, and the key
+    /// would count as done even if they fail later.
     #[must_use = "it returns the changed value"]
     pub fn wait(mut self, on: bool) -> Self {
         self.settings.waits = on;
@@ -212,18 +212,20 @@ impl Each {
     }
 
     /// Runs `work` for the items that fall to this worker, and returns when all are done or given
-    /// up. **Failed items are no error**, so look at [`Report::is_success`].
+    /// up. If an item fails, the others go on, and the call fails at its end.
     ///
     /// A loss of an item's lease drops its work, and counts as an attempt. The store gets only the
     /// type of an error that `work` returns, because its text may have secrets. The text goes into
     /// the log, and into this worker's report.
     ///
-    /// In a spawned task, write `async move |item, guard| …` with clones. The future is not `Send`
-    /// otherwise.
+    /// Each item gets a clone of `work`. To change a variable from it, put that into a `Mutex`, or write
+    /// the loop yourself with [`start`](Self::start).
     ///
     /// # Errors
-    /// As [`start`](Self::start) and [`Batch::next`], and
-    /// [`Unconfirmed`](ErrorKind::Unconfirmed) as [`Once::run`](crate::once::Once::run).
+    /// - [`GaveUp`](ErrorKind::GaveUp): items have failed, or were left undone at the
+    ///   [limit on failures](Self::max_failures). `error.find::<Report>()` returns the report.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed), as [`Once::run`](crate::once::Once::run).
+    /// - Others as [`start`](Self::start) and [`Batch::next`].
     ///
     /// # Cancel safety
     /// Dropping the future drops the work of the current item, which another worker then takes over.
@@ -231,9 +233,10 @@ impl Each {
     pub async fn run<E: fmt::Display>(
         &self,
         items: impl IntoIterator<Item = impl Into<String>>,
-        work: impl AsyncFnMut(&str, &LockGuard) -> Result<(), E>,
+        work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
     ) -> Result<Report> {
-        work_through(self.start(items)?, work).await
+        // Without the box, two tools around a fenced write could exceed the compiler's limit on recursion.
+        Box::pin(work_through(self.start(items)?, work)).await?.into_result()
     }
 
     /// As [`run`](Self::run), but works on up to `concurrency` items at a time, all in the caller's task.
@@ -245,14 +248,14 @@ impl Each {
     /// # async fn fetch(_url: &str) -> std::io::Result<()> { Ok(()) }
     /// let urls = ["https://example.com/a", "https://example.com/b"];
     /// let each = store.each("fetch");
-    /// let report = each.run_concurrently(urls, 8, async |url, _| fetch(url).await).await?;
-    /// assert!(report.is_success());
+    /// each.run_concurrently(urls, 8, async |url, _| fetch(url).await).await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// As [`run`](Self::run) and [`start_many`](Self::start_many). It returns when no work is running any more.
+    /// As [`run`](Self::run), and [`InvalidOptions`](ErrorKind::InvalidOptions) if `concurrency` is 0.
+    /// It returns when no work is running any more.
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
@@ -260,17 +263,14 @@ impl Each {
         &self,
         items: impl IntoIterator<Item = impl Into<String>>,
         concurrency: usize,
-        work: impl AsyncFn(&str, &LockGuard) -> Result<(), E>,
+        work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
     ) -> Result<Report> {
-        // If the workers borrowed it, the compiler could not prove that our future is `Send`.
-        let work = Arc::new(work);
         let mut workers = Vec::new();
         for batch in self.start_many(items, concurrency)? {
-            let work = Arc::clone(&work);
-            workers.push(work_through(batch, async move |item, guard| work(item, guard).await));
+            workers.push(work_through(batch, work.clone()));
         }
         let reports = join_all(workers).await.into_iter().collect::<Result<Vec<_>>>()?;
-        Ok(reports.into_iter().reduce(Report::merge).unwrap_or_default())
+        reports.into_iter().reduce(Report::merge).unwrap_or_default().into_result()
     }
 
     /// Makes a worker for work that is not a closure. It sends no request. An item is any text that
@@ -298,7 +298,7 @@ impl Each {
     ///         }
     ///     }
     /// }
-    /// assert_eq!(batch.report().done, 2);
+    /// batch.report().into_result()?; // fails if an item has failed
     /// # Ok(())
     /// # }
     /// ```
@@ -422,28 +422,55 @@ impl Each {
     }
 }
 
+/// Keeps the errors of the work apart from ours, also if the work uses this library itself.
+enum AttemptError {
+    Work(String),
+    Library(Error),
+}
+
+impl From<Error> for AttemptError {
+    fn from(error: Error) -> Self {
+        Self::Library(error)
+    }
+}
+
+/// Calls `work` by value. The compiler cannot prove that the future of a call by reference is `Send`.
+async fn call_once<T>(
+    work: impl AsyncFnOnce(&str, &LockGuard) -> T,
+    item: &str,
+    guard: &LockGuard,
+) -> T {
+    work(item, guard).await
+}
+
 /// Runs `work` for each item that `batch` claims.
 async fn work_through<E: fmt::Display>(
     mut batch: Batch,
-    mut work: impl AsyncFnMut(&str, &LockGuard) -> Result<(), E>,
+    work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
 ) -> Result<Report> {
     // For each item, the number and the error of the last attempt that has failed here.
     let mut own_errors = HashMap::new();
 
     while let Some(Claim { item, key, run }) = batch.next().await? {
         let attempt = run.attempt();
-        let attempted = async |guard: &LockGuard| work(&item, guard).await;
+        let work = work.clone();
+        let attempted = async |guard: &LockGuard| {
+            call_once(work, &item, guard).await.map_err(|error| {
+                guard.mark_failed_with::<E>();
+                AttemptError::Work(error.to_string())
+            })
+        };
         match run.with(attempted).await {
-            Ok(Outcome::Failed(error)) => {
-                tracing::warn!(key, attempt, %error, "the work of an item has failed");
-                own_errors.insert(item, (attempt, error.to_string()));
-            }
             Ok(_) => {}
+            Err(AttemptError::Work(error)) => {
+                tracing::warn!(key, attempt, %error, "the work of an item has failed");
+                own_errors.insert(item, (attempt, error));
+            }
             // The batch finds out what has become of the item.
-            Err(error) if error.kind() == ErrorKind::Lost => {
+            Err(AttemptError::Library(error)) if error.kind() == ErrorKind::Lost => {
                 tracing::warn!(key, attempt, %error, "the lease of an item was lost");
             }
-            Err(error) => return Err(error),
+            Err(AttemptError::Library(error)) => return Err(error),
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use leaselock::inspect::{EndReason, LockInfo, PastHolder};
+use leaselock::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
 /// How far a batch has come, as far as one worker knows. [`Each::inspect`](super::Each::inspect) counts
@@ -23,7 +24,6 @@ pub struct Progress {
 
 /// What has become of the items of a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[must_use = "items may have failed"]
 #[non_exhaustive]
 pub struct Report {
     /// The number of different items.
@@ -46,7 +46,38 @@ pub struct Report {
     pub is_halted: bool,
 }
 
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { total, done, ran_here, .. } = self;
+        write!(f, "{done} of {total} items succeeded, {ran_here} of them here")
+    }
+}
+
+/// It is the cause of the error of a batch that has failed.
+impl std::error::Error for Report {}
+
 impl Report {
+    /// Turns the report of a [`Batch`](super::Batch) into the result that [`Each::run`](super::Each::run)
+    /// would have returned.
+    ///
+    /// # Errors
+    /// [`GaveUp`](ErrorKind::GaveUp), unless every item is done or [`open`](Self::open).
+    /// [`Error::find`] returns this report.
+    pub fn into_result(self) -> Result<Self> {
+        if self.done + self.open == self.total {
+            return Ok(self);
+        }
+        let mut message = match &self.failures[..] {
+            [] => "the batch has stopped before its end".to_owned(),
+            [only] => format!("an item has failed: {only}"),
+            all @ [first, ..] => format!("{} items have failed, such as {first}", all.len()),
+        };
+        if self.is_halted {
+            message += "; no further item has begun, because of max_failures";
+        }
+        Err(Error::new(ErrorKind::GaveUp, message).caused_by(self))
+    }
+
     /// Whether every item is done.
     pub fn is_success(&self) -> bool {
         self.done == self.total
@@ -71,6 +102,10 @@ impl Report {
                 failures.retain(|failure| !known.contains(&failure.key));
                 failures.extend(other.failures);
                 let done = self.done.max(other.done).max(ran_here);
+                // Each item that has failed for one worker may have succeeded for the other.
+                if done == self.total {
+                    failures.clear();
+                }
                 Self { total: self.total, done, failures, is_halted: true, ..Self::default() }
             }
         };

@@ -59,7 +59,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> leaselock::Result<()> {
 /// # let store = leaselock::open("memory:///").await?;
-/// # async fn reconcile(term: u64) -> &'static str { "done" }
+/// # async fn reconcile(term: u64) -> leaselock::Result<&'static str> { Ok("done") }
 /// let election = store.election("controllers/orders").ttl(Duration::from_secs(15)).owner("worker-7");
 /// // Waits until elected. Stops the work if the leadership is lost, and campaigns again.
 /// let result = election.lead(async |leadership| reconcile(leadership.term().get()).await).await?;
@@ -201,7 +201,8 @@ impl Election {
 
     /// Campaigns, and runs `work` as the leader. A loss of the leadership drops the work at once.
     /// Then this candidate campaigns again, and starts the work anew in its next term. When the
-    /// work is done, it resigns and returns the output.
+    /// work has returned, it resigns and returns the result. An `Err` is recorded as a failure, with only
+    /// its type, and ends the candidacy too.
     ///
     /// **To shut down gracefully, use [`lead_until`](Self::lead_until).** A standby never runs the
     /// work, so it would not see a request to stop in there. And a `select!` with the signal would
@@ -210,17 +211,19 @@ impl Election {
     /// Work is only dropped where it awaits. Work that blocks its thread runs on, and its late
     /// output is discarded; [`health`](Self::health) shows this.
     ///
-    /// In a spawned task, write `async move |leadership| …` with clones. The future is not `Send`
-    /// otherwise.
+    /// Each term gets a clone of `work`. To change a variable from it, put that into a `Mutex`.
     ///
     /// # Errors
-    /// As [`campaign`](Self::campaign), for each campaign, so an outage of a store that has
-    /// answered before is no error. [`ShutDown`](ErrorKind::ShutDown) also ends the work of a
+    /// The error of the work. Or as [`campaign`](Self::campaign), for each campaign, so an outage of a
+    /// store that has answered before is no error. [`ShutDown`](ErrorKind::ShutDown) also ends the work of a
     /// leader.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work and resigns in the background.
-    pub async fn lead<T>(&self, work: impl AsyncFnMut(&Leadership) -> T) -> Result<T> {
+    pub async fn lead<T, E: From<Error>>(
+        &self,
+        work: impl AsyncFn(&Leadership) -> Result<T, E> + Clone,
+    ) -> Result<T, E> {
         let output = self.lead_until(pending::<()>(), work).await?;
         Ok(output.expect("only a stop ends a campaign without an error"))
     }
@@ -244,19 +247,20 @@ impl Election {
     /// # async fn main() -> leaselock::Result<()> {
     /// # let store = leaselock::open("memory:///").await?;
     /// # let sent = tokio::sync::Notify::new();
-    /// # let send_reminders = async |_term| sent.notify_one();
+    /// # let send_reminders = async |_term| Ok::<_, leaselock::Error>(sent.notify_one());
     /// # let shutdown_signal = || sent.notified();
     /// let stop = shutdown_signal(); // such as `tokio::signal::ctrl_c()`, or `token.cancelled()`
     /// let election = store.election("reminders");
     /// election
     ///     .lead_until(stop, async |leadership| {
     ///         while !leadership.is_stopping() {
-    ///             send_reminders(leadership.term()).await; // a stop does not cut this off
+    ///             send_reminders(leadership.term()).await?; // a stop does not cut this off
     ///             tokio::select! {
     ///                 () = tokio::time::sleep(Duration::from_secs(60)) => {}
     ///                 () = leadership.stopping() => {}
     ///             }
     ///         }
+    ///         Ok::<_, leaselock::Error>(())
     ///     })
     ///     .await?;
     /// # Ok(())
@@ -269,11 +273,11 @@ impl Election {
     ///
     /// # Cancel safety
     /// As [`lead`](Self::lead).
-    pub async fn lead_until<T>(
+    pub async fn lead_until<T, E: From<Error>>(
         &self,
         stop: impl Future,
-        mut work: impl AsyncFnMut(&Leadership) -> T,
-    ) -> Result<Option<T>> {
+        work: impl AsyncFn(&Leadership) -> Result<T, E> + Clone,
+    ) -> Result<Option<T>, E> {
         let mut stop = pin!(async {
             stop.await;
         });
@@ -291,21 +295,24 @@ impl Election {
             let ended = tokio::select! {
                 biased;
                 never = leadership.ask_to_stop_after(&mut stop) => match never {},
-                ended = leadership.guard.run(work(&leadership)) => ended,
+                ended = leadership.guard.run(call_once(work.clone(), &leadership)) => ended,
             };
             match ended {
                 Ok(output) => {
-                    // The work is done, so its output matters more than a failed resignation. The
+                    if output.is_err() {
+                        leadership.guard.mark_failed_with::<E>();
+                    }
+                    // The work has ended, so its output matters more than a failed resignation. The
                     // lease then expires by itself.
                     let _ = leadership.resign().await;
-                    return Ok(Some(output));
+                    return output.map(Some);
                 }
                 // Dropping the leadership ends this term, and we campaign again.
                 Err(error) if error.kind() == ErrorKind::Lost && !leadership.is_stopping() => {}
                 Err(error) => {
                     drop(leadership);
                     self.wait_for_withdrawal().await;
-                    return Err(error);
+                    return Err(error.into());
                 }
             }
         }
@@ -426,6 +433,11 @@ impl Election {
     }
 }
 
+/// Calls `work` by value. The compiler cannot prove that the future of a call by reference is `Send`.
+async fn call_once<T>(work: impl AsyncFnOnce(&Leadership) -> T, leadership: &Leadership) -> T {
+    work(leadership).await
+}
+
 /// The right to lead. The library renews it in the background.
 ///
 /// If renewals keep failing, the leadership ends *before* another candidate can be elected. Then
@@ -471,6 +483,9 @@ impl Leadership {
 
     /// Whether the work should finish what it has begun and return, because the `stop` of
     /// [`Election::lead_until`] has completed. It is always false otherwise.
+    ///
+    /// It only changes while the work awaits, because `stop` is polled in the same task. Work that blocks
+    /// should look at a flag of its own, or pause with [`Store::sleep`].
     pub fn is_stopping(&self) -> bool {
         *self.stopping.borrow()
     }

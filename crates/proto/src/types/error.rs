@@ -73,6 +73,8 @@ pub enum ErrorKind {
     /// The work of a `Once` has gone wrong as often as
     /// `max_attempts` allows, and was not run again.
     /// [`Error::lock_info`] has the number of attempts and the last failure.
+    ///
+    /// For a batch: some of its items have failed, and [`Error::find`] returns its `Report`.
     GaveUp,
     /// The lease was lost while the work ran, or before its release.
     Lost,
@@ -232,6 +234,14 @@ impl fmt::Debug for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if f.alternate() { f.write_str(&with_causes(self)) } else { f.write_str(&self.message) }
+    }
+}
+
+/// Lets work that returns [`std::io::Result`] run under a lock. [`std::io::Error::downcast`] gives the
+/// original back.
+impl From<Error> for std::io::Error {
+    fn from(error: Error) -> Self {
+        Self::other(error)
     }
 }
 
