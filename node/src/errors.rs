@@ -20,9 +20,9 @@ pub(crate) fn from_library(error: Error) -> napi::Error {
         }),
         _ => json!({}),
     };
-    let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-    let hint = hint.replace("trust_key (--trust-key for the command)", "trustKey");
-    encode(error.kind(), &format!("{error:#}{hint}"), details)
+    let message =
+        format!("{error:#}").replace("trust_key (--trust-key for the command)", "trustKey");
+    encode(error.kind(), &message, details)
 }
 
 /// The reason of a `LostError` for a lease that this program has ended.

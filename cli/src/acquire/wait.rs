@@ -297,7 +297,7 @@ async fn summary(request: &AcquireRequest) -> String {
         Some(Ok(text)) => text,
         // This read is only for display, so it must not end the wait. The acquisition meets the
         // same errors, but may retry them for half a minute before the user learns of their cause.
-        Some(Err(error)) => format::printable(&redact(&format!("{error:#}"))),
+        Some(Err(error)) => format::printable(&redact(&error.without_hint())),
         None => format!("the store is slow to say who holds {}", names(request)),
     }
 }

@@ -134,7 +134,7 @@ fn feature_lines(support: &Support) -> String {
     };
     let mut lines = wrapped(mark.sign, &format!("{}: {status}", support.feature));
     for problem in &support.problems {
-        lines.extend(wrapped("    why:", &problem.to_string()));
+        lines.extend(wrapped("    why:", problem.message()));
         if let Some(remedy) = problem.hint() {
             lines.extend(wrapped("    what to do:", remedy));
         }

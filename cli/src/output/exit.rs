@@ -86,8 +86,8 @@ impl From<Error> for CliError {
     fn from(error: Error) -> Self {
         let (code, general_hint) = code_and_hint(error.kind());
 
-        // `{:#}` includes the causes, and those of an HTTP client may quote URLs with credentials.
-        let mut failure = Self::new(code, redact::redact(&format!("{error:#}")));
+        // The text includes the causes, and those of an HTTP client may quote URLs with credentials.
+        let mut failure = Self::new(code, redact::redact(&error.without_hint()));
 
         // The library's message cannot name our option.
         if error.kind() == ErrorKind::FingerprintMismatch {

@@ -241,7 +241,7 @@ impl Job<'_> {
         let Some(results) = clock::timeout(self.args.ttl, join_all(expiries)).await else { return };
         // A failure only delays the next holder, so one line about the first is enough.
         if let Some(error) = results.into_iter().find_map(Result::err) {
-            let cause = redact::redact(&format!("{error:#}"));
+            let cause = redact::redact(&error.without_hint());
             self.inform(&format!(
                 "cannot free the lock after a crash: it expires by itself ({cause})"
             ));

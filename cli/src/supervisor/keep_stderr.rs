@@ -36,7 +36,7 @@ pub(super) async fn store(
         biased;
         results = join_all(writes) => {
             let Some(error) = results.into_iter().find_map(Result::err) else { return };
-            format::printable(&redact::redact(&format!("{error:#}")))
+            format::printable(&redact::redact(&error.without_hint()))
         }
         signal = signals.repeated_termination_signal() => signals::name(signal).to_string(),
     };

@@ -13,8 +13,7 @@ use crate::interpreter::callbacks;
 
 /// The exception for an error of the library. Its message includes the causes and the hint.
 pub(crate) fn from_library(error: Error) -> PyErr {
-    let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-    let exception = named(&class_name(error.kind()), &format!("{error:#}{hint}"));
+    let exception = named(&class_name(error.kind()), &format!("{error:#}"));
 
     if let Some(holder) = error.holder() {
         return with_attribute(exception, "holder", |py| values::to_python(py, holder));

@@ -125,5 +125,5 @@ pub(super) enum Fate {
 }
 
 fn message_or_null<S: Serializer>(error: &Option<Error>, serializer: S) -> Result<S::Ok, S::Error> {
-    error.as_ref().map(|error| format!("{error:#}")).serialize(serializer)
+    error.as_ref().map(|error| error.without_hint()).serialize(serializer)
 }

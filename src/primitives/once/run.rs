@@ -203,5 +203,5 @@ impl Run {
 
 /// What later callers are told about a result that was refused with `error`.
 fn reason_of(error: Error) -> String {
-    format!("{error:#}")
+    error.without_hint()
 }

@@ -237,7 +237,7 @@ impl Success {
                 break Err(not_recorded_error(&target.name, error));
             }
             if is_first_failure {
-                tracing::warn!(key = %target.name, %error, "a success is not recorded yet");
+                tracing::warn!(key = %target.name, error = %error.message(), "a success is not recorded yet");
             }
             is_first_failure = false;
             update = later;

@@ -40,7 +40,7 @@ pub struct QuorumMember {
 
 impl Serialize for QuorumMember {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let problem = self.answer.as_ref().err().map(|error| format!("{error:#}"));
+        let problem = self.answer.as_ref().err().map(|error| error.without_hint());
 
         let mut member = serializer.serialize_struct("QuorumMember", 3)?;
         member.serialize_field("url", &self.url)?;

@@ -406,7 +406,7 @@ impl Batch {
                 }
                 // One bad record must not keep the other items from running.
                 (ErrorKind::UnreadableRecord | ErrorKind::WrongKind, _) => {
-                    self.given_up.insert(index, self.failure(index, 0, format!("{error:#}")));
+                    self.given_up.insert(index, self.failure(index, 0, error.without_hint()));
                     Finding::GivenUp
                 }
                 _ => return Err(error),

@@ -51,7 +51,7 @@ pub(super) fn unreadable(name: &str, error: &Error) -> Verdict {
     Verdict {
         health: Health::Unreadable,
         state: LockState::Unreadable,
-        why: Some(error.to_string()),
+        why: Some(error.message().to_owned()),
         ..absent(name, None)
     }
 }

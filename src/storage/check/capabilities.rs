@@ -181,7 +181,7 @@ impl Capabilities {
         let result = to_result(diagnosis);
         match (&result, origin) {
             (Err(error), Some(origin)) if error.kind() == ErrorKind::UnfitStore => {
-                claim.end_with_failure(origin, error.to_string()).await;
+                claim.end_with_failure(origin, error.message().to_owned()).await;
             }
             // A pass is in the cache. A denial or an outage may concern this process alone, so the
             // next one has to try for itself.

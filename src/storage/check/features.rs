@@ -128,8 +128,9 @@ impl Serialize for Support {
             remedy: Option<&'a str>,
         }
         let problems = self.problems.iter();
-        let problems: Vec<_> =
-            problems.map(|it| Problem { seen: it.to_string(), remedy: it.hint() }).collect();
+        let problems: Vec<_> = problems
+            .map(|it| Problem { seen: it.message().to_owned(), remedy: it.hint() })
+            .collect();
 
         let mut fields = serializer.serialize_struct("Support", 3)?;
         fields.serialize_field("feature", self.feature.as_str())?;
@@ -310,7 +311,7 @@ fn problem(trial: Result<()>, what: &str, if_denied: &str, if_refused: &str) -> 
     let message = if is_refusal(&error) {
         format!("{what}, because the store refuses such requests")
     } else {
-        format!("{what}: {error}")
+        format!("{what}: {}", error.message())
     };
     Some(Error::new(kind, message).with_hint(remedy).caused_by(error))
 }

@@ -61,7 +61,7 @@ impl RecordStore {
             let took = self.transport.now().since(began);
             steps.add_warning(
                 "date its answers by one clock",
-                error.to_string(),
+                error.message().to_owned(),
                 consequence,
                 took,
             );

@@ -151,7 +151,7 @@ fn reject_plain_http<K>(settings: &Settings<K>) -> Result<()> {
 
 /// The text of a builder's `error` without the values of the settings. `object_store` quotes a
 /// secret key that it cannot parse, and the message may end up in a log.
-fn without_values<K>(error: &dyn StdError, settings: &Settings<K>) -> String {
+fn without_values<K>(error: &(dyn StdError + 'static), settings: &Settings<K>) -> String {
     // Very short values, such as `1` or `yes`, are no secrets. They would match inside ordinary
     // words and make the message unreadable. The exact limit is a judgment call.
     let values = settings.iter().map(|setting| setting.value.as_str());

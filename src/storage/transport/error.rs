@@ -391,7 +391,7 @@ impl RequestError {
         let Some(explanation) = explanation else {
             return Error::new(kind, format!("{message}{location}")).caused_by(cause);
         };
-        let error = Error::new(kind, format!("{explanation}{location}"))
+        let error = Error::new(kind, format!("{}{location}", explanation.message()))
             .with_hint(explanation.hint().unwrap_or_default())
             .caused_by(cause);
 

@@ -301,7 +301,7 @@ impl Holder<'_> {
             Ok(()) => self.pipes.send(json!({ "event": "confirmed" })),
             // Typically the store has not answered. That is no loss, so the hold goes on, and the
             // program may ask again.
-            Err(error) => self.send_with_message("unconfirmed", &format!("{error:#}")),
+            Err(error) => self.send_with_message("unconfirmed", &error.without_hint()),
         }
     }
 

@@ -139,8 +139,8 @@ impl ErrorKind {
 }
 
 /// An error of the library, with a [kind](Error::kind), a message, and the cause as
-/// [`source`](StdError::source). `{error:#}` shows the message and its causes. Some errors have a
-/// [hint](Error::hint).
+/// [`source`](StdError::source). `{error}` shows the message, and `{error:#}` its causes too. Both end
+/// with the [hint](Error::hint), if there is one.
 #[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
@@ -179,6 +179,17 @@ impl Error {
         self.kind
     }
 
+    /// What has gone wrong, without the causes and the hint.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// The message and the causes, for those who show the hint elsewhere or not at all.
+    #[doc(hidden)]
+    pub fn without_hint(&self) -> String {
+        with_causes(self)
+    }
+
     /// The remedy, if the library knows the cause: a full disk, a wrong clock, a missing option.
     pub fn hint(&self) -> Option<&str> {
         // The layer that knows the remedy is often a low one, whose error has been wrapped since.
@@ -215,7 +226,15 @@ impl Error {
     /// Sets the cause, which [`source`](StdError::source) returns.
     #[must_use]
     pub fn caused_by(self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { source: Some(Arc::from(source.into())), ..self }
+        let mut source = source.into();
+        // Otherwise a reporter that prints each cause, such as anyhow, would show the hint twice.
+        let inner_hint = source.downcast_mut::<Self>().and_then(|inner| inner.hint.take());
+        Self { hint: self.hint.or(inner_hint), source: Some(Arc::from(source)), ..self }
+    }
+
+    /// What `Display` ends with.
+    fn hint_suffix(&self) -> String {
+        self.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default()
     }
 }
 
@@ -223,17 +242,18 @@ impl Error {
 // not a list of fields.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {self:#}", self.kind)?;
-        if let Some(hint) = self.hint() {
-            write!(f, " (hint: {hint})")?;
-        }
-        Ok(())
+        write!(f, "{:?}: {self:#}", self.kind)
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if f.alternate() { f.write_str(&with_causes(self)) } else { f.write_str(&self.message) }
+        // Most programs show only this form, and their users would never learn the remedy.
+        if f.alternate() {
+            write!(f, "{}{}", with_causes(self), self.hint_suffix())
+        } else {
+            write!(f, "{}{}", self.message, self.hint_suffix())
+        }
     }
 }
 
@@ -271,12 +291,19 @@ pub fn chain<'a>(
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-/// The messages of an error and of its causes, joined by colons.
-pub fn with_causes(error: &dyn StdError) -> String {
-    let mut text = error.to_string();
-    for cause in error.source().into_iter().flat_map(chain) {
+/// The messages of an error and of its causes, joined by colons, and without hints.
+pub fn with_causes(error: &(dyn StdError + 'static)) -> String {
+    // An error of another crate may have quoted one of ours with its hint.
+    let ours = chain(error).filter_map(|cause| cause.downcast_ref::<Error>());
+    let suffixes: Vec<_> = ours.map(Error::hint_suffix).collect();
+    let message_of = |cause: &dyn StdError| {
+        suffixes.iter().fold(cause.to_string(), |text, suffix| text.replace(suffix, ""))
+    };
+
+    let mut text = message_of(error);
+    for cause in chain(error).skip(1) {
         // Many errors include the message of their cause in their own, and we say it only once.
-        let message = cause.to_string();
+        let message = message_of(cause);
         if !text.contains(&message) {
             text = format!("{text}: {message}");
         }
@@ -319,6 +346,25 @@ mod tests {
         let error = Error::new(ErrorKind::Unavailable, "the write failed").caused_by(cause);
 
         assert_eq!(error.hint(), Some("free some space"));
+    }
+
+    #[test]
+    fn every_way_to_print_an_error_shows_its_hint_once() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("the client has failed: {0}")]
+        struct Quoting(#[source] Error);
+
+        let cause = Error::new(ErrorKind::MissingCredentials, "no keys").with_hint("log in");
+        let outer = || Error::new(ErrorKind::MissingCredentials, "cannot read");
+        let direct = outer().caused_by(cause.clone());
+        let each_cause: Vec<_> = chain(&direct).map(ToString::to_string).collect();
+        assert_eq!(each_cause, ["cannot read (hint: log in)", "no keys"]);
+
+        let quoted = outer().caused_by(Quoting(cause));
+        assert_eq!(quoted.to_string(), "cannot read (hint: log in)");
+        assert_eq!(quoted.without_hint(), "cannot read: the client has failed: no keys");
+        assert_eq!(format!("{quoted:#}"), quoted.without_hint() + " (hint: log in)");
+        assert_eq!(format!("{quoted:?}"), format!("MissingCredentials: {quoted:#}"));
     }
 
     #[test]

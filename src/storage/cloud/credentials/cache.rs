@@ -190,7 +190,7 @@ impl<C: PartialEq> Fetcher<C> {
             };
 
             if self.state.lock().last.is_some() {
-                let reason = format!("{error:#}");
+                let reason = error.without_hint();
                 tracing::warn!(%reason, "no new credentials: using the last ones");
             }
             let retry_at = self.state.lock().on_failure(error, self.clock.now().boot);
