@@ -40,6 +40,7 @@ impl ListedName {
 
 /// The [`host`](Owner::host) that this process writes into records: the name that `hostname` printed
 /// when it was first needed. It is empty if the system does not tell.
+#[doc(hidden)]
 pub fn this_host() -> &'static str {
     static HOST: OnceLock<String> = OnceLock::new();
     HOST.get_or_init(platform::host_name)

@@ -22,7 +22,7 @@
 //!    object, if all its writers use a fence and nobody deletes it.
 //!
 //! All processes must reach one bucket, never a copy, and its conditional writes must be atomic and
-//! durable. `docs/concepts/guarantees.md` and `docs/reference/bounds.md` have all conditions.
+//! durable.
 //!
 //! # Example
 //!
@@ -83,8 +83,6 @@
 //! - [`testing`]: a store on which your tests can make a lock busy, lose a lease or cause an
 //!   outage.
 //!
-//! `docs/tools/` has examples, and `docs/reference/errors.md` the errors.
-//!
 //! # Results as data
 //!
 //! Results such as [`inspect::LockInfo`] implement serde's `Serialize`, in the forms that the command
@@ -107,7 +105,7 @@
 //!
 //! `aws`, `azure` and `gcp` add the cloud stores, and `schedule` adds work that runs once in each
 //! period, with cron expressions and time zones. None is on by default. The library always emits
-//! `tracing` events and `metrics` counters, which `docs/reference/metrics.md` lists.
+//! `tracing` events and `metrics` counters, whose names begin with `leaselock`.
 //!
 //! TLS is rustls, with the crypto provider that the process has installed, or else with aws-lc-rs.
 //! `aws-base`, `azure-base` and `gcp-base` together with `ring` build faster. Use them in programs,

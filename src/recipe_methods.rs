@@ -16,7 +16,7 @@ use crate::recipes::election::Election;
 use crate::recipes::history::{self, History};
 use crate::recipes::output::Output;
 #[cfg(feature = "schedule")]
-use crate::recipes::status::{self, Status};
+use crate::recipes::status::{self, StatusQuery};
 use crate::store::Store;
 
 impl Store {
@@ -49,8 +49,8 @@ impl Store {
     /// # }
     /// ```
     #[cfg(feature = "schedule")]
-    pub fn status(&self) -> Status {
-        Status::new(self.clone())
+    pub fn status(&self) -> StatusQuery {
+        StatusQuery::new(self.clone())
     }
 
     /// Takes a scheduled job off the list of [`status`](Self::status), until it runs again.
@@ -92,6 +92,7 @@ impl Store {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(hidden)]
     pub fn output(&self, name: impl Into<String>) -> Output {
         Output::new(self.clone(), name.into())
     }

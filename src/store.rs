@@ -247,7 +247,7 @@ impl Store {
     ///
     /// The checks cover conditional writes, races between writers, reads after writes, the store's
     /// clock, and the permissions to read, write, list and delete. A store that fails rarely can
-    /// pass. [`Diagnosis::features`] says which of plain locks, queues, retention and pruning work with
+    /// pass. As JSON, the report also says which of plain locks, queues, retention and pruning work with
     /// these credentials, and what to change. To learn that, it also tries to update and to delete a
     /// record that does not exist, which your audit log may show as denied.
     ///
@@ -279,6 +279,7 @@ impl Store {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a running diagnosis.
+    #[doc(hidden)]
     pub async fn diagnose_together(&self, name: &str, limit: Duration) -> Result<Diagnosis> {
         self.client.ensure_open()?;
         let store = Arc::clone(&self.client.store);
@@ -382,8 +383,50 @@ impl Store {
 }
 
 /// # For tools that are built on locks
-///
-/// Elections and batches are made with these, and your own tools can be too.
+impl Store {
+    /// Waits for at least `time` by a monotonic clock, which also counts while the
+    /// host is suspended. It works on any executor, and suits the pause between two polls.
+    ///
+    /// # Errors
+    /// [`ShutDown`](ErrorKind::ShutDown), at once when the store handle is shut down.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn sleep(&self, time: Duration) -> Result<()> {
+        self.client.sleep_until(self.clock().now().boot.plus(time)).await
+    }
+
+    /// A random number from 0 up to but not including 1, for jitter: processes that pause for the same
+    /// time, or try names in the same order, collide again and again.
+    ///
+    /// It comes from the same source as the library's own jitter, so a forked process does not repeat
+    /// it, and a simulation does.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
+    /// store.sleep(Duration::from_secs(2).mul_f64(store.random())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn random(&self) -> f64 {
+        // With more bits than an `f64` has digits, the quotient could be rounded to 1.
+        let possible_results = 1_u128 << f64::MANTISSA_DIGITS;
+        (self.client.store.rng.bits() % possible_results) as f64 / possible_results as f64
+    }
+
+    /// The ids of the tickets that this handle and its clones have in the queues of locks. It sends
+    /// no request.
+    ///
+    /// A supervisor that has seen this process die can pass them to [`Lock::expire`], so that the
+    /// next waiters need not wait for the tickets to expire.
+    pub fn tickets(&self) -> Vec<HolderId> {
+        self.client.tickets()
+    }
+}
+
+/// For the recipes, such as elections and batches.
+#[doc(hidden)]
 impl Store {
     /// Whether the store has answered a read of this handle or its clones. It sends no request.
     ///
@@ -469,42 +512,10 @@ impl Store {
     pub fn clock(&self) -> &dyn Clock {
         &*self.client.store.clock
     }
-
-    /// Waits for at least `time` by the monotonic [clock](Self::clock), which also counts while the
-    /// host is suspended. It works on any executor, and suits the pause between two polls.
-    ///
-    /// # Errors
-    /// [`ShutDown`](ErrorKind::ShutDown), at once when the store handle is shut down.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn sleep(&self, time: Duration) -> Result<()> {
-        self.client.sleep_until(self.clock().now().boot.plus(time)).await
-    }
-
-    /// A random number from 0 up to but not including 1, for jitter: processes that pause for the same
-    /// time, or try names in the same order, collide again and again.
-    ///
-    /// It comes from the same source as the library's own jitter, so a forked process does not repeat
-    /// it, and a simulation does.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
-    /// store.sleep(Duration::from_secs(2).mul_f64(store.random())).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn random(&self) -> f64 {
-        // With more bits than an `f64` has digits, the quotient could be rounded to 1.
-        let possible_results = 1_u128 << f64::MANTISSA_DIGITS;
-        (self.client.store.rng.bits() % possible_results) as f64 / possible_results as f64
-    }
 }
 
-/// # For the command and the bindings
-///
-/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+/// For the command and the packages for other languages.
+#[doc(hidden)]
 impl Store {
     /// Whether a name certainly means the same lock in both stores. That is so for clones, and for
     /// stores with the same location, prefix, settings and provider of credentials.
@@ -519,15 +530,6 @@ impl Store {
     /// sends no request.
     pub fn is_being_checked(&self) -> bool {
         self.client.store.is_being_checked()
-    }
-
-    /// The ids of the tickets that this handle and its clones have in the queues of locks. It sends
-    /// no request.
-    ///
-    /// A supervisor that has seen this process die can pass them to [`Lock::expire`], so that the
-    /// next waiters need not wait for the tickets to expire.
-    pub fn tickets(&self) -> Vec<HolderId> {
-        self.client.tickets()
     }
 }
 
@@ -784,9 +786,8 @@ impl StoreBuilder {
     }
 }
 
-/// # For the command and the bindings
-///
-/// The command `leaselock` and the packages for other languages need this. Other programs rarely do.
+/// For the command and the packages for other languages.
+#[doc(hidden)]
 impl StoreBuilder {
     /// Whether this is a cloud store on a host without root certificates, such as a slim container.
     ///

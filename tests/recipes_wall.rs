@@ -1,8 +1,8 @@
-//! The wall between the recipes and the core: a recipe uses only what any user of the library can.
+//! The wall between the recipes and the core: a recipe uses only what the command and the packages can.
 //!
 //! This program compiles the recipes again, outside the library, where the compiler refuses every
-//! private item. It would still accept an item that is only hidden from the documents, and the crate
-//! `proto`, so a test looks for those in the text.
+//! private item. It would still accept the crate `proto`, the items that this hides, and the module
+//! `internals`, so a test looks for those in the text.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,8 +22,12 @@ const NAMESAKES: [&str; 6] = [
     "now.plus(",          // `BootTime::plus`
 ];
 
+/// What `proto` hides from users, but has for the command, the packages and the recipes.
+const SHARED: [&str; 6] =
+    ["bounds", "counts_for", "history_since", "is_success_of", "require_result", "without_hint"];
+
 /// Ways around the wall. The library and this program differ in `cfg(test)`, for example.
-const DETOURS: [&str; 4] = ["proto::", "proto as ", "not(test)", "cfg!(test)"];
+const DETOURS: [&str; 5] = ["internals", "proto::", "proto as ", "not(test)", "cfg!(test)"];
 
 /// The Rust files below `folder`, without their comments.
 fn sources(folder: &str) -> Vec<(PathBuf, String)> {
@@ -95,11 +99,11 @@ fn mentions(code: &str, spelling: &str) -> bool {
 }
 
 #[test]
-fn recipes_use_nothing_that_is_hidden() {
-    let library = [sources("src"), sources("crates/proto/src")].concat();
-    let hidden: Vec<_> = library.iter().flat_map(|(_, code)| hidden_spellings(code)).collect();
-    for known in ["internals", "FencingToken::ZERO", "LockInfo::absent", ".read_at", ".with_detail"]
-    {
+fn recipes_use_nothing_that_is_internal() {
+    let proto = sources("crates/proto/src");
+    let mut hidden: Vec<_> = proto.iter().flat_map(|(_, code)| hidden_spellings(code)).collect();
+    hidden.retain(|spelling| !words(spelling).any(|word| SHARED.contains(&word)));
+    for known in ["FencingToken::ZERO", "LockInfo::absent", ".read_at", ".with_detail"] {
         assert!(hidden.iter().any(|it| it == known), "{known} is not among {hidden:?}");
     }
 

@@ -3,8 +3,7 @@
 //! A lease cannot stop a process that pauses between a check of its guard and its write. A *fence*
 //! can. Each holder first puts its fencing token on the object, by compare-and-swap, and writes
 //! over the version that this created. Late writes of earlier holders expect a version that is
-//! gone. `docs/internals/protocol.md` has the argument. `docs/tools/fences.md` shows how to fence
-//! databases and services.
+//! gone.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]

@@ -52,8 +52,7 @@ use crate::schedule::Period;
 /// held until the release, unless you
 /// call [`confirm`](Self::confirm) or run [`confirm_at_each_renewal`](Self::confirm_at_each_renewal).
 ///
-/// Tasks share a guard in an `Arc`. The last clone releases the lock, unless one of them has called
-/// [`release_shared`](Self::release_shared). Renewals need no task of yours.
+/// Tasks share a guard in an `Arc`. The last clone releases the lock. Renewals need no task of yours.
 ///
 /// Dropping the guard releases the lock in the background, in and outside a runtime. A process that
 /// exits at once may leave the lock to expire. To be sure, call [`release`](Self::release), or
@@ -260,6 +259,44 @@ impl LockGuard {
         self.execute(LeaseOp::Confirm).await
     }
 
+    /// Reads the lock's record after each renewal that has not touched it, and completes when the
+    /// lease has ended.
+    ///
+    /// A lease [under a ticket](LeaseWatch::is_under_ticket) needs this to notice that the lock's
+    /// record was deleted or replaced. That loss then shows like any other. For all other leases
+    /// this sends nothing, because their renewals write that record.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # let long_query = async || ();
+    /// let guard = store.rwlock("tables/orders").reader().acquire().await?;
+    /// tokio::spawn(guard.confirm_at_each_renewal());
+    /// guard.run(long_query()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Cancel safety
+    /// Cancel safe. The future does not keep the lock held.
+    pub fn confirm_at_each_renewal(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut watch = self.watch();
+        let backend = Arc::downgrade(&self.backend);
+
+        async move {
+            let mut status = watch.status();
+            while status.phase.is_live() {
+                let confirmed = status.renewals;
+                status = watch.changed().await;
+                // The watch also wakes us for a warning or a waiter, which need no read.
+                if status.renewals != confirmed && watch.is_under_ticket() {
+                    read_record(&backend).await;
+                }
+            }
+        }
+    }
+
     /// The hold before this one, and how it [ended](PastHolder::ended). Check whether its work
     /// [may be half done](crate::inspect::EndReason::may_be_half_done) before you build on it.
     ///
@@ -403,7 +440,7 @@ impl LockGuard {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + 'static {
+    pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + use<> {
         let mut watch = self.watch();
         let backend = Arc::downgrade(&self.backend);
 
@@ -448,7 +485,7 @@ impl LockGuard {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
+    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
         self.watch().lost()
     }
 
@@ -472,7 +509,7 @@ impl LockGuard {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<> {
         self.watch().at_risk()
     }
 
@@ -644,8 +681,7 @@ impl LockGuard {
     ///
     /// # Errors
     /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work was done.
-    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown or
-    ///   [another task](Self::release_shared) released the lock before that.
+    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown released the lock before that.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work. The guard stays, and its release says that the work was
@@ -794,48 +830,9 @@ impl LockGuard {
     }
 }
 
-/// # For the command and the bindings
-///
-/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+/// For the command and the packages for other languages.
+#[doc(hidden)]
 impl LockGuard {
-    /// Reads the lock's record after each renewal that has not touched it, and completes when the
-    /// lease has ended.
-    ///
-    /// A lease [under a ticket](LeaseWatch::is_under_ticket) needs this to notice that the lock's
-    /// record was deleted or replaced. That loss then shows like any other. For all other leases
-    /// this sends nothing, because their renewals write that record.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> leaselock::Result<()> {
-    /// # let store = leaselock::open("memory:///").await?;
-    /// # let long_query = async || ();
-    /// let guard = store.rwlock("tables/orders").reader().acquire().await?;
-    /// tokio::spawn(guard.confirm_at_each_renewal());
-    /// guard.run(long_query()).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Cancel safety
-    /// Cancel safe. The future does not keep the lock held.
-    pub fn confirm_at_each_renewal(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut watch = self.watch();
-        let backend = Arc::downgrade(&self.backend);
-
-        async move {
-            let mut status = watch.status();
-            while status.phase.is_live() {
-                let confirmed = status.renewals;
-                status = watch.changed().await;
-                // The watch also wakes us for a warning or a waiter, which need no read.
-                if status.renewals != confirmed && watch.is_under_ticket() {
-                    read_record(&backend).await;
-                }
-            }
-        }
-    }
-
     /// As [`release`](Self::release), for a guard that tasks share. The guard is invalid for all of
     /// them at once. Only the first call writes, and every later release gives the same outcome.
     ///

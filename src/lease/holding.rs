@@ -35,6 +35,7 @@ thread_local! {
 /// their work. It is for a binding to another language, which knows its own threads and tasks.
 #[derive(Default)]
 #[must_use = "`scope` applies it to some work"]
+#[doc(hidden)]
 pub struct Holding {
     leases: Vec<Arc<LeaseState>>,
     /// Locks that another process holds on the caller's behalf.
@@ -45,6 +46,7 @@ pub struct Holding {
 /// A lock, or a key of work that runs once, that another process holds on behalf of this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct HeldLock {
     /// The lock's name, or the work's key.
     pub name: String,
@@ -154,9 +156,8 @@ impl Holding {
     }
 }
 
-/// # For the command and the bindings
-///
-/// The command `leaselock` and the packages for other languages need this. Other programs rarely do.
+/// For the command and the packages for other languages.
+#[doc(hidden)]
 impl Holding {
     /// Adds locks that another process holds until this one has ended. Only
     /// [`Store::is_held_by_caller`](crate::Store::is_held_by_caller), and so a batch, goes by these. It

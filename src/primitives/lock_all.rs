@@ -381,7 +381,7 @@ impl MultiLockGuard {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
+    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
         self.watch().lost()
     }
 
@@ -389,7 +389,7 @@ impl MultiLockGuard {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<> {
         self.watch().at_risk()
     }
 
@@ -443,7 +443,7 @@ impl MultiLockGuard {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + 'static {
+    pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + use<> {
         select_all(self.guards.iter().map(|guard| guard.wanted().boxed())).map(|(since, ..)| since)
     }
 
@@ -500,9 +500,8 @@ impl MultiLockGuard {
     }
 }
 
-/// # For the command and the bindings
-///
-/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+/// For the command and the packages for other languages.
+#[doc(hidden)]
 impl MultiLockGuard {
     /// As [`release`](Self::release), for a guard that tasks share: see
     /// [`LockGuard::release_shared`].

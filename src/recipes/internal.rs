@@ -16,6 +16,7 @@ use crate::recipes::output;
 /// assert!(leaselock::is_internal_name("etl/nightly/=output"));
 /// assert!(!leaselock::is_internal_name("etl/nightly"));
 /// ```
+#[doc(hidden)]
 pub fn is_internal_name(name: &str) -> bool {
     let is_of_batch = matches!(Part::of(name), Some((_, Part::Batch)));
     // A store that lies inside this one has such a folder too.

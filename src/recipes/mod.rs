@@ -6,9 +6,8 @@
 //! - `status` judges jobs by their records, and [`history`] merges the histories of many.
 //!
 //! **Invariant.** These files say `use leaselock::…` for all that is outside this folder, and use
-//! nothing that is private or hidden. `tests/recipes_wall.rs` compiles them again outside the library
-//! to enforce that. If a recipe lacks something, publish it in a form that any user could want, or
-//! change the recipe. Methods such as `Store::election` are in `recipe_methods.rs`, because only the
+//! only what the command could use too. `tests/recipes_wall.rs` compiles them again outside the library
+//! to enforce that. If a recipe lacks something, first try to change the recipe. Methods such as `Store::election` are in `recipe_methods.rs`, because only the
 //! library can add methods to its types.
 
 pub mod each;
@@ -16,6 +15,7 @@ pub mod election;
 pub mod history;
 pub(crate) mod internal;
 mod json;
+#[doc(hidden)]
 pub mod output;
 mod readable;
 #[cfg(feature = "schedule")]

@@ -31,7 +31,7 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
 /// The host's own clocks: one that counts through suspend, and the wall clock.
 ///
 /// [`std::time::Instant`] is no replacement: on Linux it stops while the host is suspended, and a
-/// lease would seem to last forever (hazard H7).
+/// lease would seem to last forever.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 

@@ -26,7 +26,7 @@ use crate::runtime::process_local::ProcessLocal;
 #[non_exhaustive]
 pub enum TaskRuntime {
     /// In the library's own runtime: one thread for the whole process, started at the first use. A
-    /// program that blocks all of its own threads keeps its leases (hazard H21).
+    /// program that blocks all of its own threads keeps its leases.
     #[default]
     Dedicated,
     /// In the tokio runtime in which the store is opened. This saves a thread switch, but a program

@@ -30,8 +30,6 @@
 //! - A **repeated** time starts a period both times if the schedule fires in every hour, if its
 //!   minute or hour begins with `*`, or if it is a duration below a day. A fixed time such as
 //!   `30 2 * * *` starts only one, so a scheduler that fires twice does not run the job twice.
-//!
-//! `docs/reference/schedules.md` has the expressions, and how other schedulers read them.
 
 // `Pattern` finds times on a wall clock, and knows no zones. `Zone` divides time into stretches in
 // which that clock runs evenly. The two searches below walk through these stretches and apply the
@@ -114,6 +112,7 @@ impl Schedule {
     /// # Errors
     ///
     /// As [`parse`](Self::parse), for example because this host does not know the zone.
+    #[doc(hidden)]
     pub fn from_record(text: &str) -> Result<Self> {
         let with_zone = text.strip_suffix(')').and_then(|text| text.rsplit_once(" ("));
         let (expression, zone) = with_zone.unwrap_or((text, "UTC"));

@@ -30,8 +30,6 @@
 //!
 //! Without paused time, the clock runs at its normal speed. [`FakeStore::advance`] sets it forward,
 //! and [`FakeStore::skip_waits`] keeps timeouts from taking real time.
-//!
-//! `docs/tasks/testing.md` has more examples.
 
 mod clock;
 mod objects;

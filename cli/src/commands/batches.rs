@@ -87,7 +87,7 @@ pub(super) fn escaped_item(key: &str) -> Option<(&str, String)> {
 pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
     let mut lines = vec![
         field("batch", &format::printable(&batch.prefix)),
-        field("first list", &format::counted(batch.plan.first_list_length, "item", "items")),
+        field("first list", &format::counted(batch.first_list_length, "item", "items")),
         field("items", &counts(batch)),
     ];
     if let Some(time) = batch.changed_at {
@@ -112,12 +112,12 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
 
 /// Such as `1699 of 20000 succeeded, 0 running, 2 failed, 2 interrupted`.
 fn counts(batch: &BatchInfo) -> String {
-    let BatchInfo { plan, succeeded, running, failures, interrupted, .. } = batch;
+    let BatchInfo { first_list_length, succeeded, running, failures, interrupted, .. } = batch;
     // With more items than the first list had, there were other lists, whose lengths nobody has recorded.
     let begun = succeeded + running.len() + failures.len() + interrupted.len();
     let mut text = succeeded.to_string();
-    if begun <= plan.first_list_length {
-        text += &format!(" of {}", plan.first_list_length);
+    if begun <= *first_list_length {
+        text += &format!(" of {first_list_length}");
     }
     text += &format!(" succeeded, {} running, {} failed", running.len(), failures.len());
     if !interrupted.is_empty() {

@@ -277,7 +277,7 @@ impl LockInfo {
         self.history.iter().rfind(|hold| hold.counts_for(kind) && hold.ended.may_be_half_done())
     }
 
-    /// The last hold that [succeeded](record::EndReason::is_success_of), also if others have failed since,
+    /// The last hold that succeeded, also if others have failed since,
     /// or its result was erased.
     pub fn last_success(&self) -> Option<&PastHolder> {
         let kind = self.kind?;
@@ -409,6 +409,7 @@ impl LockInfo {
     ///
     /// It goes by [the store's clock](PastHolder::to_by_store), because a host whose clock is behind
     /// would hide its failures.
+    #[doc(hidden)]
     pub fn history_since(&self, since: SystemTime) -> &[PastHolder] {
         // The history is in order, so all holds after the first recent one count, whatever their dates.
         let first = self.history.iter().take_while(|hold| hold.ended_at() < since).count();
@@ -543,6 +544,7 @@ impl Completed {
     /// # Errors
     /// [`ResultMissing`](ErrorKind::ResultMissing): the work is done, but its result could not be
     /// stored.
+    #[doc(hidden)]
     pub fn require_result(&self, key: &str) -> Result<&Payload> {
         let why = self.result_missing.as_deref().unwrap_or_default();
         self.result.as_ref().ok_or_else(|| result_missing(key, why))
@@ -579,6 +581,7 @@ impl From<record::OnceResult> for Completed {
 impl HolderInfo {
     /// Whether this hold says how the job of a record of this `kind` is doing: see
     /// [`PastHolder::counts_for`].
+    #[doc(hidden)]
     pub fn counts_for(&self, kind: Kind) -> bool {
         counts_for(kind, self.is_run)
     }

@@ -70,6 +70,7 @@ impl PruneOptions {
 
     /// Keeps `progress` up to date. It shows the counts while the run goes on, and also after the
     /// run has failed or been dropped.
+    #[doc(hidden)]
     pub fn progress(mut self, progress: &PruneProgress) -> Self {
         self.progress = Some(progress.clone());
         self

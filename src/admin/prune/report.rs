@@ -75,6 +75,7 @@ impl PrunedKind {
 /// [`PruneOptions::progress`](crate::prune::PruneOptions::progress). Clones show the same run. Use
 /// one for each run at a time.
 #[derive(Clone, Debug, Default)]
+#[doc(hidden)]
 pub struct PruneProgress {
     report: Arc<Mutex<PruneReport>>,
 }

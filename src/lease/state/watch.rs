@@ -204,9 +204,7 @@ impl LeaseWatch {
     }
 }
 
-/// # For the command and the bindings
-///
-/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+/// # For supervisors
 impl LeaseWatch {
     /// Whether a lease is renewed in its ticket instead of the lock's record, as that of a reader
     /// or a permit among more than four holders is. Of several leases, one is

@@ -20,6 +20,7 @@ const MISSING_VALUES: [&str; 6] = ["None", "undefined", "null", "NaN", "[object"
 ///
 /// # Errors
 /// [`InvalidName`](ErrorKind::InvalidName): the key has one of the words.
+#[doc(hidden)]
 pub fn check_key(key: &str, more_words: &[&str]) -> Result<()> {
     let Some(word) = MISSING_VALUES.iter().chain(more_words).find(|word| has_word(key, word))
     else {

@@ -55,6 +55,7 @@ use crate::schedule::Schedule;
 /// Without them, it would take a read of every record in the store to find such jobs. A marker is a key
 /// of its own, and counts while it has a result. The folder is not in `.leaselock/`, where a lifecycle
 /// rule may delete old objects.
+#[doc(hidden)]
 pub const JOBS_FOLDER: &str = "=jobs/";
 
 /// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
@@ -399,7 +400,7 @@ impl Once {
     }
 
     /// Accepts a key with a word such as `null` or `None`, as in `migrations/7-not-null`. By
-    /// default such a key is [refused](check_key), because it was probably made from a missing
+    /// default such a key is refused, because it was probably made from a missing
     /// value, and unrelated requests would share its result.
     ///
     /// # Examples
@@ -422,7 +423,7 @@ impl Once {
     }
 
     /// Whether work with a schedule puts itself on the list of [`status`](crate::Store::status), which
-    /// is the default. That costs a read of its [marker](JOBS_FOLDER) in each call whose period has no
+    /// is the default. That costs a read of its marker in each call whose period has no
     /// success yet, and two writes at its first use. Turn it off if each of your customers has a key.
     #[cfg(feature = "schedule")]
     #[must_use = "it returns the changed value"]

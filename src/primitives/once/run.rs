@@ -167,9 +167,8 @@ impl Run {
     }
 }
 
-/// # For the command and the bindings
-///
-/// The command `leaselock` and the packages for other languages need these. Other programs rarely do.
+/// For the command and the packages for other languages.
+#[doc(hidden)]
 impl Run {
     /// As [`finish`](Self::finish), for programs that encode results themselves or report a lost
     /// lease.

@@ -73,6 +73,7 @@ pub(super) struct Success {
 #[derive(Debug)]
 #[must_use = "the success may not be on record"]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Recording {
     /// As from [`Run::finish`](super::Run::finish). The success is in the record after `Ok`, and
     /// after [`ResultMissing`](ErrorKind::ResultMissing).

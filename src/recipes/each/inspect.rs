@@ -25,9 +25,8 @@ use crate::recipes::json::rfc3339_or_null;
 pub struct BatchInfo {
     /// The name of the batch.
     pub prefix: String,
-    /// What its first call has recorded.
-    #[serde(flatten)]
-    pub plan: Plan,
+    /// The number of different items in the list of its first call. Later lists may have others.
+    pub first_list_length: usize,
     /// The number of items that have a valid success, whichever list they came from.
     pub succeeded: usize,
     /// The items that are running, sorted by item. That of a dead worker is among them until its lease
@@ -47,7 +46,7 @@ pub struct BatchInfo {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct RunningItem {
-    /// The item, as in [`Part::Item`].
+    /// The item. A long one is cut, and ends with `…`.
     pub item: String,
     /// The worker, with its host.
     pub owner: Owner,
@@ -99,7 +98,15 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     interrupted.sort_by(|a, b| a.item.cmp(&b.item));
     running.sort_by(|a, b| a.item.cmp(&b.item));
     let changed_at = changed_at.or(own_record.last_modified);
-    Ok(Some(BatchInfo { prefix, plan, succeeded, running, failures, interrupted, changed_at }))
+    Ok(Some(BatchInfo {
+        prefix,
+        first_list_length: plan.first_list_length,
+        succeeded,
+        running,
+        failures,
+        interrupted,
+        changed_at,
+    }))
 }
 
 /// Whether the last attempt was interrupted. A run that is still in the record is a later one, and has crashed.

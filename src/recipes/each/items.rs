@@ -18,6 +18,7 @@ type Digest = [u8; 12];
 ///
 /// It never changes, so processes that are forked after it was made share its memory.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct Items(Arc<List>);
 
 struct List {

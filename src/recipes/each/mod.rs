@@ -314,6 +314,7 @@ impl Each {
     ///
     /// # Errors
     /// As [`start`](Self::start), also if `count` is 0.
+    #[doc(hidden)]
     pub fn start_many(
         &self,
         items: impl IntoIterator<Item = impl Into<String>>,
@@ -340,6 +341,7 @@ impl Each {
     ///
     /// # Errors
     /// As [`start`](Self::start).
+    #[doc(hidden)]
     pub fn start_in(&self, items: &Items, team: Option<Box<dyn Team>>) -> Result<Batch> {
         self.validate(items)?;
         Ok(Batch::new(self.settings.clone(), items.clone(), team))
@@ -353,6 +355,7 @@ impl Each {
     ///
     /// # Cancel safety
     /// Cancel safe.
+    #[doc(hidden)]
     pub async fn pending<'a>(&self, items: &'a Items) -> Result<Vec<&'a str>> {
         self.validate(items)?;
         let pending = inspect::pending(&self.settings, items).await?;
@@ -365,7 +368,8 @@ impl Each {
     /// read.
     ///
     /// # Errors
-    /// As [`plan`](Self::plan). The unreadable record of an item is only a [`Failure`].
+    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord), or an
+    /// error of the store. The unreadable record of an item is only a [`Failure`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -381,6 +385,7 @@ impl Each {
     ///
     /// # Cancel safety
     /// Cancel safe.
+    #[doc(hidden)]
     pub async fn plan(&self) -> Result<Option<Plan>> {
         Plan::of(&BatchRecord::new(&self.settings).read().await?)
     }

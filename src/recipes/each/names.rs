@@ -15,6 +15,7 @@ pub(crate) const NEW_PREFIX_HINT: &str =
 /// What a name stands for, if it belongs to a batch: see [`Part::of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Part {
     /// The record of the batch itself, which has its [`Plan`](super::Plan).
     Batch,

@@ -18,6 +18,7 @@ use crate::recipes::readable::inspect_readable;
 /// What the first call of a batch has recorded about it. It never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Plan {
     /// The number of different items in the list of that call. Later lists may have others.
     pub first_list_length: usize,

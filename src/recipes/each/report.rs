@@ -84,6 +84,7 @@ impl Report {
     }
 
     /// The report of two workers with the same list, both of which have ended.
+    #[doc(hidden)]
     pub fn merge(self, other: Self) -> Self {
         let ran_here = self.ran_here + other.ran_here;
         // One worker may have seen a later attempt at an item than the other.
@@ -135,7 +136,7 @@ impl Report {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Failure {
-    /// The item, as it was in the list. Where no list is at hand, a long one is [cut](super::Part::Item).
+    /// The item, as it was in the list. Where no list is at hand, a long one is cut.
     pub item: String,
     /// Its key, for [`Store::once`](crate::Store::once).
     pub key: String,
@@ -161,6 +162,7 @@ impl fmt::Display for Failure {
 
 /// An item as messages and tables show it: one of more than 150 characters keeps its first 80, and
 /// ends with `…`. An item that holds a hundred file names would otherwise fill the screen.
+#[doc(hidden)]
 pub fn shorten(item: &str) -> String {
     if item.chars().count() <= 150 {
         return item.to_owned();

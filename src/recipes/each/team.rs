@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 /// fails on their host, and to find out which item has killed them all.
 /// [`Each::start_many`](super::Each::start_many) makes one for workers in this process. Implement it
 /// for workers that are processes of their own. A worker drops it when it ends.
+#[doc(hidden)]
 pub trait Team: Send + Sync {
     /// How many workers the team had at its start.
     fn size(&self) -> usize;

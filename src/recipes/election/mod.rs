@@ -144,6 +144,7 @@ impl Election {
     /// [`health`](Self::health) does not know of its terms.
     ///
     /// Set the options on the election. [`Lock::options`] would replace those that make it a candidate.
+    #[doc(hidden)]
     pub fn to_lock(&self) -> Lock {
         // A hand-off writes nothing, so observers would miss the new term. And a standby may wait for
         // months in any order, so it only polls, and saves the renewals of a ticket.
@@ -157,7 +158,7 @@ impl Election {
         self.lock.clone().options(options)
     }
 
-    /// Campaigns until elected. Once the store [has answered](Store::has_answered), the campaign
+    /// Campaigns until elected. Once the store has answered, the campaign
     /// outlasts an outage of any length, and logs a warning every 30 to 45 s of it.
     ///
     /// # Errors
@@ -490,14 +491,17 @@ impl Leadership {
         *self.stopping.borrow()
     }
 
-    /// Completes when [`is_stopping`](Self::is_stopping) is true. Use it to cut short a wait between
-    /// two pieces of work.
+    /// Completes when [`is_stopping`](Self::is_stopping) is true, or this leadership is dropped. Use it
+    /// to cut short a wait between two pieces of work.
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn stopping(&self) {
-        // It cannot fail, because we have the sender.
-        let _ = self.stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut stopping = self.stopping.subscribe();
+        async move {
+            // It fails if the leadership was dropped, after which its work has to stop too.
+            let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
+        }
     }
 
     /// Asks the work to stop once `stop` has completed. It never returns, because the work goes on.

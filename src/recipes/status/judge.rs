@@ -1,4 +1,4 @@
-//! Makes a [`Verdict`] of a record. It performs no I/O.
+//! Makes a [`JobStatus`] of a record. It performs no I/O.
 //!
 //! A success is dated by the store's clock. By that of its host, one that is a year ahead would keep
 //! the job in good health for a year.
@@ -14,7 +14,7 @@ use leaselock::inspect::{
 use leaselock::{Error, ErrorKind, Result};
 
 use crate::recipes::status::periods::{Periods, latest_schedule};
-use crate::recipes::status::verdict::{Health, Verdict};
+use crate::recipes::status::verdict::{Health, JobStatus};
 
 /// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
 /// whole seconds, and lag by a few.
@@ -37,18 +37,18 @@ enum Activity<'a> {
 }
 
 /// The verdict on a name that has no record.
-pub(super) fn absent(name: &str, within: Option<Duration>) -> Verdict {
-    Verdict {
+pub(super) fn absent(name: &str, within: Option<Duration>) -> JobStatus {
+    JobStatus {
         name: name.to_owned(),
         why: Some("has never started".to_owned()),
         within: within.unwrap_or_default(),
-        ..Verdict::default()
+        ..JobStatus::default()
     }
 }
 
 /// The verdict on a job that cannot be judged because of `error`.
-pub(super) fn unreadable(name: &str, error: &Error) -> Verdict {
-    Verdict {
+pub(super) fn unreadable(name: &str, error: &Error) -> JobStatus {
+    JobStatus {
         health: Health::Unreadable,
         state: LockState::Unreadable,
         why: Some(error.message().to_owned()),
@@ -58,7 +58,7 @@ pub(super) fn unreadable(name: &str, error: &Error) -> Verdict {
 
 /// Judges a job by the age of its last success alone, so that it may be tried often, and fail now and
 /// then.
-pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> Verdict {
+pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> JobStatus {
     let mut verdict = facts(info, now);
     verdict.within = within;
     verdict.is_ok = verdict.age.is_some_and(|age| age <= within);
@@ -89,9 +89,9 @@ pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> Verd
 }
 
 /// Judges a scheduled job by the schedule in its record.
-pub(super) fn by_schedule(info: &LockInfo, grace: Option<Duration>, now: SystemTime) -> Verdict {
+pub(super) fn by_schedule(info: &LockInfo, grace: Option<Duration>, now: SystemTime) -> JobStatus {
     let Some(recorded) = &info.period else {
-        return Verdict {
+        return JobStatus {
             health: Health::Late,
             why: Some("its period was forgotten, and no host has started it since".to_owned()),
             ..facts(info, now)
@@ -105,7 +105,7 @@ fn by_periods(
     recorded: &PeriodInfo,
     grace: Option<Duration>,
     now: SystemTime,
-) -> Result<Verdict> {
+) -> Result<JobStatus> {
     // Its callers refuse to run, and the success in the record would count until that time.
     if between(now, recorded.start) > MAX_LEAD {
         let message = "its period lies in the future; correct the clocks, and `forget` the key \
@@ -174,7 +174,7 @@ pub(super) fn open_failure(info: &LockInfo) -> Option<&PastHolder> {
 }
 
 /// The parts of a verdict that are only read off the record.
-fn facts(info: &LockInfo, now: SystemTime) -> Verdict {
+fn facts(info: &LockInfo, now: SystemTime) -> JobStatus {
     let success = info.history.iter().rfind(|hold| {
         let is_success = info.kind.is_some_and(|kind| hold.ended.is_success_of(kind));
         is_success && !is_forgotten(info, hold)
@@ -182,7 +182,7 @@ fn facts(info: &LockInfo, now: SystemTime) -> Verdict {
     // A store without dates leaves us with the host's, which some platform may be unable to show.
     let succeeded_at = success.map(|hold| hold.ended_at().min(now).max(UNIX_EPOCH));
 
-    Verdict {
+    JobStatus {
         name: info.name.clone(),
         kind: info.kind,
         state: info.state,
@@ -194,7 +194,7 @@ fn facts(info: &LockInfo, now: SystemTime) -> Verdict {
         history: info.history.clone(),
         holders: info.holders.clone(),
         warning: success.and_then(describe_wrong_clock),
-        ..Verdict::default()
+        ..JobStatus::default()
     }
 }
 

@@ -2,7 +2,7 @@
 //! the feature `schedule`.
 //!
 //! A store may have millions of payments and items, so we never list its keys. The calls of a scheduled
-//! job write a marker into [one folder](crate::once::JOBS_FOLDER). We list only that, and judge each job
+//! job write a marker into the folder `=jobs/`. We list only that, and judge each job
 //! from its one record.
 
 mod judge;
@@ -22,7 +22,7 @@ use crate::recipes::each::Each;
 use crate::recipes::output::Output;
 use crate::recipes::readable::inspect_readable;
 pub use crate::recipes::status::verdict::{
-    Health, Overview, PeriodOutcome, PeriodVerdict, Verdict,
+    Health, JobStatus, Overview, PeriodOutcome, PeriodVerdict,
 };
 
 /// How many jobs are read at a time.
@@ -31,20 +31,20 @@ const CONCURRENT_JOBS: usize = 64;
 /// A question about jobs. Make one with [`Store::status`](crate::Store::status).
 #[derive(Clone)]
 #[must_use = "`read` asks the question"]
-pub struct Status {
+pub struct StatusQuery {
     store: Store,
     names: Vec<String>,
     grace: Option<Duration>,
     succeeded_within: Option<Duration>,
 }
 
-impl fmt::Debug for Status {
+impl fmt::Debug for StatusQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Status").field("names", &self.names).finish_non_exhaustive()
+        f.debug_struct("StatusQuery").field("names", &self.names).finish_non_exhaustive()
     }
 }
 
-impl Status {
+impl StatusQuery {
     pub(crate) fn new(store: Store) -> Self {
         Self { store, names: Vec::new(), grace: None, succeeded_within: None }
     }
@@ -150,7 +150,7 @@ impl Status {
     }
 
     /// The verdict on the lock or key that has this name, if there is one.
-    async fn judge_named(&self, name: &str) -> Result<Option<Verdict>> {
+    async fn judge_named(&self, name: &str) -> Result<Option<JobStatus>> {
         let (info, now) = self.read_record(name).await?;
         if info.state == LockState::Absent {
             return Ok(None);
@@ -159,7 +159,7 @@ impl Status {
         Ok(Some(self.with_output(verdict, &info).await))
     }
 
-    async fn judge_named_record(&self, info: &LockInfo, now: SystemTime) -> Result<Verdict> {
+    async fn judge_named_record(&self, info: &LockInfo, now: SystemTime) -> Result<JobStatus> {
         if let Some(within) = self.succeeded_within {
             return Ok(judge::by_age(info, within, now));
         }
@@ -174,7 +174,7 @@ impl Status {
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
 
-    async fn judge_folder(&self, folder: &str) -> Result<Vec<Verdict>> {
+    async fn judge_folder(&self, folder: &str) -> Result<Vec<JobStatus>> {
         let markers = self.store.listing(marker_of(folder)).names();
         let names = markers.map_ok(|marker| marker.name[JOBS_FOLDER.len()..].to_owned());
         let found: Vec<_> = names.try_collect().await?;
@@ -189,7 +189,7 @@ impl Status {
     }
 
     /// `None` if the job is retired.
-    async fn judge_listed(&self, name: &str) -> Result<Option<Verdict>> {
+    async fn judge_listed(&self, name: &str) -> Result<Option<JobStatus>> {
         if !is_marked(&self.store, name).await? {
             return Ok(None);
         }
@@ -216,7 +216,7 @@ impl Status {
 
     /// Adds the output of a failure after which the job has not succeeded. If that cannot be read, the
     /// verdict is still worth having.
-    async fn with_output(&self, mut verdict: Verdict, info: &LockInfo) -> Verdict {
+    async fn with_output(&self, mut verdict: JobStatus, info: &LockInfo) -> JobStatus {
         if let Some(failure) = judge::open_failure(info) {
             let output = Output::new(self.store.clone(), info.name.clone());
             verdict.output = output.read(failure.token).await.ok().flatten();
@@ -237,7 +237,7 @@ pub(crate) async fn retire(store: &Store, name: &str) -> Result<()> {
 }
 
 /// Makes a verdict of an unreadable record, which must not hide how the other jobs are doing.
-fn or_unreadable(name: &str, outcome: Result<Option<Verdict>>) -> Result<Option<Verdict>> {
+fn or_unreadable(name: &str, outcome: Result<Option<JobStatus>>) -> Result<Option<JobStatus>> {
     match outcome {
         Err(error) if error.kind() == ErrorKind::UnreadableRecord => {
             Ok(Some(judge::unreadable(name, &error)))
@@ -247,7 +247,7 @@ fn or_unreadable(name: &str, outcome: Result<Option<Verdict>>) -> Result<Option<
 }
 
 /// The lower it is, the more a job matters to the reader.
-fn rank(job: &Verdict) -> u8 {
+fn rank(job: &JobStatus) -> u8 {
     match (job.is_ok, job.health) {
         (false, _) => 0,
         (true, Health::Running | Health::Paused) => 1,

@@ -1,4 +1,4 @@
-//! The answer of [`Status::read`](super::Status::read), as plain data.
+//! The answer of [`StatusQuery::read`](super::StatusQuery::read), as plain data.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -19,13 +19,13 @@ pub struct Overview {
     pub is_ok: bool,
     /// First the jobs that need attention, then those that are running or paused, and then the rest.
     /// Each of these is sorted by name.
-    pub jobs: Vec<Verdict>,
+    pub jobs: Vec<JobStatus>,
 }
 
 /// How one job is doing.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
-pub struct Verdict {
+pub struct JobStatus {
     /// The name of the lock or key.
     pub name: String,
     /// Whether it needs no attention.
@@ -36,7 +36,7 @@ pub struct Verdict {
     /// The reason for people, such as `exit 1 on web-3`. A job that is fine has one only if a recent
     /// run went wrong. It quotes texts of the record, which may have control characters.
     pub why: Option<String>,
-    /// The [output](crate::output) of the failure after which it has not succeeded, if that was kept.
+    /// The output of the failure after which it has not succeeded, if that was kept.
     pub output: Option<String>,
     /// The kind of the record that was judged; `None` if there is no readable one.
     pub kind: Option<Kind>,

@@ -1,5 +1,5 @@
 //! The report of [`Store::diagnose`](crate::Store::diagnose): whether a store can hold locks, step
-//! by step, and which [features](Feature) work on it.
+//! by step.
 
 // The steps themselves are in the crate `leaselock-check`, which can check any `Subject`. This file
 // makes our transport such a subject, so that the check meets the store exactly as locks will: with
@@ -11,8 +11,10 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
+#[doc(hidden)]
+pub use leaselock_check::Dialect;
+pub use leaselock_check::Verdict;
 use leaselock_check::{self as check, Answer, Check, Depth, Object, Subject};
-pub use leaselock_check::{Dialect, Verdict};
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutOptions, UpdateVersion};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -21,6 +23,7 @@ use serde::ser::{Serialize, SerializeStruct, Serializer};
 use crate::storage::backend::Backend;
 use crate::storage::check::cache;
 use crate::storage::check::features;
+#[doc(hidden)]
 pub use crate::storage::check::features::{Feature, Status, Support};
 use crate::storage::check::leftovers;
 use crate::storage::check::providers;
@@ -41,9 +44,11 @@ pub struct Diagnosis {
     /// The result of each step, in order.
     pub findings: Vec<Finding>,
     /// The store's properties, as far as the steps have shown them.
+    #[doc(hidden)]
     pub dialect: Dialect,
     /// Whether each feature works, and what to change if not.
     /// [`diagnose_together`](crate::Store::diagnose_together) only judges plain locks.
+    #[doc(hidden)]
     pub features: Vec<Support>,
 }
 
@@ -53,13 +58,14 @@ impl Diagnosis {
     }
 
     /// Whether the store can hold plain locks: no step failed, and none was unclear. Rare faults may
-    /// stay undetected. Other features may not work all the same: see [`obstacle`](Self::obstacle).
+    /// stay undetected. Other features may not work all the same, which `leaselock doctor` tells.
     pub fn is_fit(&self) -> bool {
         !self.findings.iter().any(Finding::speaks_against)
     }
 
     /// A feature that jobs may need, and that is not known to work. One that fails comes before one
     /// that is unclear. Pruning does not count, because jobs should have no right to delete records.
+    #[doc(hidden)]
     pub fn obstacle(&self) -> Option<&Support> {
         let first = |status| {
             let mut features = self.features.iter();

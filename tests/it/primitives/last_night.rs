@@ -7,7 +7,7 @@ use leaselock::Store;
 use leaselock::clock::Clock as _;
 use leaselock::inspect::{EndReason, Kind, LockState};
 use leaselock::once::Forget;
-use leaselock::status::{Health, Verdict};
+use leaselock::status::{Health, JobStatus};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::on_every_store;
@@ -32,11 +32,11 @@ async fn run(store: &Store, name: &str, failure: Option<&str>) {
     guard.release().await.expect("releases");
 }
 
-async fn check(store: &Store, name: &str) -> Verdict {
+async fn check(store: &Store, name: &str) -> JobStatus {
     check_within(store, name, 26 * HOUR).await.expect("reads")
 }
 
-async fn check_within(store: &Store, name: &str, age: Duration) -> leaselock::Result<Verdict> {
+async fn check_within(store: &Store, name: &str, age: Duration) -> leaselock::Result<JobStatus> {
     Ok(store.status().of([name]).succeeded_within(age).read().await?.jobs.remove(0))
 }
 

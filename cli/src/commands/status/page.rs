@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leaselock::inspect::{EndReason, Kind, LockState};
-use leaselock::status::{Overview, Verdict};
+use leaselock::status::{JobStatus, Overview};
 
 use crate::commands::status::table;
 use crate::output::format;
@@ -64,7 +64,7 @@ Times are in UTC. The bar of a run that died ends where another host noticed tha
     )
 }
 
-fn row(job: &Verdict) -> String {
+fn row(job: &JobStatus) -> String {
     let [name, state, strip, age, why] = table::cells(job).map(|cell| escape(&cell));
     let class = if job.is_ok { "fine" } else { "attention" };
     let output = job.output.as_deref().map(|text| format!("<pre>{}</pre>", end_of(text)));
@@ -81,7 +81,7 @@ fn end_of(output: &str) -> String {
     lines.join("\n")
 }
 
-fn timeline(jobs: &[Verdict], now: SystemTime) -> String {
+fn timeline(jobs: &[JobStatus], now: SystemTime) -> String {
     let lanes: Vec<_> = jobs.iter().map(|job| bars_by_host(job, now)).collect();
     let window = Window::around(&lanes, now);
 
@@ -111,7 +111,7 @@ fn lane(name: &str, host: &str, track: &str) -> String {
     )
 }
 
-fn bars_by_host(job: &Verdict, now: SystemTime) -> BTreeMap<String, Vec<Bar>> {
+fn bars_by_host(job: &JobStatus, now: SystemTime) -> BTreeMap<String, Vec<Bar>> {
     let mut hosts: BTreeMap<String, Vec<Bar>> = BTreeMap::new();
     let kind = job.kind.unwrap_or(Kind::Lock);
 

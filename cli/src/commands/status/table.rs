@@ -1,6 +1,6 @@
 //! The table of `status`.
 
-use leaselock::status::{PeriodOutcome, Verdict};
+use leaselock::status::{JobStatus, PeriodOutcome};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::output::format::{self, Table};
@@ -13,7 +13,7 @@ const OUTPUT_LINES: usize = 3;
 const QUOTE: &str = "    | ";
 
 /// The table of the `shown` jobs, of `total` that were judged.
-pub(super) fn render(shown: &[&Verdict], total: usize) -> String {
+pub(super) fn render(shown: &[&JobStatus], total: usize) -> String {
     let mut rows = vec![HEADING.map(str::to_owned)];
     rows.extend(shown.iter().map(|job| cells(job)));
 
@@ -36,7 +36,7 @@ pub(super) fn render(shown: &[&Verdict], total: usize) -> String {
 }
 
 /// The cells of a job below the [`HEADING`].
-pub(super) fn cells(job: &Verdict) -> [String; 5] {
+pub(super) fn cells(job: &JobStatus) -> [String; 5] {
     let age = job.age.map_or("-".to_owned(), |age| format!("{} ago", format::duration(age)));
     [job.name.clone(), job.health.to_string(), strip(job), age, job.why.clone().unwrap_or_default()]
 }
@@ -52,7 +52,7 @@ pub(super) fn tally(needing_attention: usize, total: usize) -> String {
 }
 
 /// A sign for each of the latest periods.
-fn strip(job: &Verdict) -> String {
+fn strip(job: &JobStatus) -> String {
     if job.periods.is_empty() {
         return "-".to_owned();
     }
@@ -70,7 +70,7 @@ fn sign(outcome: PeriodOutcome) -> char {
 
 /// The cause of a failure is often at the end of a line, so we wrap long ones and cut none. Unlike a name,
 /// this text may be split anywhere.
-fn end_of_output(job: &Verdict) -> Vec<String> {
+fn end_of_output(job: &JobStatus) -> Vec<String> {
     let width = format::stdout_width();
     let mut lines = Vec::new();
     for text in last_lines(job.output.as_deref().unwrap_or_default()) {

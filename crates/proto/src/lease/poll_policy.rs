@@ -71,6 +71,7 @@ impl PollPolicy {
 
     /// The shortest and the longest pause.
     #[must_use]
+    #[doc(hidden)]
     pub const fn bounds(self) -> (Duration, Duration) {
         (self.shortest, self.longest)
     }

@@ -209,6 +209,7 @@ impl EndReason {
 
     /// Whether a hold of this `kind` has succeeded if it has ended so: `Finished` for work that runs
     /// once, and `Released` for all others.
+    #[doc(hidden)]
     pub fn is_success_of(&self, kind: Kind) -> bool {
         *self == if kind == Kind::Once { Self::Finished } else { Self::Released }
     }
@@ -318,6 +319,7 @@ impl PastHolder {
 
     /// Whether this hold says how the job of a record of this `kind` is doing. Every hold does, except
     /// the plain hold of a key: that is no attempt at the work, however it ends.
+    #[doc(hidden)]
     pub fn counts_for(&self, kind: Kind) -> bool {
         counts_for(kind, self.is_run)
     }

@@ -145,8 +145,8 @@ impl ClockReading {
     /// The time from `earlier` to this moment, by the clock that moved further.
     ///
     /// Either clock alone can show too little, which would let a holder trust its lease for too
-    /// long. The monotonic clock may stand still while a virtual machine is frozen (hazard H7), and
-    /// the wall clock may be set back (hazard H8). A clock that shows too much only ends a lease
+    /// long. The monotonic clock may stand still while a virtual machine is frozen, and
+    /// the wall clock may be set back. A clock that shows too much only ends a lease
     /// early.
     pub fn since(self, earlier: Self) -> Duration {
         self.boot.since(earlier.boot).max(self.wall.since(earlier.wall))

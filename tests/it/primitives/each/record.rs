@@ -24,7 +24,7 @@ async fn count_is_true_for_any_mixture_of_lists() {
     }
 
     let batch = fleet.inspect().await;
-    assert_eq!((batch.plan.first_list_length, batch.succeeded), (8, 8));
+    assert_eq!((batch.first_list_length, batch.succeeded), (8, 8));
     assert_eq!(failed_items(&batch), ["f0005: &str", "f0007: &str"]);
 }
 

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use leaselock::ErrorKind;
 use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::schedule::Schedule;
-use leaselock::status::{Health, Overview, PeriodOutcome, Status, Verdict};
+use leaselock::status::{Health, JobStatus, Overview, PeriodOutcome, Status};
 use leaselock_test_support::bucket::{Fate, Line, Verb};
 use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
@@ -36,7 +36,7 @@ async fn overview(world: &World) -> Overview {
     new_process(world).await.store.status().read().await.expect("reads")
 }
 
-async fn verdict(world: &World) -> Verdict {
+async fn verdict(world: &World) -> JobStatus {
     let [job] = overview(world).await.jobs.try_into().expect("there is one job");
     job
 }

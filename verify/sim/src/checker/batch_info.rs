@@ -43,7 +43,9 @@ impl Checker {
         if self.batch.disturbed >= began {
             return;
         }
-        if info.map(|info| info.plan) != self.batch.plan {
+        if info.map(|info| info.first_list_length)
+            != self.batch.plan.map(|plan| plan.first_list_length)
+        {
             self.violate(now, PROMISE, || format!("the plan of {info:?}"));
         }
         let Some(info) = info else { return };
