@@ -4,6 +4,9 @@
 
 use std::collections::HashMap;
 
+// The two have the same interface. We take the one that TLS needs anyway.
+#[cfg(not(feature = "ring"))]
+use aws_lc_rs::{digest, hmac};
 use bytes::Bytes;
 use object_store::ClientOptions;
 use object_store::client::HttpClient;
@@ -11,6 +14,7 @@ use proto::types::error::with_causes;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::time::Timestamp;
 use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
+#[cfg(feature = "ring")]
 use ring::{digest, hmac};
 
 use crate::runtime::variables::Variables;
@@ -155,7 +159,7 @@ impl CryptoProvider for System {
     }
 }
 
-/// Turns a digest of `ring` into the array that `reqsign` expects. Each algorithm has a fixed
+/// Turns a digest into the array that `reqsign` expects. Each algorithm has a fixed
 /// length, so the error is merely defensive.
 fn to_array<const N: usize>(digest: &[u8]) -> reqsign_core::Result<[u8; N]> {
     let failed = |_| reqsign_core::Error::unexpected("a digest has an unexpected length");
