@@ -66,6 +66,13 @@ fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
     if let Some(error) = cause.downcast_ref::<io::Error>() {
         return explain_io_error(error);
     }
+    if let Some(object_store::Error::NotImplemented { implementer, .. }) = cause.downcast_ref()
+        && implementer.starts_with("LocalFileSystem")
+    {
+        let hint = "open the directory by its URL instead, such as file:///var/lib/locks";
+        let message = "the store cannot write conditionally, because it is a LocalFileSystem";
+        return Some(Error::new(ErrorKind::UnfitStore, message).with_hint(hint));
+    }
     // Our own errors can pass through `object_store`, such as the one for missing credentials. One
     // that has a hint is its own explanation. One without would only end the search before a deeper
     // cause that we can explain.

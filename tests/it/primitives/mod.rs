@@ -31,6 +31,7 @@ mod polling;
 mod prune;
 mod queue_rwlock_semaphore;
 mod quorum;
+mod tables_page;
 mod testing;
 mod testing_page;
 mod testing_paused;
