@@ -13,6 +13,7 @@ mod dead_if;
 mod detached;
 mod each;
 mod election;
+mod errors_page;
 mod fencing;
 mod handoff;
 mod holder_knowledge;
