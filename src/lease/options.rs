@@ -254,7 +254,7 @@ mod tests {
     fn refusal(change: impl FnOnce(&mut LockOptions)) -> String {
         let error = check(change).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-        error.to_string()
+        error.message().to_owned()
     }
 
     #[test]

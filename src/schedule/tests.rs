@@ -333,7 +333,7 @@ fn bad_expressions_are_refused_with_the_reason() {
     ] {
         let error = Schedule::parse(text, None).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-        assert!(error.to_string().contains(reason), "{error}");
+        assert!(error.message().contains(reason), "{error}");
         assert!(error.hint().is_some(), "{error}");
     }
 }
@@ -455,7 +455,7 @@ fn expression_without_a_certain_translation_gets_none() {
 fn only_zones_on_which_hosts_agree_are_accepted() {
     for zone in ["", "Berlin", "CEST", "+02:00", "localtime", "Etc/Unknown", "/etc/localtime"] {
         let error = Schedule::parse("@daily", Some(zone)).unwrap_err();
-        assert_eq!(error.to_string(), format!("{zone:?} is not a known time zone"));
+        assert_eq!(error.message(), format!("{zone:?} is not a known time zone"));
     }
 }
 

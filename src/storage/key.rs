@@ -437,7 +437,7 @@ mod tests {
             for kind in [Kind::Lock, Kind::Once] {
                 let error = key_of(kind, &Path::default(), name).unwrap_err();
                 assert_eq!(error.kind(), ErrorKind::InvalidName);
-                assert!(error.to_string().contains(reason), "{name:?}: {error}");
+                assert!(error.message().contains(reason), "{name:?}: {error}");
             }
         }
     }

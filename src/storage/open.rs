@@ -438,7 +438,7 @@ mod tests {
     fn directory_is_refused_on_windows() {
         let error = url("file:///C:/locks", OpenOptions::default()).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidUrl);
-        assert!(error.to_string().contains("on Windows"), "{error}");
+        assert!(error.message().contains("on Windows"), "{error}");
     }
 
     #[test]
@@ -465,6 +465,6 @@ mod tests {
     #[test]
     fn unknown_option_is_refused() {
         let error = url("memory:///?colour=red", OpenOptions::default()).unwrap_err();
-        assert_eq!(error.to_string(), "memory:// has no options: remove \"colour\"");
+        assert_eq!(error.message(), "memory:// has no options: remove \"colour\"");
     }
 }

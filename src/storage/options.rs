@@ -133,6 +133,6 @@ mod tests {
             options.take_max_requests(Some(descriptors)).map(|()| options.max_in_flight())
         };
         assert_eq!(take(1024).unwrap(), 300);
-        assert!(take(256).unwrap_err().to_string().contains("may only have 256"));
+        assert!(take(256).unwrap_err().message().contains("may only have 256"));
     }
 }

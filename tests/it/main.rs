@@ -18,3 +18,4 @@ mod network;
 mod primitives;
 mod process;
 mod stores;
+mod work;

@@ -1,12 +1,11 @@
 //! How soon a waiter learns that its turn has come, and what it pays for that.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use leaselock::clock::Clock;
 use leaselock::once::Outcome;
-use leaselock::{LockGuard, ReleaseOutcome, Store};
+use leaselock::{Error, LockGuard, ReleaseOutcome, Store};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::timing::ms;
 use leaselock_test_support::users::gap_after_hold;
@@ -46,14 +45,14 @@ async fn duplicate_of_once_has_the_result_soon_after_the_work() {
             let work = async |_: &LockGuard| {
                 world.clock.pass(ms(100) * tenths).await;
                 ended = world.clock.now();
-                Ok::<_, Infallible>(tenths)
+                Ok::<_, Error>(tenths)
             };
             assert!(matches!(first.once(&key).run(work).await, Ok(Outcome::Ran(_))));
             ended
         };
         let repeating = async {
             world.clock.pass(ms(100)).await;
-            let outcome = second.once(&key).run(async |_| Ok::<u32, Infallible>(0)).await;
+            let outcome = second.once(&key).run(async |_| Ok::<u32, Error>(0)).await;
             assert!(matches!(outcome, Ok(Outcome::AlreadyDone(result)) if result == tenths));
             world.clock.now()
         };

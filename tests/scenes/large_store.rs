@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::Store;
 use leaselock::prune::PruneOptions;
 use leaselock::schedule::Schedule;
+use leaselock::{Error, Store};
 use leaselock_test_support::bucket::Verb;
 use leaselock_test_support::timing::ms;
 use leaselock_test_support::world::{World, one_way_to_a_cloud};
@@ -29,7 +29,7 @@ fn new_world() -> World {
 /// Makes one payment, and writes copies of its record to `objects` until there are `count`.
 async fn add_payments(world: &World, objects: &dyn ObjectStore, count: u32) {
     let once = world.process().await.once("pay/0").retention(DAY);
-    drop(once.run(async |_| Ok::<_, ()>(1)).await.expect("pays"));
+    drop(once.run(async |_| Ok::<_, Error>(1)).await.expect("pays"));
     let record = world.raw.get(&"pay/0.lock".into()).await.expect("exists");
     let body = record.bytes().await.expect("reads");
     for number in 1..count {
@@ -55,7 +55,7 @@ async fn status_costs_the_same_beside_a_million_keys() {
     for number in 0..10 {
         let job = store
             .once_per(format!("job-{number}"), Schedule::parse("@hourly", None).expect("is valid"));
-        drop(job.run(async |_| Ok::<_, ()>(())).await.expect("runs"));
+        drop(job.run(async |_| Ok::<_, Error>(())).await.expect("runs"));
     }
     let (in_small_store, _) = requests_and_time_of_status(&world, &store).await;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
-use leaselock::Store;
+use leaselock::{Error, Store};
 use leaselock_test_support::bucket::{Bucket, Fate};
 use leaselock_test_support::proxy::draw;
 use leaselock_test_support::timing::ms;
@@ -34,7 +34,7 @@ fn stall_at_random(connection: &Bucket, seed: u64) {
 /// Pays under a new key, and returns how long that took.
 async fn pay(world: &World, store: &Store, key: usize) -> Duration {
     let once = store.once(key.to_string());
-    let (paid, took) = world.clock.timed(once.run(async |_| Ok::<_, ()>(1))).await;
+    let (paid, took) = world.clock.timed(once.run(async |_| Ok::<_, Error>(1))).await;
     assert!(matches!(paid, Ok(leaselock::once::Outcome::Ran(1))), "{paid:?}");
     took
 }
@@ -48,7 +48,7 @@ async fn stalls_hardly_slow_payments_down() {
     for (is_each_process_new, limit) in [(false, ms(360)), (true, ms(600))] {
         let world = new_world();
         let warm = world.process().await;
-        warm.lock("warm-up").with(async |_| ()).await.expect("is free");
+        warm.lock("warm-up").with(async |_| Ok::<_, Error>(())).await.expect("is free");
         world.bucket.reset();
         stall_at_random(&world.bucket, 1);
 

@@ -394,7 +394,7 @@ impl Process<'_> {
         };
         let work = async |_: &LockGuard| {
             payment.await;
-            Ok::<_, ()>(1)
+            Ok::<_, leaselock::Error>(1)
         };
         self.world.count_call(store.once(key).run(work).await);
     }

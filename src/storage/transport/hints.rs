@@ -310,7 +310,7 @@ mod tests {
             let cause =
                 explain(&object_store::Error::Generic { store: "a directory", source }).unwrap();
             assert_eq!(cause.kind(), kind);
-            assert!(cause.to_string().contains(message), "{cause:?}");
+            assert!(cause.message().contains(message), "{cause:?}");
         }
         let source = Box::new(io::Error::from_raw_os_error(11));
         assert!(explain(&object_store::Error::Generic { store: "a directory", source }).is_none());
@@ -340,14 +340,14 @@ mod tests {
         let error =
             no_connection(&format!("tcp open error: {}", io::Error::from_raw_os_error(24)), true);
         let limit = platform::max_open_files().unwrap();
-        assert!(error.to_string().ends_with(&format!("may have {limit}")), "{error}");
+        assert!(error.message().ends_with(&format!("may have {limit}")), "{error}");
         assert!(error.hint().unwrap().contains("ulimit -n"));
     }
 
     #[test]
     fn refusal_of_plain_http_names_the_address_but_no_password() {
         let error = plain_http("http://me:secret@store.example:9000");
-        assert!(error.to_string().contains("to http://store.example:9000 is"), "{error}");
+        assert!(error.message().contains("to http://store.example:9000 is"), "{error}");
     }
 
     #[test]

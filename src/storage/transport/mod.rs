@@ -1000,7 +1000,7 @@ mod tests {
             let error = transport.delete(&Path::from("x"), USUAL_REQUEST).await.unwrap_err();
 
             assert_eq!(error.kind(), kind, "{error:?}");
-            assert!(error.to_string().contains(message), "{error:?}");
+            assert!(error.message().contains(message), "{error:?}");
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use leaselock::once::{Outcome, Start};
-use leaselock::{ErrorKind, LossReason, ReleaseOutcome, Store, StoreBuilder};
+use leaselock::{Error, ErrorKind, LossReason, ReleaseOutcome, Store, StoreBuilder};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually;
@@ -147,8 +147,9 @@ async fn fenced_write_survives_every_fault(proxied: &ProxiedStore) {
         put.unwrap_or_else(|error| panic!("put: {context}: {error:?}"));
         claimed.put("12").await.expect("continues from its own write");
         fail_next_write();
-        let update =
-            objects.update(path.clone(), |old| Some([old.expect("is there"), &b"3"[..]].concat()));
+        let update = objects.update(path.clone(), |old| {
+            Ok::<_, Error>(Some([old.expect("is there"), &b"3"[..]].concat()))
+        });
         update.await.unwrap_or_else(|error| panic!("update: {context}: {error:?}"));
         let read = observer.read(path.clone()).await.expect("reads").expect("is there");
         assert_eq!(read.bytes(), "123", "{context}: each write counts once");
@@ -174,7 +175,7 @@ async fn once_result_survives_every_fault_of_its_write(proxied: &ProxiedStore) {
         proxied.proxy.on_put(1, fault);
         run.finish(&number).await.unwrap_or_else(|error| panic!("{context}: {error:?}"));
         proxied.proxy.pass();
-        let again = observer.once(&key).try_run(async |_| Ok::<_, ()>(number + 1)).await;
+        let again = observer.once(&key).try_run(async |_| Ok::<_, Error>(number + 1)).await;
         let recorded = matches!(again, Ok(Outcome::AlreadyDone(result)) if result == number);
         assert!(recorded, "{context}: {again:?}");
     }
@@ -192,7 +193,13 @@ async fn exclusion_holds_under_random_faults(proxied: &ProxiedStore) {
 
     // If the very first object that a process reads has no ETag, it rightly takes the store for one
     // that never sends any, and gives up. So each racer reads a record before the faults begin.
-    proxied.observer().await.lock("earlier").with(async |_| ()).await.expect("acquires");
+    proxied
+        .observer()
+        .await
+        .lock("earlier")
+        .with(async |_| Ok::<_, Error>(()))
+        .await
+        .expect("acquires");
     let mut stores = Vec::new();
     for _ in 0..racers {
         let store = proxied.open().await;
@@ -362,7 +369,7 @@ async fn missing_record_that_minio_lists_is_not_created_again() {
         });
         let error = proxied.open().await.lock(name).try_acquire().await.expect_err("is unclear");
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
-        assert!(format!("{error:#}").contains("lists this object"), "{error:#}");
+        assert!(error.without_hint().contains("lists this object"), "{error:#}");
     }
     // A user may not be allowed to list.
     proxied.proxy.plan(|request| match request.query.contains("list-type") {
@@ -432,7 +439,7 @@ async fn store_that_ignores_conditions_is_refused_before_any_write() {
     let store = Store::builder(url).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("unfit");
     assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
-    assert!(error.to_string().contains("If-None-Match"), "{error}");
+    assert!(error.message().contains("If-None-Match"), "{error}");
     let info = test_store.open().await.lock("x").inspect().await.expect("reads");
     assert_eq!(info.state, leaselock::inspect::LockState::Absent, "no lock was written");
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use leaselock::Store;
+use leaselock::{Error, Store};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, HEDGE_HEADER};
@@ -38,7 +38,13 @@ async fn lease_survives_the_silent_death_of_all_connections(test_store: &TestSto
 }
 
 async fn read_whose_body_was_cut_is_repeated(test_store: &TestStore) {
-    test_store.open().await.lock("x").with(async |_| ()).await.expect("creates the record");
+    test_store
+        .open()
+        .await
+        .lock("x")
+        .with(async |_| Ok::<_, Error>(()))
+        .await
+        .expect("creates the record");
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     // A request is only repeated within its first second, which on this clock never ends.
     let store = Store::builder(url).clock(Arc::new(ManualClock::new()));

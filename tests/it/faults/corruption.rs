@@ -107,8 +107,8 @@ async fn ticket_of_a_newer_version_is_replaced_only_by_force(test_store: TestSto
     let without_force = writer.break_lease(Break::expecting(broken.token())).await.map(drop);
     for error in [attempt.expect_err("is unreadable"), without_force.expect_err("needs force")] {
         assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-        assert!(error.to_string().contains(&key), "{error}");
-        assert!(error.to_string().contains("forced break of \"a\""), "{error}");
+        assert!(error.message().contains(&key), "{error}");
+        assert!(error.message().contains("forced break of \"a\""), "{error}");
     }
     assert_eq!(test_store.get(&key).await, NEWER, "it is unchanged");
     let done = writer.break_lease(Break::force()).await.expect("repairs");

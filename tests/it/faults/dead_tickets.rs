@@ -428,7 +428,7 @@ async fn holder_ends_its_own_entry_if_the_break_has_only_reached_its_ticket() {
     let guard = world.clock.within(15 * SECOND, next.acquire()).await.expect("acquires");
     assert_eq!(guard.previous().expect("was held").ended, EndReason::Broken);
     assert!(is_broken(&hung) && other.is_held());
-    assert!(error.to_string().contains("holders may have been stopped"), "{error}");
+    assert!(error.message().contains("holders may have been stopped"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,11 @@
 //! Work that has finished is recorded: after its lease, through outages, and beside waiters.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::FutureExt;
 use leaselock::inspect::LockState;
 use leaselock::once::{Forget, Once, Outcome, Start};
-use leaselock::{Break, ErrorKind, LockOptions};
+use leaselock::{Break, Error, ErrorKind, LockOptions};
 use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::world::World;
 use tokio::task::JoinHandle;
@@ -43,20 +42,20 @@ async fn fail_to_record(world: &World, once: &Once) {
 }
 
 /// What a caller gets whose own work would return 2.
-async fn call(once: &Once) -> Outcome<u32, Infallible> {
+async fn call(once: &Once) -> Outcome<u32> {
     duplicate(once).await.expect("no panic")
 }
 
 /// A duplicate of the request, whose work would return 2.
-fn duplicate(once: &Once) -> JoinHandle<Outcome<u32, Infallible>> {
+fn duplicate(once: &Once) -> JoinHandle<Outcome<u32>> {
     let once = once.clone();
-    tokio::spawn(
-        async move { once.run_timeout(60 * MINUTE, async |_: &_| Ok(2)).await.expect("runs") },
-    )
+    tokio::spawn(async move {
+        once.run_timeout(60 * MINUTE, async |_: &_| Ok::<_, Error>(2)).await.expect("runs")
+    })
 }
 
 #[track_caller]
-fn assert_not_repeated(outcome: &Outcome<u32, Infallible>) {
+fn assert_not_repeated(outcome: &Outcome<u32>) {
     assert!(matches!(outcome, Outcome::AlreadyDone(1)), "{outcome:?}");
 }
 

@@ -1,5 +1,6 @@
 //! Guards after a sleep or an outage.
 
+use std::cell::Cell;
 use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::task::Poll;
@@ -9,7 +10,7 @@ use futures::FutureExt;
 use futures::future::{join, select};
 use leaselock::clock::Clock;
 use leaselock::election::Leadership;
-use leaselock::{ErrorKind, LeasePhase, Lock, LockGuard, Store};
+use leaselock::{Error, ErrorKind, LeasePhase, Lock, LockGuard, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::loss::is_held_after_pause;
@@ -142,16 +143,23 @@ async fn work_gets_no_step_after_a_suspend_that_no_timer_has_noticed() {
     let (lock, election) = (store.lock("with"), store.election("leader"));
     let steps: [AtomicU32; 6] = Default::default();
     // The candidate is elected again after its loss, and may work in that term.
-    let mut work = Some(counted(&steps[4]));
-    let first_term = async |_: &Leadership| match work.take() {
-        Some(work) => work.await,
-        None => pending().await,
+    let work = Cell::new(Some(counted(&steps[4])));
+    let first_term = async |_: &Leadership| {
+        match work.take() {
+            Some(work) => work.await,
+            None => pending().await,
+        }
+        Ok::<_, Error>(())
+    };
+    let under_lock = async |_: &_| {
+        counted(&steps[3]).await;
+        Ok::<_, Error>(())
     };
     let mut runs = [
         alone.run(counted(&steps[0])).map(drop).boxed_local(),
         under.run(counted(&steps[1])).map(drop).boxed_local(),
         several.run(counted(&steps[2])).map(drop).boxed_local(),
-        lock.with(async |_| counted(&steps[3]).await).map(drop).boxed_local(),
+        lock.with(under_lock).map(drop).boxed_local(),
         election.lead(first_term).map(drop).boxed_local(),
         select(selected.lost().boxed(), counted(&steps[5])).map(drop).boxed_local(),
     ];

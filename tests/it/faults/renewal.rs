@@ -740,7 +740,7 @@ async fn release_waits_until_the_store_is_back() {
     // The renewal cannot have been applied. The library does not retry it for its caller.
     let error = guard.renew().await.expect_err("no server listens");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(error.to_string().contains("no connection"), "{error}");
+    assert!(error.message().contains("no connection"), "{error}");
     let releasing = tokio::spawn(guard.release());
     eventually("the release has begun", || watch.status().phase == LeasePhase::Released).await;
     let _serving = port.serve();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use leaselock::clock::{BootTime, Clock};
 use leaselock::prune::PruneOptions;
-use leaselock::{ErrorKind, Store};
+use leaselock::{Error, ErrorKind, Store};
 use leaselock_test_support::bucket::{Fate, Verb};
 use leaselock_test_support::world::World;
 use object_store::ObjectStore;
@@ -139,7 +139,9 @@ async fn waiter_that_gives_up_at_once_leaves_no_ticket() {
 async fn prune_deletes_old_records_and_its_own_scratch_objects() {
     let strict = StrictStore::new();
     let store = strict.process().await;
-    strict.run(async { store.lock("x").with(async |_| ()).await.expect("acquires") }).await;
+    strict
+        .run(async { store.lock("x").with(async |_| Ok::<_, Error>(())).await.expect("acquires") })
+        .await;
     strict.world.clock.pass(2 * HOUR).await;
 
     let work = async {
@@ -166,7 +168,7 @@ async fn races_whose_deletes_never_get_through_pass_no_store_for_pruning() {
 
     let error = store.prune("", &PruneOptions::new()).await.expect_err("fails");
 
-    assert!(format!("{error:#}").contains("had a clear outcome"), "{error:#}");
+    assert!(error.without_hint().contains("had a clear outcome"), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,7 +177,9 @@ async fn store_passes_its_check_and_keeps_no_scratch_objects() {
     let builder = strict.world.builder().check_preconditions(true);
     let store = builder.open().await.expect("opens");
 
-    strict.run(async { store.lock("x").with(async |_| ()).await.expect("acquires") }).await;
+    strict
+        .run(async { store.lock("x").with(async |_| Ok::<_, Error>(())).await.expect("acquires") })
+        .await;
 
     assert_eq!(strict.keys().await, ["x.lock"]);
 }

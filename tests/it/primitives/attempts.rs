@@ -5,12 +5,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use leaselock::inspect::{EndReason, LockState};
 use leaselock::once::{Forget, Once, Outcome, Run, Start};
-use leaselock::{Break, ErrorKind, LockOptions};
+use leaselock::{Break, Error, ErrorKind, LockOptions};
 use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::world::World;
 
 use crate::primitives::once::start_run;
+use crate::work::failed;
 
 const TTL: Duration = Duration::from_secs(6);
 const SECOND: Duration = Duration::from_secs(1);
@@ -70,12 +71,12 @@ async fn failures_crashes_and_breaks_count_and_each_run_learns_of_the_last() {
 
     let error = refusal(&world, &once).await;
     assert_eq!(error.kind(), ErrorKind::GaveUp);
-    assert!(error.to_string().contains("4 attempts went wrong (the last: interrupted"), "{error}");
+    assert!(error.message().contains("4 attempts went wrong (the last: interrupted"), "{error}");
     let info = error.lock_info().expect("has the record");
     assert_eq!((info.state, info.attempts), (LockState::Failed, 4));
 
     let outcome =
-        once.clone().max_attempts(5).run(async |guard| Ok::<_, ()>(guard.attempt())).await;
+        once.clone().max_attempts(5).run(async |guard| Ok::<_, Error>(guard.attempt())).await;
     assert!(matches!(outcome, Ok(Outcome::Ran(5))), "{outcome:?}");
     assert!(matches!(once.start().await, Ok(Start::Done(_))));
     assert_eq!(once.inspect().await.expect("reads").attempts, 0);
@@ -154,7 +155,7 @@ async fn unrecorded_success_is_recorded_although_its_key_was_given_up() {
     let refused = world.clock.passing(other.start()).await.expect_err("is given up");
     assert_eq!(refused.kind(), ErrorKind::GaveUp);
 
-    let again = world.clock.passing(once.run(async |_| Ok::<_, ()>(2))).await;
+    let again = world.clock.passing(once.run(async |_| Ok::<_, Error>(2))).await;
 
     assert!(matches!(again, Ok(Outcome::AlreadyDone(1))), "{again:?}");
 }
@@ -198,7 +199,7 @@ async fn waiter_begins_only_after_the_pause_that_follows_a_failure() {
     world.clock.pass(50 * SECOND).await;
     let error = refusal(&world, &new_once(&world).await.retry_after(MINUTE)).await;
     assert_eq!(error.kind(), ErrorKind::Busy);
-    assert!(error.to_string().contains("may be tried again in 10 s"), "{error}");
+    assert!(error.message().contains("may be tried again in 10 s"), "{error}");
     assert!(error.lock_info().expect("has the record").retry_in.is_some());
     world.clock.pass(9 * SECOND).await;
     assert!(!waiter.is_finished());
@@ -302,7 +303,7 @@ async fn grant_that_nobody_has_received_is_no_attempt() {
     let running = start(&world, &observer).await;
 
     // The call waits for the key. The library then acquires it, but nobody polls the call again.
-    let mut call = Box::pin(once.run(async |_| Err::<(), _>("must not begin")));
+    let mut call = Box::pin(once.run(async |_| failed::<()>("must not begin")));
     for _ in 0..10 {
         assert!(futures::poll!(&mut call).is_pending());
         run_ready_tasks().await;

@@ -145,7 +145,7 @@ async fn unreachable_store_is_unavailable() {
     let store = leaselock::open(url).await.expect("opens");
     let error = store.lock("x").try_acquire().await.expect_err("no server listens");
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
-    assert!(error.to_string().contains("no connection"), "{error:?}");
+    assert!(error.message().contains("no connection"), "{error:?}");
 }
 
 #[tokio::test]
@@ -158,7 +158,7 @@ async fn plain_http_without_permission_is_refused_at_once() {
     ] {
         let error = leaselock::open(url).await.expect_err("is refused");
         assert_eq!(error.kind(), ErrorKind::InvalidUrl, "{error:?}");
-        let (text, hint) = (error.to_string(), error.hint().unwrap_or_default());
+        let (text, hint) = (error.message(), error.hint().unwrap_or_default());
         assert!(text.contains("127.0.0.1:1") && hint.contains("allow_http"), "{text}: {hint}");
     }
 }
@@ -324,7 +324,7 @@ async fn h49_names_that_look_like_others_are_refused() {
                 ];
                 for error in errors.map(|error| error.expect(&name)) {
                     assert_eq!(error.kind(), ErrorKind::InvalidName);
-                    assert!(error.to_string().contains(fault), "{error}");
+                    assert!(error.message().contains(fault), "{error}");
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leaselock::once::Outcome;
-use leaselock::{Break, ErrorKind, LossReason, ReleaseOutcome, Store, block_on};
+use leaselock::{Break, Error, ErrorKind, LossReason, ReleaseOutcome, Store, block_on};
 use leaselock_test_support::loss::loss_of;
 use leaselock_test_support::timing::FAST_RENEWAL;
 
@@ -64,7 +64,7 @@ fn check_returns_the_reason_of_the_loss() {
     let reason = block_on(guard.lost());
     let error = guard.check().expect_err("is broken");
     assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(error.to_string().contains(&reason.to_string()), "{error}");
+    assert!(error.message().contains(&reason.to_string()), "{error}");
     assert_eq!(loss_of(block_on(guard.release())), reason);
 }
 
@@ -83,7 +83,7 @@ fn once_accepts_blocking_work() {
     let store = directory.open();
     let work = async |_: &leaselock::LockGuard| {
         let guard = block_on(store.lock("inner").acquire()).expect("acquires within the work");
-        Ok::<_, ()>(block_on(guard.release()).expect("releases") == ReleaseOutcome::Released)
+        Ok::<_, Error>(block_on(guard.release()).expect("releases") == ReleaseOutcome::Released)
     };
     let ran = block_on(store.once("x").run(work)).expect("runs");
     assert!(matches!(ran, Outcome::Ran(true)), "{ran:?}");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leaselock::clock::Clock as _;
 use leaselock::once::Outcome;
-use leaselock::{ReleaseOutcome, Store};
+use leaselock::{Error, ReleaseOutcome, Store};
 use leaselock_test_support::bucket::{Bucket, Counts};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
@@ -13,6 +13,7 @@ use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 
 use crate::crowd::under_one_ticket;
+use crate::work::{failed, failure_of};
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -57,18 +58,17 @@ async fn once_costs_one_read_and_two_writes_and_its_result_one_read() {
     let clock = ManualClock::new();
     let objects = Bucket::in_memory().ignoring(".leaselock");
     let first = process(&objects, &clock).await.once("x").ttl(TTL);
-    let failed = first.run(async |_| Err::<u32, _>("fails")).await.expect("runs");
-    assert!(matches!(failed, Outcome::Failed("fails")));
+    assert_eq!(failure_of(first.run(async |_| failed::<u32>("fails")).await), "fails");
     assert_eq!(objects.counts(), counts(1, 1, 1), "a first run that fails");
     objects.reset();
-    let ran = process(&objects, &clock).await.once("x").run(async |_| Ok::<_, ()>(7)).await;
+    let ran = process(&objects, &clock).await.once("x").run(async |_| Ok::<_, Error>(7)).await;
     assert!(matches!(ran, Ok(Outcome::Ran(7))));
     assert_eq!(objects.counts(), counts(1, 0, 2), "a run");
     // After 11 s, the first process no longer trusts its cached record.
     clock.advance(Duration::from_secs(11));
     for once in [first, process(&objects, &clock).await.once("x")] {
         objects.reset();
-        let done = once.run(async |_| Ok::<_, ()>(8)).await;
+        let done = once.run(async |_| Ok::<_, Error>(8)).await;
         assert!(matches!(done, Ok(Outcome::AlreadyDone(7))));
         assert_eq!(objects.counts(), counts(1, 0, 0), "already done");
         objects.reset();
@@ -77,7 +77,7 @@ async fn once_costs_one_read_and_two_writes_and_its_result_one_read() {
     }
     objects.reset();
     let fresh = process(&objects, &clock).await.once("y");
-    assert!(matches!(fresh.run(async |_| Ok::<_, ()>(1)).await, Ok(Outcome::Ran(1))));
+    assert!(matches!(fresh.run(async |_| Ok::<_, Error>(1)).await, Ok(Outcome::Ran(1))));
     assert_eq!(objects.counts(), counts(1, 1, 1), "a first run");
 }
 
@@ -241,10 +241,10 @@ async fn check_http_requests(backend: Backend) {
     assert_eq!(methods(&proxy), ["GET"], "a refused attempt");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     methods(&proxy);
-    let ran = open().await.once("y").run(async |_| Ok::<_, ()>(7)).await;
+    let ran = open().await.once("y").run(async |_| Ok::<_, Error>(7)).await;
     assert!(matches!(ran, Ok(Outcome::Ran(7))));
     assert_eq!(methods(&proxy), [vec!["GET"; reads], vec!["PUT"; 2]].concat(), "a run");
-    let done = open().await.once("y").run(async |_| Ok::<_, ()>(8)).await;
+    let done = open().await.once("y").run(async |_| Ok::<_, Error>(8)).await;
     assert!(matches!(done, Ok(Outcome::AlreadyDone(7))));
     assert_eq!(methods(&proxy), ["GET"], "already done");
 }

@@ -10,6 +10,8 @@ use leaselock::{Error, ErrorKind, Payload, Store};
 use leaselock_test_support::clock::run_ready_tasks;
 use leaselock_test_support::world::World;
 
+use crate::work::{failed, failure_of};
+
 const SECOND: Duration = Duration::from_secs(1);
 
 async fn start(store: &Store, key: &str) -> Run {
@@ -82,7 +84,7 @@ async fn observer_sees_each_change_of_the_holders_but_no_renewal() {
 async fn last_seen_has_what_an_acquisition_has_read_and_sends_nothing() {
     let world = World::manual();
     let earlier = world.process().await.lock("x").payload(payload("7"));
-    earlier.with(async |_| ()).await.expect("is free");
+    earlier.with(async |_| Ok::<_, Error>(())).await.expect("is free");
     let store = world.process().await;
     assert!(store.last_seen("x").is_none() && store.last_seen("/invalid").is_none());
 
@@ -110,9 +112,9 @@ async fn only_the_work_of_a_holder_is_held_by_the_caller() {
 async fn run_records_how_its_work_has_ended() {
     let store = World::manual().process().await;
 
-    let failed = start(&store, "x").await.with(async |_| Err::<u32, _>("no")).await;
-    assert!(matches!(failed, Ok(Outcome::Failed("no"))));
-    let ran = start(&store, "x").await.with(async |guard| Ok::<_, ()>(guard.attempt())).await;
+    let first = start(&store, "x").await.with(async |_| failed::<u32>("no")).await;
+    assert_eq!(failure_of(first), "no");
+    let ran = start(&store, "x").await.with(async |guard| Ok::<_, Error>(guard.attempt())).await;
     assert!(matches!(ran, Ok(Outcome::Ran(2))));
 
     assert_eq!(store.once("x").inspect().await.expect("reads").state, LockState::Done);
@@ -137,7 +139,7 @@ async fn plain_hold_of_a_key_is_no_run_and_does_not_count_for_it() {
 async fn listed_etag_shows_a_write_within_the_same_moment() {
     let store = World::manual().process().await;
     let listed_after_a_hold = async || -> ListedName {
-        store.lock("x").with(async |_| ()).await.expect("is free");
+        store.lock("x").with(async |_| Ok::<_, Error>(())).await.expect("is free");
         store.listing("").names().try_next().await.expect("lists").expect("has a record")
     };
 

@@ -16,7 +16,7 @@ fn assert_names_the_holder<G: Debug>(attempt: Result<G, Error>) {
     let error = attempt.expect_err("`?` must not go on without the lock");
     assert_eq!(error.kind(), ErrorKind::Busy);
     assert_eq!(error.holder().expect("has one").owner.label, "first");
-    assert!(error.to_string().contains("by first on "), "{error}");
+    assert!(error.message().contains("by first on "), "{error}");
 }
 
 #[tokio::test]

@@ -73,7 +73,7 @@ async fn force_released_lease_cannot_be_resumed(test_store: TestStore) {
         lock.release_detached(detached.holder).await.expect_err("is broken"),
     ] {
         assert_eq!(error.kind(), ErrorKind::Lost);
-        assert!(error.to_string().contains("broken by ops: stuck"), "{error}");
+        assert!(error.message().contains("broken by ops: stuck"), "{error}");
     }
 }
 
@@ -176,7 +176,7 @@ async fn resume_after_a_takeover_fails_and_changes_nothing() {
     let before = world.record("x");
     let error = resume_error(&world, detached.holder).await;
     assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(error.to_string().contains(&next.token().to_string()), "{error}");
+    assert!(error.message().contains(&next.token().to_string()), "{error}");
     let error =
         new_lock(&world).await.release_detached(detached.holder).await.expect_err("is lost");
     assert_eq!(error.kind(), ErrorKind::Lost);
@@ -193,10 +193,10 @@ async fn released_lease_cannot_be_resumed_and_a_second_release_succeeds() {
     }
     let error = resume_error(&world, detached.holder).await;
     assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(error.to_string().contains("released"), "{error}");
+    assert!(error.message().contains("released"), "{error}");
     world.raw.delete(&"x.lock".into()).await.expect("is there");
     let error = resume_error(&world, detached.holder).await;
-    assert!(error.to_string().contains("deleted"), "{error}");
+    assert!(error.message().contains("deleted"), "{error}");
     assert_eq!(error.kind(), ErrorKind::Lost);
 }
 
@@ -369,7 +369,7 @@ async fn shared_lease_is_released_instead_of_detached() {
     let holder = guard.id();
     let error = guard.detach().await.expect_err("is shared");
     assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-    assert!(error.to_string().contains("auto_renew(false)"), "{error}");
+    assert!(error.message().contains("auto_renew(false)"), "{error}");
     eventually("the lease is released", || world.record("x").entry(holder).is_none()).await;
 }
 
@@ -388,7 +388,7 @@ async fn lease_under_a_ticket_is_neither_resumed_nor_released_by_its_id() {
         new_lock(&world).await.release_detached(guard.id()).await.expect_err("is under a ticket"),
     ] {
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-        assert!(error.to_string().contains("ticket"), "{error}");
+        assert!(error.message().contains("ticket"), "{error}");
     }
     assert!(guard.is_held());
     guard.renew().await.expect("is unchanged");
@@ -402,7 +402,7 @@ async fn resume_refuses_another_ttl_and_sets_the_payload() {
     let error =
         lock.clone().ttl(2 * TTL).resume(detached.holder).await.map(drop).expect_err("differs");
     assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-    assert!(error.to_string().contains("30s") && error.to_string().contains("60s"), "{error}");
+    assert!(error.message().contains("30s") && error.message().contains("60s"), "{error}");
     assert_eq!(renewals_of(&world, detached.holder), Some(0));
     let payload = Payload::from_json_str("{\"step\": 2}").expect("is JSON");
     let resuming = lock.ttl(TTL).payload(payload.clone());
@@ -415,7 +415,7 @@ async fn resume_refuses_another_ttl_and_sets_the_payload() {
 async fn resume_refuses_another_kind_of_record() {
     let world = new_world();
     let store = world.process().await;
-    store.rwlock("x").reader().with(async |_| ()).await.expect("is free");
+    store.rwlock("x").reader().with(async |_| Ok::<_, Error>(())).await.expect("is free");
     let holder = HolderId::from_random(1);
     let lock = new_lock(&world).await;
     for error in [

@@ -2,8 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
-use std::sync::Arc;
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
@@ -11,7 +12,7 @@ use leaselock::clock::Clock;
 use leaselock::election::{CandidateHealth, Election, Leader, Leadership};
 use leaselock::inspect::LockState;
 use leaselock::{
-    Break, ErrorKind, FencingToken, LockOptions, LossReason, Payload, ReleaseOutcome, Result,
+    Break, Error, ErrorKind, FencingToken, LockOptions, LossReason, Payload, ReleaseOutcome, Result,
 };
 use leaselock_test_support::bucket::FailKind;
 use leaselock_test_support::busy::BusyResult;
@@ -97,6 +98,7 @@ async fn one_candidate_leads_at_a_time_and_terms_rise(test_store: TestStore) {
                     tokio::task::yield_now().await;
                     assert!(leadership.is_leader() && !leadership.guard().remaining().is_zero());
                     drop(inside);
+                    Ok::<_, Error>(())
                 };
                 election.lead(work).await.expect("leads");
             }
@@ -212,7 +214,7 @@ async fn work_is_dropped_after_a_loss_and_starts_again(test_store: TestStore) {
                     let _set_on_drop = SetOnDrop(Arc::clone(&dropped));
                     std::future::pending::<()>().await;
                 }
-                leadership.term()
+                Ok::<_, Error>(leadership.term())
             };
             election.lead(work).await
         }
@@ -231,16 +233,16 @@ async fn work_is_dropped_after_a_loss_and_starts_again(test_store: TestStore) {
 
 async fn finished_work_resigns_and_returns_its_output(test_store: TestStore) {
     let election = election(&test_store).await;
-    let mut runs = 0;
+    let runs = AtomicU32::new(0);
     let output = election
         .lead(async |leadership| {
-            runs += 1;
+            runs.fetch_add(1, Ordering::SeqCst);
             assert_eq!(election.health(), CandidateHealth::Leading { term: leadership.term() });
             assert_eq!(state(&election).await, LockState::Held);
-            "done"
+            Ok::<_, Error>("done")
         })
         .await;
-    assert_eq!((output.expect("leads"), runs), ("done", 1));
+    assert_eq!((output.expect("leads"), runs.into_inner()), ("done", 1));
     assert_eq!(state(&election).await, LockState::Free);
     assert_eq!(election.health(), CandidateHealth::Following);
 }
@@ -260,7 +262,7 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
             let work = async move |_: &Leadership| {
                 leads.store(true, Ordering::SeqCst);
                 let _set_on_drop = SetOnDrop(Arc::clone(&dropped));
-                std::future::pending::<()>().await;
+                std::future::pending::<Result<()>>().await
             };
             election.lead(work).await
         }
@@ -271,7 +273,9 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
     let following = tokio::spawn({
         let (election, follower_runs) = (follower.election("x"), Arc::clone(&follower_runs));
         async move {
-            let work = async move |_: &Leadership| follower_runs.fetch_add(1, Ordering::SeqCst);
+            let work = async move |_: &Leadership| {
+                Ok::<_, Error>(follower_runs.fetch_add(1, Ordering::SeqCst))
+            };
             election.lead(work).await
         }
     });
@@ -312,7 +316,7 @@ async fn election_uses_the_lock_of_its_name(test_store: TestStore) {
     test_store.put("x.lock", b"nonsense").await;
     let error = election.leader().await.expect_err("is corrupt");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-    let error = election.lead(async |_| ()).await.expect_err("is corrupt");
+    let error = election.lead(async |_| Ok::<_, Error>(())).await.expect_err("is corrupt");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
 }
 
@@ -408,16 +412,18 @@ async fn leader_that_cannot_renew_is_unhealthy_until_its_guard_is_dropped() {
 async fn output_of_work_that_outlived_its_leadership_is_discarded() {
     let world = new_world();
     let election = new_candidate(&world).await;
-    let mut terms = Vec::new();
+    let terms = Mutex::new(Vec::new());
     let work = async |leadership: &Leadership| {
+        let mut terms = terms.lock().unwrap();
         terms.push(leadership.term());
         if terms.len() == 1 {
             // The work blocks its thread until the lease has expired.
             world.clock.advance(SECOND * 30);
         }
-        terms.len()
+        Ok::<_, Error>(terms.len())
     };
     assert_eq!(world.clock.passing(election.lead(work)).await.expect("leads"), 2);
+    let terms = terms.into_inner().unwrap();
     assert!(terms[0] < terms[1]);
 }
 
@@ -428,7 +434,7 @@ async fn output_is_returned_even_if_the_resignation_fails() {
         let election = new_candidate(&world).await;
         let work = async |_: &Leadership| {
             world.bucket.fail_next_puts(u64::MAX, kind);
-            7
+            Ok::<_, Error>(7)
         };
         let output = world.clock.passing(election.lead(work)).await;
         assert_eq!(output.expect("leads"), 7);
@@ -458,7 +464,7 @@ impl Service {
                 clock.sleep_until(clock.now().boot.plus(SECOND * 20)).await;
                 finished += 1;
             }
-            finished
+            Ok(finished)
         };
         let task = tokio::spawn(async move { election.lead_until(stopped, work).await });
         world.clock.pass(SECOND).await;
@@ -521,25 +527,27 @@ async fn stopped_leader_returns_only_when_it_has_resigned() {
     let election = new_candidate(&world).await;
     world.bucket.answer_after(&world.clock, SECOND / 2);
     let (stop, stopped) = oneshot::channel();
-    let mut stop = Some(stop);
-    let mut stopped_at = None;
+    let stop = Cell::new(Some(stop));
+    let stopped_at = Cell::new(None);
     let work = async |leadership: &Leadership| {
         stop.take().expect("has one term").send(()).expect("listens");
         leadership.stopping().await;
-        stopped_at = Some(world.clock.now().boot);
+        stopped_at.set(Some(world.clock.now().boot));
+        Ok::<_, Error>(())
     };
 
     let output = world.clock.passing(election.lead_until(stopped, work)).await;
 
     assert_eq!(output.expect("leads"), Some(()));
-    assert!(world.clock.now().boot.since(stopped_at.expect("was asked")) >= SECOND / 2);
+    assert!(world.clock.now().boot.since(stopped_at.get().expect("was asked")) >= SECOND / 2);
     assert_eq!(world.clock.passing(state(&election)).await, LockState::Free);
 }
 
 #[tokio::test]
 async fn candidate_that_is_stopped_while_it_is_elected_undoes_that_before_it_returns() {
     let world = new_world();
-    new_candidate(&world).await.lead(async |_| ()).await.expect("creates the record");
+    let work = async |_: &Leadership| Ok::<_, Error>(());
+    new_candidate(&world).await.lead(work).await.expect("creates the record");
     let election = new_candidate(&world).await;
     world.clock.passing(state(&election)).await;
     let (written, mut is_written) = mpsc::unbounded_channel();
@@ -549,7 +557,7 @@ async fn candidate_that_is_stopped_while_it_is_elected_undoes_that_before_it_ret
     world.bucket.answer_after(&world.clock, SECOND / 4);
     world.bucket.reset();
 
-    let output = world.clock.passing(election.lead_until(is_written.recv(), async |_| ())).await;
+    let output = world.clock.passing(election.lead_until(is_written.recv(), work)).await;
 
     assert_eq!(output.expect("stops"), None);
     assert_eq!(world.bucket.counts().writes(), 2, "it has entered the record, and left it");
@@ -561,7 +569,7 @@ async fn candidate_that_is_stopped_beforehand_sends_nothing() {
     let world = new_world();
     let election = new_candidate(&world).await;
 
-    let output = election.lead_until(async {}, async |_| ()).await;
+    let output = election.lead_until(async {}, async |_| Ok::<_, Error>(())).await;
 
     assert_eq!(output.expect("stops"), None);
     assert_eq!(world.bucket.counts().total(), 0);
@@ -587,7 +595,7 @@ async fn campaign_outlasts_an_outage_of_any_length() {
         let world = new_world();
         let leading = new_candidate(&world).await.campaign().await.expect("is elected");
         let candidate = new_candidate(&world).await;
-        let lead = candidate.lead(async |leadership| leadership.term());
+        let lead = candidate.lead(async |leadership| Ok::<_, Error>(leadership.term()));
         let mut lead = std::pin::pin!(lead);
         assert!((&mut lead).now_or_never().is_none());
         world.clock.pass(SECOND * 5).await;
@@ -669,7 +677,7 @@ async fn invalid_names_and_options_are_refused_by_every_call() {
     assert_eq!(bad.campaign().await.expect_err("bad").kind(), ErrorKind::InvalidName);
     assert_eq!(bad.try_campaign().await.expect_err("bad").kind(), ErrorKind::InvalidName);
     assert_eq!(bad.leader().await.expect_err("bad").kind(), ErrorKind::InvalidName);
-    let error = bad.lead(async |_| ()).await.expect_err("bad");
+    let error = bad.lead(async |_| Ok::<_, Error>(())).await.expect_err("bad");
     assert_eq!(error.kind(), ErrorKind::InvalidName);
     let reported: Vec<_> = bad.observe().collect().await;
     assert_eq!(reported.len(), 1);
@@ -680,7 +688,7 @@ async fn invalid_names_and_options_are_refused_by_every_call() {
         store.election("x").owner("o".repeat(129)),
         store.election("x").note("n".repeat(1025)),
     ] {
-        let error = bad.lead(async |_| ()).await.expect_err("bad");
+        let error = bad.lead(async |_| Ok::<_, Error>(())).await.expect_err("bad");
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         assert_eq!(state(&bad).await, LockState::Absent);
     }

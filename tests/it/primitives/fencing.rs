@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leaselock::fencing::{Claimed, Fence, Objects};
-use leaselock::{ErrorKind, FencingToken, LockGuard, ReleaseOutcome, Store};
+use leaselock::{Error, ErrorKind, FencingToken, LockGuard, ReleaseOutcome, Store};
 use leaselock_test_support::bucket::{Bucket, Counts, FailKind};
 use leaselock_test_support::clock::eventually;
 use leaselock_test_support::emulators::Backend;
@@ -14,6 +14,8 @@ use leaselock_test_support::test_store::TestStore;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{Attribute, Attributes, ObjectStore, ObjectStoreExt, PutOptions};
+
+use crate::work::{failed, failure_of};
 
 on_every_store!(
     later_claim_fences_out_earlier_holders,
@@ -82,7 +84,7 @@ async fn no_fence_makes_a_file_that_its_readers_refuse(test_store: TestStore) {
             Ok(()) => assert_eq!(test_store.get(&new).await, *file),
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::InvalidOptions, "{error}");
-                assert!(error.to_string().contains("put_new"), "{error}");
+                assert!(error.message().contains("put_new"), "{error}");
             }
         }
         assert_eq!(test_store.get(&old).await, *file, "a claim has changed the file");
@@ -128,7 +130,7 @@ async fn absent_object_can_be_claimed(test_store: TestStore) {
 async fn equal_content_does_not_admit_a_fenced_writer(test_store: TestStore) {
     let store = test_store.open().await;
     let (objects, path) = (store.objects(), Path::from("same"));
-    objects.update(path.clone(), |_| Some("same")).await.expect("creates it");
+    objects.update(path.clone(), |_| Ok::<_, Error>(Some("same"))).await.expect("creates it");
     let (_, mut paused) = claim_and_pause(&store, &objects, &path).await;
     let guard = store.lock("writers").acquire().await.expect("acquires");
     let mut claimed = guard.fence(&objects).claim(path.clone()).await.expect("claims");
@@ -218,7 +220,7 @@ async fn concurrent_updates_lose_no_increment(test_store: TestStore) {
             for _ in 0..rounds {
                 let count = |old: Option<&Bytes>| {
                     let old = old.map_or(0, |old| text(old).parse::<u32>().expect("a number"));
-                    Some((old + 1).to_string())
+                    Ok::<_, Error>(Some((old + 1).to_string()))
                 };
                 objects.update(path.clone(), count).await.expect("updates").expect("is written");
             }
@@ -230,7 +232,8 @@ async fn concurrent_updates_lose_no_increment(test_store: TestStore) {
     let objects = test_store.open().await.objects();
     let total = content(&objects, &path).await.expect("is there");
     assert_eq!(text(&total), (writers * rounds).to_string());
-    let declined = objects.update(path.clone(), |_| None::<Bytes>).await.expect("reads");
+    let declined =
+        objects.update(path.clone(), |_| Ok::<_, Error>(None::<Bytes>)).await.expect("reads");
     assert_eq!(declined, None);
     assert_eq!(content(&objects, &path).await.expect("is there"), total);
 }
@@ -244,7 +247,11 @@ async fn unfenced_changes_cause_a_conflict(test_store: TestStore) {
     let generations = Generations::on(&store, store.objects()).await;
     let path = Path::from("shared");
     let mut claimed = generations.new.claim(path.clone()).await.expect("claims");
-    generations.objects.update(path.clone(), |_| Some("unfenced")).await.expect("updates");
+    generations
+        .objects
+        .update(path.clone(), |_| Ok::<_, Error>(Some("unfenced")))
+        .await
+        .expect("updates");
     let error = claimed.put("mine").await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::Conflict, "{error:?}");
 
@@ -270,7 +277,11 @@ async fn keys_of_locks_are_refused(test_store: TestStore) {
             generations.new.claim(path.clone()).await.expect_err("is refused"),
             generations.new.put_new(path.clone(), "").await.expect_err("is refused"),
             generations.new.put_fenced(path.clone(), "").await.expect_err("is refused"),
-            generations.objects.update(path.clone(), |_| Some("")).await.expect_err("is refused"),
+            generations
+                .objects
+                .update(path.clone(), |_| Ok::<_, Error>(Some("")))
+                .await
+                .expect_err("is refused"),
         ] {
             assert_eq!(error.kind(), ErrorKind::InvalidName, "{key}: {error:?}");
         }
@@ -301,7 +312,7 @@ async fn store_without_metadata_is_refused() {
     let guard = store.lock("x").acquire().await.expect("acquires");
     let error = guard.fence(&objects).claim("y").await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::UnfitStore);
-    assert!(error.to_string().contains("metadata"), "{error}");
+    assert!(error.message().contains("metadata"), "{error}");
     assert_eq!(
         std::fs::read_dir(folder.path()).expect("is there").count(),
         0,
@@ -408,7 +419,7 @@ async fn each_fenced_operation_costs_one_or_two_requests() {
     assert_eq!(fixture.take_counts(), counts(1, 0, 1), "a fenced put");
     fence.put_new("y", "3").await.expect("puts");
     assert_eq!(fixture.take_counts(), counts(0, 1, 0), "a new object");
-    fixture.objects.update("y", |_| Some("4")).await.expect("updates");
+    fixture.objects.update("y", |_| Ok::<_, Error>(Some("4"))).await.expect("updates");
     assert_eq!(fixture.take_counts(), counts(1, 0, 1), "an update");
     let (_guard, _) = fixture.successor().await;
     let guard = fixture.store.lock("other").acquire().await.expect("acquires");
@@ -440,7 +451,7 @@ async fn own_writes_are_recognised_after_every_failure() {
         let mut calls = 0;
         let append = |old: Option<&Bytes>| {
             calls += 1;
-            Some([old.expect("is there"), &b"!"[..]].concat())
+            Ok::<_, Error>(Some([old.expect("is there"), &b"!"[..]].concat()))
         };
         fixture.objects.update("y", append).await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
         assert_eq!(calls, 1, "{kind:?}: its own write is no conflict");
@@ -555,6 +566,20 @@ async fn put_during_an_outage_is_unconfirmed_and_the_claim_stays_valid() {
 }
 
 #[tokio::test]
+async fn error_of_a_change_comes_back_and_nothing_is_written() {
+    let objects = Fixture::new().await.objects;
+    let path = Path::from("x");
+    let unparsable = |_: Option<&Bytes>| failed::<Option<Bytes>>("is no number");
+
+    assert_eq!(failure_of(objects.update(path.clone(), unparsable).await), "is no number");
+    assert_eq!(content(&objects, &path).await, None);
+
+    objects.update(path.clone(), |_| Ok::<_, Error>(Some("one"))).await.expect("creates it");
+    assert_eq!(failure_of(objects.update(path.clone(), unparsable).await), "is no number");
+    assert_eq!(content(&objects, &path).await.expect("is there"), "one");
+}
+
+#[tokio::test]
 async fn update_with_endless_conflicts_ends_after_its_timeout() {
     let fixture = Fixture::new().await;
     let objects = fixture.objects.clone().timeout(Duration::from_millis(500));
@@ -564,7 +589,7 @@ async fn update_with_endless_conflicts_ends_after_its_timeout() {
             calls += 1;
             let conflicting = fixture.inner.put(&path, calls.to_string().into());
             futures::executor::block_on(conflicting).expect("is written");
-            Some("mine")
+            Ok::<_, Error>(Some("mine"))
         })
         .await
         .expect_err("is refused");
@@ -598,7 +623,7 @@ async fn bodies_are_padded_only_if_etags_may_repeat() {
     let unknown = store.objects_on(Arc::clone(&raw));
     guard.fence(&unknown).put_fenced("padded", "content").await.expect("puts");
     assert_eq!(length("padded").await, 7 + 64);
-    unknown.update("updated", |_| Some("content")).await.expect("updates");
+    unknown.update("updated", |_| Ok::<_, Error>(Some("content"))).await.expect("updates");
     assert_eq!(length("updated").await, 7 + 64);
     let distinct = unknown.clone().etags_are_unique(true);
     guard.fence(&distinct).put_fenced("plain", "content").await.expect("puts");

@@ -137,7 +137,7 @@ async fn break_now_does_not_trust_a_token_after_a_handoff() {
         let order = Break::expecting(token).now();
         let error = operator.break_lease(order).await.expect_err("it may be another holder's");
         assert_eq!(error.kind(), ErrorKind::TokenMismatch { found: first });
-        assert!(error.to_string().contains("handed off"), "{error}");
+        assert!(error.message().contains("handed off"), "{error}");
     }
     guard.confirm().await.expect("nothing was changed");
 

@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leaselock::Store;
 use leaselock::clock::Clock as _;
 use leaselock::inspect::{EndReason, Kind, LockState};
 use leaselock::once::Forget;
 use leaselock::status::{Health, JobStatus};
+use leaselock::{Error, Store};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use object_store::ObjectStoreExt;
+
+use crate::work::{failed, failure_of};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
@@ -83,11 +85,11 @@ async fn neither_a_plain_hold_of_a_key_nor_a_forgotten_success_counts() {
     run(&store, "job", None).await;
     clock.advance(HOUR);
     let once = store.once("job");
-    drop(once.run(async |_| Err::<(), _>("no")).await.expect("runs"));
+    assert_eq!(failure_of(once.run(async |_| failed::<()>("no")).await), "no");
     let verdict = check(&store, "job").await;
     assert_eq!((verdict.is_ok, verdict.kind), (false, Some(Kind::Once)));
 
-    drop(clock.passing(once.run(async |_| Ok::<_, ()>(()))).await.expect("runs"));
+    drop(clock.passing(once.run(async |_| Ok::<_, Error>(()))).await.expect("runs"));
     assert!(check(&store, "job").await.is_ok);
     clock.passing(once.forget(Forget::force())).await.expect("forgets");
     assert!(!check(&store, "job").await.is_ok);
@@ -131,7 +133,11 @@ async fn success_is_dated_by_the_store_whatever_follows_it() {
             let job = async |store: &Store, failure: Option<&str>| {
                 if is_key {
                     let once = store.once("job").retention(Duration::from_secs(1));
-                    drop(once.run(async |_| failure.map_or(Ok(()), Err)).await.expect("runs"));
+                    let outcome = once.run(async |_| failure.map_or(Ok(()), failed)).await;
+                    match failure {
+                        Some(text) => assert_eq!(failure_of(outcome), text),
+                        None => drop(outcome.expect("runs")),
+                    }
                 } else {
                     run(store, "job", failure).await;
                 }
@@ -209,7 +215,7 @@ async fn history_has_the_holds_of_the_night_and_names_the_records_that_lack_some
     }
     clock.passing(run(&store, "etl/rare", None)).await;
     run(&store, "other", Some("elsewhere")).await;
-    drop(store.once("etl/key").run(async |_| Err::<(), _>("no")).await.expect("runs"));
+    assert_eq!(failure_of(store.once("etl/key").run(async |_| failed::<()>("no")).await), "no");
     let _running = store.lock("etl/now").acquire().await.expect("is free");
     bucket.put(&"etl/odd.lock".into(), "{".into()).await.expect("writes");
 

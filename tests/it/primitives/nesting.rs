@@ -2,13 +2,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::{FutureExt, LocalBoxFuture};
 use leaselock::once::{Outcome, Start};
 use leaselock::quorum::Quorum;
-use leaselock::{ErrorKind, Result, Store, block_on};
+use leaselock::{Error, ErrorKind, Result, Store, block_on};
 use leaselock_test_support::busy::BusyResult;
 
 /// Generous, because hosts are slow and busy.
@@ -30,11 +29,11 @@ async fn assert_deadlock<T>(call: impl Future<Output = Result<T>>) {
 fn assert_every_wait_is_refused(store: &Store) -> LocalBoxFuture<'_, ()> {
     async move {
         assert_deadlock(store.lock(NAME).acquire()).await;
-        assert_deadlock(store.lock(NAME).fair().with(async |_| ())).await;
+        assert_deadlock(store.lock(NAME).fair().with(async |_| Ok::<_, Error>(()))).await;
         assert_deadlock(store.lock_all(["a", NAME]).acquire()).await;
-        assert_deadlock(store.election(NAME).lead(async |_| ())).await;
+        assert_deadlock(store.election(NAME).lead(async |_| Ok::<_, Error>(()))).await;
         assert_deadlock(store.once(NAME).start()).await;
-        assert_deadlock(store.each("job").run(["x"], async |_, _| Ok::<_, Infallible>(()))).await;
+        assert_deadlock(store.each("job").run(["x"], async |_, _| Ok::<_, Error>(()))).await;
     }
     .boxed_local()
 }
@@ -42,7 +41,10 @@ fn assert_every_wait_is_refused(store: &Store) -> LocalBoxFuture<'_, ()> {
 #[tokio::test]
 async fn every_kind_of_work_is_refused_the_name_that_it_holds() {
     let store = open().await;
-    let inner = || assert_every_wait_is_refused(&store);
+    let inner = async || {
+        assert_every_wait_is_refused(&store).await;
+        Ok::<_, Error>(())
+    };
 
     store.lock(NAME).with(async |_| inner().await).await.expect("is held");
     store.election(NAME).lead(async |_| inner().await).await.expect("is held");
@@ -50,13 +52,10 @@ async fn every_kind_of_work_is_refused_the_name_that_it_holds() {
     // The name is the last of many.
     let names = (0..100).map(|number| format!("b/{number}")).chain([NAME.to_owned()]);
     let all = store.lock_all(names).acquire().await.expect("is free");
-    all.run(inner()).await.expect("is held");
+    all.run(assert_every_wait_is_refused(&store)).await.expect("is held");
     all.release().await.expect("releases");
 
-    let work = async |_: &_| {
-        store.lock("between").with(async |_| inner().await).await?;
-        Ok::<_, leaselock::Error>(())
-    };
+    let work = async |_: &_| store.lock("between").with(async |_| inner().await).await;
     assert!(matches!(store.once(NAME).run(work).await, Ok(Outcome::Ran(()))));
 }
 
@@ -73,7 +72,8 @@ fn blocking_call_is_refused_also_through_a_store_that_was_opened_again() {
         assert_eq!(refused.expect_err("is held").kind(), ErrorKind::Deadlock);
         let refused = block_on(reopened.once(NAME).start());
         assert_eq!(refused.expect_err("is held").kind(), ErrorKind::Deadlock);
-        block_on(elsewhere.lock(NAME).with(async |_| ())).expect("is another lock");
+        block_on(elsewhere.lock(NAME).with(async |_| Ok::<_, Error>(()))).expect("is another lock");
+        Ok::<_, Error>(())
     };
     block_on(store.lock(NAME).with(work)).expect("is held");
 }
@@ -85,7 +85,8 @@ async fn only_a_reader_may_ask_within_a_reader() {
 
     let reading = async || {
         assert_deadlock(writer.acquire()).await;
-        reader.with(async |_| ()).await.expect("readers share");
+        reader.with(async |_| Ok::<_, Error>(())).await.expect("readers share");
+        Ok::<_, Error>(())
     };
     reader.with(async |_| reading().await).await.expect("is held");
 
@@ -96,7 +97,7 @@ async fn only_a_reader_may_ask_within_a_reader() {
         assert_eq!(other_kind.kind(), ErrorKind::WrongKind);
 
         guard.downgrade().await.expect("is a writer");
-        reading().await;
+        reading().await
     };
     writer.with(writing).await.expect("is held");
 }
@@ -106,13 +107,17 @@ async fn quorum_is_refused_if_the_caller_leaves_it_no_majority() {
     let stores = [open().await, open().await, open().await];
     let lock = Quorum::new(stores.clone()).expect("is odd").lock(NAME);
 
-    lock.with(async |_| assert_deadlock(lock.acquire()).await).await.expect("is held");
+    let refused = async |_: &_| {
+        assert_deadlock(lock.acquire()).await;
+        Ok::<_, Error>(())
+    };
+    lock.with(refused).await.expect("is held");
 
     let with_one_member = async |_: &_| {
-        lock.with(async |_| ()).await.expect("two stores are left");
-        stores[1].lock(NAME).with(async |_| assert_deadlock(lock.acquire()).await).await
+        lock.with(async |_| Ok::<_, Error>(())).await.expect("two stores are left");
+        stores[1].lock(NAME).with(refused).await
     };
-    stores[0].lock(NAME).with(with_one_member).await.expect("is held").expect("is held");
+    stores[0].lock(NAME).with(with_one_member).await.expect("both are held");
 }
 
 #[tokio::test]
@@ -137,7 +142,7 @@ async fn waits_that_can_end_are_allowed() {
     drop(spawned.expect("was spawned").await.expect("does not panic").expect("has waited"));
 
     let permit = store.semaphore("permits", 2).permits(1);
-    permit.with(async |_| permit.with(async |_| ()).await).await.expect("one").expect("two");
+    permit.with(async |_| permit.with(async |_| Ok::<_, Error>(())).await).await.expect("has two");
 
     let once = store.once("key");
     let Ok(Start::Run(run)) = once.start().await else { panic!("has not run") };

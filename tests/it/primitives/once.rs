@@ -2,7 +2,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::inspect::{Completed, LockState};
 use leaselock::once::{Bytes, Forget, Once, Outcome, Run, Start};
-use leaselock::{Break, ErrorKind, LockOptions, LossReason, ReleaseOutcome, Store};
+use leaselock::{Break, Error, ErrorKind, LockOptions, LossReason, ReleaseOutcome, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
@@ -20,6 +19,8 @@ use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
 use leaselock_test_support::world::World;
 use serde::{Deserialize, Serialize};
+
+use crate::work::{CallError, failed, failure_of};
 
 /// For tests with manual clocks.
 const TTL: Duration = Duration::from_secs(2);
@@ -56,8 +57,8 @@ async fn once(test_store: &TestStore, key: &str) -> Once {
 }
 
 /// Runs work that always succeeds with the receipt `number`.
-async fn run_work(once: &Once, number: u32) -> Outcome<Receipt, Infallible> {
-    once.run(async |_| Ok(receipt(number))).await.expect("runs")
+async fn run_work(once: &Once, number: u32) -> Outcome<Receipt> {
+    once.run(async |_| Ok::<_, Error>(receipt(number))).await.expect("runs")
 }
 
 pub(crate) async fn start_run(once: &Once) -> Run {
@@ -78,12 +79,12 @@ async fn state(once: &Once) -> LockState {
 async fn first_caller_runs_the_work_and_later_callers_get_its_result(test_store: TestStore) {
     let first = once(&test_store, "payments/42").await.owner("payroll").note("november");
     assert_eq!(state(&first).await, LockState::Absent);
-    let outcome: Outcome<_, Infallible> = first
+    let outcome = first
         .run(async |guard| {
             assert!(guard.is_held());
             let info = first.inspect().await.expect("reads");
             assert_eq!((info.state, info.holders[0].token), (LockState::Held, guard.token()));
-            Ok(receipt(1))
+            Ok::<_, Error>(receipt(1))
         })
         .await
         .expect("runs");
@@ -94,7 +95,7 @@ async fn first_caller_runs_the_work_and_later_callers_get_its_result(test_store:
             matches!(&again, Outcome::AlreadyDone(result) if *result == receipt(1)),
             "{again:?}"
         );
-        let again = other.try_run(async |_| Ok::<_, Infallible>(receipt(3))).await.expect("reads");
+        let again = other.try_run(async |_| Ok::<_, Error>(receipt(3))).await.expect("reads");
         assert!(
             matches!(&again, Outcome::AlreadyDone(result) if *result == receipt(1)),
             "{again:?}"
@@ -110,7 +111,7 @@ async fn first_caller_runs_the_work_and_later_callers_get_its_result(test_store:
     assert_eq!((done.owner.label.as_str(), done.retention), ("payroll", None));
     assert_eq!(Some(done.token), info.token);
     assert_eq!(info.history.last().expect("remembers").ended.as_str(), "finished");
-    let strange = first.run(async |_| Ok::<_, Infallible>(7_u32)).await.expect_err("no number");
+    let strange = first.run(async |_| Ok::<_, Error>(7_u32)).await.expect_err("no number");
     assert_eq!(strange.kind(), ErrorKind::InvalidOptions);
 }
 
@@ -123,7 +124,7 @@ async fn one_of_many_concurrent_callers_runs_the_work(test_store: TestStore) {
             let work = async |_: &leaselock::LockGuard| {
                 runs.fetch_add(1, Ordering::SeqCst);
                 tokio::task::yield_now().await;
-                Ok::<_, Infallible>(receipt(number))
+                Ok::<_, Error>(receipt(number))
             };
             match once.run(work).await.expect("runs") {
                 Outcome::Ran(result) => (1, result),
@@ -144,11 +145,11 @@ async fn one_of_many_concurrent_callers_runs_the_work(test_store: TestStore) {
 async fn waiter_gets_the_result_of_the_running_work(test_store: TestStore) {
     let run = start_run(&once(&test_store, "x").await).await;
     let other = once(&test_store, "x").await;
-    let busy = other.try_run(async |_| Ok::<_, Infallible>(receipt(2))).await;
+    let busy = other.try_run(async |_| Ok::<_, Error>(receipt(2))).await;
     let info = busy.expect_busy();
     assert_eq!(info.holders[0].id, run.guard().id());
     let limit = Duration::from_millis(200);
-    let late = other.run_timeout(limit, async |_| Ok::<_, Infallible>(receipt(2))).await;
+    let late = other.run_timeout(limit, async |_| Ok::<_, Error>(receipt(2))).await;
     assert!(late.is_busy(), "{late:?}");
     let waiting = tokio::spawn(async move { run_work(&other, 2).await });
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -167,15 +168,14 @@ async fn failed_work_can_run_again_at_once(test_store: TestStore) {
         let outcome = first
             .run(async |guard| {
                 assert!(token.replace(guard.token()) < Some(guard.token()), "tokens rise");
-                Err::<Receipt, _>(format!("attempt {attempt}"))
+                failed::<Receipt>(&format!("attempt {attempt}"))
             })
             .await;
-        let Ok(Outcome::Failed(error)) = outcome else { panic!("{outcome:?}") };
-        assert_eq!(error, format!("attempt {attempt}"));
+        assert_eq!(failure_of(outcome), format!("attempt {attempt}"));
         assert_eq!(state(&first).await, LockState::Failed);
     }
     let again = once(&test_store, "x").await;
-    let outcome = again.try_run(async |_| Ok::<_, Infallible>(receipt(3))).await.expect("runs");
+    let outcome = again.try_run(async |_| Ok::<_, Error>(receipt(3))).await.expect("runs");
     assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
 }
 
@@ -183,7 +183,7 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
     let store = test_store.open().await;
     let panics = store.once("panics");
     let panicking = tokio::spawn(async move {
-        let work = async |_: &leaselock::LockGuard| -> Result<Receipt, Infallible> {
+        let work = async |_: &leaselock::LockGuard| -> Result<Receipt, Error> {
             panic!("on purpose, in a test")
         };
         drop(panics.run(work).await);
@@ -194,14 +194,14 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
     tokio::select! {
         _ = dropped.run(async |_| {
             begun.notify_one();
-            std::future::pending::<Result<Receipt, Infallible>>().await
+            std::future::pending::<Result<Receipt, Error>>().await
         }) => panic!("never ends"),
         () = begun.notified() => {}
     }
     store.shutdown().await;
     for (key, ended) in [("panics", "failed"), ("dropped", "interrupted")] {
         let other = once(&test_store, key).await;
-        let outcome = other.try_run(async |_| Ok::<_, Infallible>(receipt(1))).await.expect("runs");
+        let outcome = other.try_run(async |_| Ok::<_, Error>(receipt(1))).await.expect("runs");
         assert!(matches!(outcome, Outcome::Ran(_)), "{key}: {outcome:?}");
         let info = other.inspect().await.expect("reads");
         assert_eq!(info.history[0].ended.as_str(), ended, "{key}");
@@ -235,33 +235,33 @@ async fn expired_run_is_taken_over_and_cannot_record_its_result(test_store: Test
 async fn work_is_done_even_if_its_result_is_too_large(test_store: TestStore) {
     let large = once(&test_store, "x").await;
     let result = "r".repeat(65_535);
-    let outcome = large.run(async |_| Ok::<_, Infallible>(result.clone())).await.expect("runs");
+    let outcome = large.run(async |_| Ok::<_, Error>(result.clone())).await.expect("runs");
     let Outcome::Unstored { value, error } = outcome else { panic!("it is too large") };
     assert_eq!((value, error.kind()), (result, ErrorKind::ResultMissing));
     assert_eq!(state(&large).await, LockState::Done);
 
-    let again = async |_: &_| -> Result<String, Infallible> { panic!("the work ran twice") };
+    let again = async |_: &_| -> Result<String, Error> { panic!("the work ran twice") };
     let later = once(&test_store, "x").await.run(again).await.expect_err("has no result");
     assert_eq!(later.kind(), ErrorKind::ResultMissing);
     for error in [error, later] {
-        assert!(error.to_string().contains("is done and will not run again"), "{error}");
-        assert!(error.to_string().contains("65537 bytes is over the 65536"), "{error}");
+        assert!(error.message().contains("is done and will not run again"), "{error}");
+        assert!(error.message().contains("65537 bytes is over the 65536"), "{error}");
     }
 }
 
 async fn large_results_and_bytes_are_stored(test_store: TestStore) {
     let large = once(&test_store, "large").await;
     let result = "r".repeat(65_534);
-    let outcome = large.run(async |_| Ok::<_, Infallible>(result.clone())).await.expect("runs");
+    let outcome = large.run(async |_| Ok::<_, Error>(result.clone())).await.expect("runs");
     assert!(matches!(outcome, Outcome::Ran(_)));
     let again = once(&test_store, "large").await;
-    let outcome = again.run(async |_| Ok::<_, Infallible>(String::new())).await.expect("is done");
+    let outcome = again.run(async |_| Ok::<_, Error>(String::new())).await.expect("is done");
     assert!(matches!(outcome, Outcome::AlreadyDone(stored) if stored == result));
     let bytes = Bytes((0..49_000_u32).map(|number| number as u8).collect());
     let once = once(&test_store, "bytes").await;
-    let outcome = once.run(async |_| Ok::<_, Infallible>(bytes.clone())).await.expect("runs");
+    let outcome = once.run(async |_| Ok::<_, Error>(bytes.clone())).await.expect("runs");
     assert!(matches!(outcome, Outcome::Ran(_)));
-    let outcome = once.run(async |_| Ok::<_, Infallible>(Bytes::default())).await.expect("done");
+    let outcome = once.run(async |_| Ok::<_, Error>(Bytes::default())).await.expect("done");
     assert!(matches!(outcome, Outcome::AlreadyDone(stored) if stored == bytes));
 }
 
@@ -290,7 +290,7 @@ async fn expired_result_allows_another_run(test_store: TestStore) {
     loop {
         // Each newcomer reads the record for the first time, and has its own retention.
         let newcomer = once(&test_store, "x").await.retention(LONG);
-        match newcomer.try_run(async |_| Ok::<_, Infallible>(receipt(2))).await.expect("reads") {
+        match newcomer.try_run(async |_| Ok::<_, Error>(receipt(2))).await.expect("reads") {
             Outcome::AlreadyDone(result) => assert_eq!(result, receipt(1)),
             Outcome::Ran(_) => break,
             other => panic!("{other:?}"),
@@ -332,11 +332,11 @@ async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: Test
     second.finish(&2).await.expect("records");
     let error = run.finish(&1).await.expect_err("was ended");
     assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(error.to_string().contains("broken by ops: stuck"), "{error}");
+    assert!(error.message().contains("broken by ops: stuck"), "{error}");
     for order in [Break::expecting(token), Break::force(), Break::force().now()] {
         let late = operator.break_lease(order).await.expect_err("has finished");
         assert_eq!(late.kind(), ErrorKind::NotHeld);
-        assert!(late.to_string().contains("has finished"), "{late}");
+        assert!(late.message().contains("has finished"), "{late}");
     }
     let wrong = operator.forget(Forget::expecting(first)).await.expect_err("has another token");
     assert_eq!(wrong.kind(), ErrorKind::TokenMismatch { found: token });
@@ -374,7 +374,7 @@ async fn result_that_json_would_change_is_refused_and_the_work_stays_done() {
         T: Serialize + serde::de::DeserializeOwned + PartialEq,
     {
         let once = leaselock::open("memory:///").await.expect("opens").once("x");
-        let outcome = once.run(async |_| Ok::<_, Infallible>(value)).await.expect("runs");
+        let outcome = once.run(async |_| Ok::<_, Error>(value)).await.expect("runs");
         assert_eq!(state(&once).await, LockState::Done);
         let is_stored = matches!(outcome, Outcome::Ran(_));
         assert_eq!(
@@ -495,7 +495,7 @@ async fn work_that_calls_its_own_key_is_told_so() {
             assert_eq!(error.kind(), ErrorKind::Deadlock);
         }
         assert!(matches!(run_work(&elsewhere.once("outer"), 1).await, Outcome::Ran(_)));
-        Ok::<_, Infallible>(())
+        Ok::<_, Error>(())
     };
     let outer = async |_: &_| store.once("inner").run(inner).await.map(drop);
     assert!(matches!(store.once("outer").run(outer).await, Ok(Outcome::Ran(()))));
@@ -526,7 +526,7 @@ async fn work_may_call_its_key_on_a_store_with_other_credentials() {
         assert_eq!(same.kind(), ErrorKind::Deadlock);
         let other = of_another_tenant.once("k").try_start().await.expect_err("is running");
         assert_eq!(other.kind(), ErrorKind::Busy);
-        Ok::<_, Infallible>(())
+        Ok::<_, Error>(())
     };
     assert!(matches!(store.once("k").run(work).await, Ok(Outcome::Ran(()))));
 }
@@ -555,7 +555,7 @@ async fn run_with_a_stopped_clock_cannot_record_after_a_takeover() {
 
     let error = here.passing(late).await.expect("no panic").expect_err("was overtaken");
     assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(error.to_string().contains(&format!("taken over by token {token}")), "{error}");
+    assert!(error.message().contains(&format!("taken over by token {token}")), "{error}");
     let done = other.inspect().await.expect("reads").done.expect("is done");
     assert_eq!((stored(&done), done.token), ("2".to_owned(), token));
 }
@@ -570,7 +570,7 @@ async fn h55_run_that_was_told_to_stop_still_records_its_success() {
         let work = async |guard: &leaselock::LockGuard| {
             let order = Break::expecting(guard.token()).reason("hangs");
             operator.break_lease(order).await.expect("breaks");
-            Ok::<_, Infallible>(7)
+            Ok::<_, Error>(7)
         };
 
         let run = start_run(&once).await;
@@ -604,7 +604,7 @@ async fn work_that_outlives_its_lease_is_done_if_no_other_run_came_first() {
                 world.clock.advance(LONG);
                 assert!(!guard.is_held());
             }
-            Ok::<_, Infallible>(7)
+            Ok::<_, Error>(7)
         };
 
         let outcome = world.clock.passing(once.run(work)).await;
@@ -656,13 +656,14 @@ async fn history_says_why_a_run_failed() {
 
     start_run(&once).await.fail("exit 3").await.expect("ends");
     start_run(&once).await.fail("é".repeat(600)).await.expect("ends");
-    let failed = world.clock.passing(other.run(async |_| Err::<(), _>(()))).await;
-    assert!(matches!(failed, Ok(Outcome::Failed(()))), "{failed:?}");
+    let outcome = world.clock.passing(other.run(async |_| failed::<()>("a secret"))).await;
+    assert_eq!(failure_of(outcome), "a secret");
 
     let history = other.inspect().await.expect("reads").history;
     assert!(history.iter().all(|line| line.ended.as_str() == "failed"), "{history:?}");
     let reasons: Vec<_> = history.into_iter().map(|line| line.reason).collect();
-    assert_eq!(reasons, [Some("exit 3".to_owned()), Some("é".repeat(512)), Some("()".to_owned())]);
+    let error_type = std::any::type_name::<CallError>().to_owned();
+    assert_eq!(reasons, [Some("exit 3".to_owned()), Some("é".repeat(512)), Some(error_type)]);
 }
 
 #[tokio::test]
@@ -743,7 +744,7 @@ async fn result_that_arrives_after_another_run_is_refused() {
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
     world.bucket.release_puts();
     let other = world.process().await.once("x");
-    let outcome = world.clock.passing(other.run(async |_| Ok::<_, Infallible>(2))).await;
+    let outcome = world.clock.passing(other.run(async |_| Ok::<_, Error>(2))).await;
     assert!(matches!(outcome, Ok(Outcome::Ran(2))), "{outcome:?}");
     // The first write arrives only now.
     let results = world.bucket.apply_abandoned().await;
@@ -780,10 +781,10 @@ async fn invalid_retentions_and_keys_are_refused() {
     ] {
         let error = store.once("x").retention(retention).try_start().await.expect_err(reason);
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-        assert!(error.to_string().contains("the retention") && error.to_string().contains(reason));
+        assert!(error.message().contains("the retention") && error.message().contains(reason));
     }
     let error = store.once("a.lock/b").try_start().await.expect_err("a folder");
     assert_eq!(error.kind(), ErrorKind::InvalidName);
-    assert!(error.to_string().contains("key of work that is run once"), "{error}");
+    assert!(error.message().contains("key of work that is run once"), "{error}");
     assert_eq!(state(&store.once("x")).await, LockState::Absent);
 }

@@ -8,8 +8,8 @@ use leaselock::inspect::{EndReason, LockInfo};
 use leaselock::once::{Outcome, Run, Start};
 use leaselock::quorum::Quorum;
 use leaselock::{
-    Break, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, MultiLockGuard, Payload,
-    PollPolicy, ReleaseOutcome, Result, Store,
+    Break, Error, ErrorKind, LeasePhase, LockGuard, LockOptions, LossReason, MultiLockGuard,
+    Payload, PollPolicy, ReleaseOutcome, Result, Store,
 };
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::world::World;
@@ -341,7 +341,7 @@ async fn reader_and_permits_run_work_and_can_be_broken() {
     for lock in [store.rwlock("table").reader(), store.semaphore("licences", 3).permits(2)] {
         let broken = lock.with(async |guard| {
             lock.break_lease(Break::expecting(guard.token())).await.expect("breaks");
-            std::future::pending::<()>().await;
+            std::future::pending::<Result<(), Error>>().await
         });
         let error = world.clock.passing(broken).await.unwrap_err();
         assert!(matches!(error.loss_reason(), Some(LossReason::Broken { .. })), "{error}");
@@ -408,7 +408,7 @@ async fn hold_that_may_have_had_work_is_never_released_as_unused() {
 async fn forced_break_of_a_corrupt_semaphore_keeps_its_limit() {
     let world = World::manual();
     let permit = world.process().await.semaphore("x", 4).permits(1);
-    permit.with(async |_| ()).await.expect("is free");
+    permit.with(async |_| Ok::<_, Error>(())).await.expect("is free");
     let objects = world.bucket.as_store();
     objects.put(&record_key(&world).await, "damaged".into()).await.expect("writes");
 

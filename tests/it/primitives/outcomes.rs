@@ -1,5 +1,6 @@
 //! Work that fails or is interrupted: what the history says, and what the next holder learns.
 
+use std::any::type_name;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +9,13 @@ use futures::FutureExt;
 use leaselock::inspect::PastHolder;
 use leaselock::once::Start;
 use leaselock::quorum::Quorum;
-use leaselock::{LockGuard, LockOptions, Store};
+use leaselock::{Error, LockGuard, LockOptions, Store};
 use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use object_store::memory::InMemory;
 
 use crate::crowd::under_ticket;
+use crate::work::{CallError, failed, failure_of};
 
 async fn memory() -> Store {
     leaselock::open("memory:///").await.expect("opens")
@@ -172,7 +174,11 @@ async fn panic_is_a_failure() {
     assert!(task.await.is_err());
 
     let lock = store.lock("with");
-    assert!(tokio::spawn(async move { lock.with(async |_| fail()).await }).await.is_err());
+    let work = async move |_: &LockGuard| {
+        fail();
+        Ok::<_, Error>(())
+    };
+    assert!(tokio::spawn(async move { lock.with(work).await }).await.is_err());
 
     let guard = Arc::new(acquire("shared").await);
     let shared = Arc::clone(&guard);
@@ -190,7 +196,7 @@ async fn work_that_is_dropped_half_way_is_interrupted() {
     let begun = tokio::sync::Notify::new();
     let work = async || {
         begun.notify_one();
-        pending::<()>().await;
+        pending::<Result<(), Error>>().await
     };
 
     let (lock, election) = (store.lock("with"), store.election("lead"));
@@ -212,14 +218,14 @@ async fn work_that_is_dropped_half_way_is_interrupted() {
 }
 
 #[tokio::test]
-async fn work_that_returns_is_released_whatever_it_returns() {
+async fn work_that_returns_an_error_has_failed_with_its_type() {
     let store = memory().await;
     let lock = store.lock("x");
 
-    let output = lock.with(async |_| Err::<(), _>("no such order")).await.expect("is held");
+    let output = lock.with(async |_| failed::<()>("no such order")).await;
 
-    assert!(output.is_err());
-    assert_eq!(next_is_told(&store, "x").await, "released");
+    assert_eq!(failure_of(output), "no such order");
+    assert_eq!(next_is_told(&store, "x").await, format!("failed: {}", type_name::<CallError>()));
 }
 
 #[tokio::test]
@@ -284,10 +290,9 @@ async fn run_of_once_names_the_type_of_its_error_and_is_interrupted_by_a_drop() 
         Start::Done(_) => panic!("has never succeeded"),
     };
 
-    let _ = once.run(async |_| Err::<(), _>(std::fmt::Error)).await.expect("runs");
+    assert_eq!(failure_of(once.run(async |_| failed::<()>("no")).await), "no");
     let run = start().await;
-    let previous = told(run.guard().previous());
-    assert!(previous.starts_with("failed: ") && previous.ends_with("fmt::Error"), "{previous}");
+    assert_eq!(told(run.guard().previous()), format!("failed: {}", type_name::<CallError>()));
 
     drop(run);
     assert_eq!(told(start().await.guard().previous()), "interrupted: the work did not finish");

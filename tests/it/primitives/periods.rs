@@ -217,7 +217,7 @@ async fn each_call_behind_a_hung_run_ends_with_its_period_and_names_the_run() {
 
                 assert_eq!(seconds_since(&world, START), (length * number).as_secs());
                 assert_eq!(error.holder().expect("names the run").token, hung.guard().token());
-                assert!(error.to_string().contains(":00 is over: \"job\" is being run"), "{error}");
+                assert!(error.message().contains(":00 is over: \"job\" is being run"), "{error}");
             }
         }
     }
@@ -238,7 +238,7 @@ async fn call_behind_a_pause_that_is_never_renewed_ends_with_its_period() {
         let error = job.start().await.expect_err("is paused");
 
         assert_eq!(seconds_since(&world, START), (7 * HOUR + MINUTE).as_secs());
-        assert!(error.to_string().ends_with("with the note \"maintenance\""), "{error}");
+        assert!(error.message().ends_with("with the note \"maintenance\""), "{error}");
     }
 }
 
@@ -311,7 +311,7 @@ async fn late_call_frees_the_key_of_a_crashed_run_without_running_the_job() {
 
     let error = job(&new_process(&world).await).start().await.expect_err("is late");
 
-    assert!(error.to_string().contains("02:30:00+00:00 is over"), "{error}");
+    assert!(error.message().contains("02:30:00+00:00 is over"), "{error}");
     assert_eq!(run_of(job(&new_process(&world).await).try_start().await).attempt(), 1);
 }
 
@@ -324,7 +324,7 @@ async fn wait_for_the_next_attempt_ends_with_the_period() {
     let error = job().await.start().await.expect_err("gives up");
 
     assert_eq!((error.kind(), seconds_since(&world, START)), (ErrorKind::Busy, 600));
-    assert!(error.to_string().contains("exit 1"), "{error}");
+    assert!(error.message().contains("exit 1"), "{error}");
     assert_eq!(run_of(job().await.start().await).guard().missed_periods(), 1);
 }
 
@@ -364,7 +364,7 @@ async fn waiter_does_not_run_after_a_host_that_is_ahead_has_begun_the_next_perio
 
     let error = waiter.await.expect("no panic").expect_err("is overtaken");
     assert_eq!(error.kind(), ErrorKind::Busy);
-    assert!(error.to_string().contains("2026-06-10T01:30:00+00:00 is over"), "{error}");
+    assert!(error.message().contains("2026-06-10T01:30:00+00:00 is over"), "{error}");
     assert_eq!(new_job(&world, "10m").await.inspect().await.expect("reads").attempts, 1);
 }
 
@@ -418,7 +418,7 @@ async fn clocks_that_are_far_apart_and_name_different_periods_are_an_error() {
         let error = call(&wrong.job(schedule)).await.expect_err("is refused");
 
         assert_eq!(error.kind(), ErrorKind::UnfitStore);
-        assert!(error.to_string().contains("the clocks disagree"), "{error}");
+        assert!(error.message().contains("the clocks disagree"), "{error}");
         assert_eq!(wrong.connection.counts().writes(), 0);
     }
 }
@@ -463,7 +463,7 @@ async fn record_in_the_future_is_an_error_until_it_is_forgotten() {
         let job = new_job(&world, NIGHTLY).await;
         let error = call(&job).await.expect_err("is refused");
         assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-        assert!(error.to_string().contains("starts at 2027-06-10T01:30:00Z"), "{error}");
+        assert!(error.message().contains("starts at 2027-06-10T01:30:00Z"), "{error}");
 
         job.forget(Forget::force()).await.expect("forgets");
         assert_eq!(outcome(&job).await, "ran 06-10T01:30");

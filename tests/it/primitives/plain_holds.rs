@@ -1,6 +1,5 @@
 //! One name is one job: a plain lock on the name of a key excludes its work, and changes nothing else.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use leaselock::inspect::{EndReason, Kind, LockState};
 use leaselock::once::{Forget, Once, Outcome, Start};
 use leaselock::prune::{KeptReason, PruneOptions};
 use leaselock::quorum::Quorum;
-use leaselock::{Break, ErrorKind, LockGuard};
+use leaselock::{Break, Error, ErrorKind, LockGuard};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::world::World;
 
@@ -28,8 +27,8 @@ async fn hold(world: &World<ManualClock>) -> LockGuard {
 }
 
 /// Calls the key without waiting, with work that would return `value`.
-async fn call(key: &Once, value: u32) -> Outcome<u32, Infallible> {
-    key.try_run(async |_| Ok(value)).await.expect("is not held back")
+async fn call(key: &Once, value: u32) -> Outcome<u32> {
+    key.try_run(async |_| Ok::<_, Error>(value)).await.expect("is not held back")
 }
 
 #[tokio::test]
@@ -83,7 +82,7 @@ async fn result_does_not_wait_behind_a_holder_and_a_waiter_of_the_same_process()
     world.clock.pass(MINUTE).await;
 
     // The clock stands still, so any wait would never end.
-    let outcome = store.once("job").run(async |_| Ok::<_, Infallible>(2)).await;
+    let outcome = store.once("job").run(async |_| Ok::<_, Error>(2)).await;
 
     assert!(matches!(outcome, Ok(Outcome::AlreadyDone(1))), "{outcome:?}");
     assert!(!waiter.is_finished());
@@ -270,6 +269,6 @@ async fn quorum_is_refused_if_any_of_its_stores_has_a_key_of_that_name() {
 
         let error = error.expect_err("is a key");
         assert_eq!(error.kind(), ErrorKind::WrongKind);
-        assert!(error.to_string().contains("a quorum cannot hold"), "{error}");
+        assert!(error.message().contains("a quorum cannot hold"), "{error}");
     }
 }

@@ -4,14 +4,13 @@ mod in_memory;
 mod servers;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
 use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PruneReport, PrunedKind};
 use leaselock::testing::FakeStore;
-use leaselock::{ErrorKind, FencingToken, LockGuard, Payload, Store};
+use leaselock::{Error, ErrorKind, FencingToken, LockGuard, Payload, Store};
 use leaselock_test_support::bucket::{Fate, Verb};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::world::World;
@@ -40,13 +39,13 @@ fn counts<K: Ord, const N: usize>(pairs: [(K, u64); N]) -> BTreeMap<K, u64> {
 
 /// Acquires and releases the lock `name`.
 async fn use_lock(store: &Store, name: &str) -> FencingToken {
-    store.lock(name).with(async |guard| guard.token()).await.expect("acquires")
+    store.lock(name).with(async |guard| Ok::<_, Error>(guard.token())).await.expect("acquires")
 }
 
 async fn run_once(store: &Store, key: &str, retention: Option<Duration>) {
     let once = store.once(key);
     let once = if let Some(retention) = retention { once.retention(retention) } else { once };
-    let _ = once.run(async |_| Ok::<_, Infallible>(1)).await.expect("runs");
+    let _ = once.run(async |_| Ok::<_, Error>(1)).await.expect("runs");
 }
 
 async fn prune(world: &World<ManualClock>, options: PruneOptions) -> PruneReport {
@@ -73,7 +72,7 @@ async fn world_with_everything() -> World<ManualClock> {
     let _crashed = store.lock("crashed").acquire().await.expect("acquires");
     let _long = store.lock("long-lease").ttl(DAY).acquire().await.expect("acquires");
     let cursor = store.lock("cursor").payload(Payload::from_json_str("7").expect("is JSON"));
-    cursor.with(async |_| ()).await.expect("acquires");
+    cursor.with(async |_| Ok::<_, Error>(())).await.expect("acquires");
 
     run_once(&store, "past", Some(HOUR)).await;
     run_once(&store, "retained", Some(DAY)).await;
@@ -254,7 +253,7 @@ async fn h63_store_that_lets_an_update_and_a_delete_both_succeed_loses_no_record
     let report = prune(&world, everything()).await;
 
     let unfit = report.unfit.expect("fails the race");
-    assert!(format!("{unfit:#}").contains("both succeeded"), "{unfit:#}");
+    assert!(unfit.without_hint().contains("both succeeded"), "{unfit:#}");
     assert_eq!(world.bucket.counts().deletes, 0);
     assert_eq!(report.deleted, counts([(PrunedKind::Scratch, 1)]));
 }
@@ -296,7 +295,7 @@ async fn late_copies_of_creations_do_not_make_a_sound_store_unfit() {
 async fn store_of_the_callers_own_keeps_its_records() {
     let store = Store::from_object_store(Arc::new(InMemory::new())).check_preconditions(false);
     let report = store.open().await.expect("opens").prune("", &options()).await.expect("reports");
-    assert!(format!("{:#}", report.unfit.expect("is unfit")).contains("no conditional delete"));
+    assert!(report.unfit.expect("is unfit").without_hint().contains("no conditional delete"));
 }
 
 /// What keeps the processes of [`world_with_tickets`] from releasing anything.
@@ -352,7 +351,7 @@ async fn h64_shared_tickets_stay_where_a_late_renewal_would_create_them_again() 
 
     let report = prune(&world, everything()).await;
 
-    assert!(format!("{:#}", report.unfit.expect("is unfit")).contains("creates it again"));
+    assert!(report.unfit.expect("is unfit").without_hint().contains("creates it again"));
     assert_eq!(report.deleted, counts([(PrunedKind::Ticket, 1)]), "that of an exclusive waiter");
     assert_eq!(report.kept, counts([(KeptReason::UnfitStore, 4)]));
 }
@@ -363,7 +362,7 @@ async fn ticket_that_shows_a_crash_stays_with_its_record() {
     let world = new_world();
     let table = new_process(&world).await.rwlock("table");
     let writer = table.writer().payload(Payload::from_json_str("7").expect("is JSON"));
-    writer.with(async |_| ()).await.expect("acquires");
+    writer.with(async |_| Ok::<_, Error>(())).await.expect("acquires");
     let _reader = under_ticket(table.reader()).await;
     let world = crash_and_wait(&world, DAY);
 

@@ -272,7 +272,7 @@ async fn name_belongs_to_one_primitive(test_store: TestStore) {
             }
             let error = error.expect_err("is something else");
             assert_eq!(error.kind(), ErrorKind::WrongKind, "{error:?}");
-            assert!(error.to_string().contains(name), "{error}");
+            assert!(error.message().contains(name), "{error}");
         }
         let after = store.lock(name).inspect().await.expect("reads");
         assert_eq!(after.kind.map(|kind| kind.as_str()), Some(name));

@@ -13,8 +13,8 @@ use leaselock::clock::Clock;
 use leaselock::inspect::LockState;
 use leaselock::quorum::{Quorum, QuorumLock};
 use leaselock::{
-    Break, ErrorKind, FencingToken, LockGuard, LockOptions, LossReason, Payload, ReleaseOutcome,
-    Store,
+    Break, Error, ErrorKind, FencingToken, LockGuard, LockOptions, LossReason, Payload,
+    ReleaseOutcome, Store,
 };
 use leaselock_test_support::bucket::{Bucket, FailKind, Line};
 use leaselock_test_support::busy::BusyResult;
@@ -145,7 +145,7 @@ async fn uncontended_cycle_costs_each_member_as_much_as_a_lock() {
         member.bucket.reset();
     }
     // The second cycle needs no read, because the library has cached its own last write.
-    lock.with(async |guard| assert!(guard.is_held())).await.expect("runs");
+    assert!(lock.with(async |guard| Ok::<_, Error>(guard.is_held())).await.expect("runs"));
     run_ready_tasks().await;
     for member in &members {
         let counts = member.bucket.counts();
@@ -251,7 +251,7 @@ async fn acquire_without_two_of_three_members_fails_with_the_reason() {
     let error = clock.passing(lock.try_acquire()).await.expect_err("no majority");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(
-        error.to_string().contains("1 of 3 stores answered, 2 failed, and 2 are needed"),
+        error.message().contains("1 of 3 stores answered, 2 failed, and 2 are needed"),
         "{error}"
     );
     let source = std::error::Error::source(&error).expect("has a cause").to_string();
@@ -597,7 +597,7 @@ async fn even_numbers_and_repeated_stores_are_refused() {
     let (_, members) = new_members(4);
     let error = Quorum::new(open_all(&members).await).expect_err("four");
     assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-    assert!(error.to_string().contains("odd number"), "{error}");
+    assert!(error.message().contains("odd number"), "{error}");
     assert!(Quorum::new([]).is_err());
     let store = open_all(&members).await.remove(0);
     assert!(Quorum::new([store.clone()]).is_ok());

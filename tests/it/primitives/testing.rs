@@ -1,12 +1,11 @@
 //! `leaselock::testing`, with a clock that runs.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use leaselock::inspect::LockState;
 use leaselock::once::{Outcome, Start};
 use leaselock::testing::FakeStore;
-use leaselock::{ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome};
+use leaselock::{Error, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutcome};
 
 use crate::crowd::under_ticket;
 
@@ -136,7 +135,7 @@ fn retention_ends_without_a_runtime_of_the_test() {
         let fake = FakeStore::new();
         let day = Duration::from_secs(24 * 3600);
         let once = fake.store().once("key").retention(day * 30);
-        let run = async || once.run(async |_| Ok::<_, Infallible>(7)).await.unwrap();
+        let run = async || once.run(async |_| Ok::<_, Error>(7)).await.unwrap();
         assert!(matches!(run().await, Outcome::Ran(_)));
 
         fake.advance(day * 29).await;

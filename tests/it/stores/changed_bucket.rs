@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::{ErrorKind, LockGuard, Store};
+use leaselock::{Error, ErrorKind, LockGuard, Store};
 use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
@@ -63,7 +63,7 @@ impl Bucket {
 }
 
 async fn use_lock(store: &Store) {
-    store.lock("x").with(async |_| ()).await.expect("acquires");
+    store.lock("x").with(async |_| Ok::<_, Error>(())).await.expect("acquires");
 }
 
 #[track_caller]

@@ -204,7 +204,7 @@ async fn diagnosis_and_acquire_both_name_weak_etags() {
     let (_test_store, proxy, url) = bucket();
     proxy.on_gets(Fault::AddResponseHeader("etag", "W/\"1\"".into()));
     let error = cycle(&url, "x").await.expect_err("is unfit");
-    assert!(error.kind() == ErrorKind::UnfitStore && error.to_string().contains("weak"), "{error}");
+    assert!(error.kind() == ErrorKind::UnfitStore && error.message().contains("weak"), "{error}");
     let diagnosis = leaselock::open(&url).await.expect("opens").diagnose().await.expect("is open");
     assert!(
         !diagnosis.is_fit() && serde_json::json!(diagnosis).to_string().contains("weak"),

@@ -183,7 +183,7 @@ async fn waiters_learn_from_the_checker_that_the_store_is_unfit() {
     for result in others.result.into_iter().chain([first]) {
         let error = result.expect_err("is unfit");
         assert_eq!(error.kind(), ErrorKind::UnfitStore);
-        assert!(error.to_string().contains("races of 16 creates"), "{error}");
+        assert!(error.message().contains("races of 16 creates"), "{error}");
     }
     let writes = world.bucket.counts().writes();
     assert!(writes < 100, "more than one process has raced: {writes}");

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt, TryStreamExt};
 use leaselock::inspect::LockState;
 use leaselock::{
-    Break, ErrorKind, LockGuard, LossReason, Payload, ReleaseOutcome, Store, TaskRuntime,
+    Break, Error, ErrorKind, LockGuard, LossReason, Payload, ReleaseOutcome, Store, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
@@ -393,7 +393,7 @@ async fn with_holds_the_lock_while_work_runs(test_store: TestStore) {
     let lock = store.lock("x").renew_every(test_store.fast_renewal());
     let busy_inside = lock.with(async |guard| {
         assert!(guard.is_held());
-        is_busy(&test_store.open().await, "x").await
+        Ok::<_, Error>(is_busy(&test_store.open().await, "x").await)
     });
     assert!(busy_inside.await.expect("acquires"));
     assert!(!is_busy(&test_store.open().await, "x").await);
@@ -402,7 +402,7 @@ async fn with_holds_the_lock_while_work_runs(test_store: TestStore) {
     let lost = lock.with(async |guard| {
         let order = Break::expecting(guard.token());
         operator.break_lease(order).await.expect("breaks");
-        std::future::pending::<()>().await;
+        std::future::pending::<Result<(), Error>>().await
     });
     let error = tokio::time::timeout(LONG, lost).await.expect("ends").expect_err("is lost");
     assert_eq!(error.kind(), ErrorKind::Lost);

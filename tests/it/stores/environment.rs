@@ -316,7 +316,7 @@ async fn given_certificates_are_trusted_beside_those_that_the_variables_name() {
     // Only its certificates tell this store from the first, whose client it must not get.
     let stranger = system("SSL_CERT_FILE", "other/ca.pem").root_certificates(authority("other"));
     let error = read(stranger).await.expect_err("trusts another authority");
-    assert!(error.to_string().contains("is not trusted"), "{error}");
+    assert!(error.message().contains("is not trusted"), "{error}");
 
     // Plain HTTP is allowed, so the certificates are only loaded for the first request.
     let late = amazon(&url, &[("AWS_ALLOW_HTTP", "true")]).root_certificates(authority("one"));

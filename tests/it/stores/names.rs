@@ -204,7 +204,7 @@ async fn longest_deepest_and_oddest_names_work_in_a_queue(test_store: TestStore)
 fn assert_refused(error: Option<Error>, kind: ErrorKind, reason: &str) {
     let error = error.unwrap_or_else(|| panic!("accepted despite {reason:?}"));
     assert_eq!(error.kind(), kind, "{error:?}");
-    assert!(error.to_string().contains(reason), "{error:?} does not say {reason:?}");
+    assert!(error.message().contains(reason), "{error:?} does not say {reason:?}");
     assert!(error.hint().is_some(), "{error:?}");
 }
 

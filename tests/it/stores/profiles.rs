@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use leaselock::once::Outcome;
 use leaselock::prune::{PruneOptions, PrunedKind};
-use leaselock::{Break, LockGuard, ReleaseOutcome, Store, TaskRuntime};
+use leaselock::{Break, Error, LockGuard, ReleaseOutcome, Store, TaskRuntime};
 use leaselock_test_support::bucket::{Bucket, Cloud};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{eventually, eventually_async};
@@ -211,7 +211,7 @@ async fn runs(store: &Store, key: &str, retention: Option<Duration>) -> bool {
     if let Some(retention) = retention {
         once = once.retention(retention);
     }
-    let outcome = once.run(async |_| Ok::<_, ()>(1)).await.expect("has an outcome");
+    let outcome = once.run(async |_| Ok::<_, Error>(1)).await.expect("has an outcome");
     matches!(outcome, Outcome::Ran(_))
 }
 

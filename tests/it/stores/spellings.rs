@@ -256,7 +256,7 @@ async fn spelling_that_could_mean_two_places_is_refused() {
         match builder(&proxy, url).open().await {
             Ok(_) => faults.push(format!("{url} is accepted")),
             Err(error) => {
-                let text = format!("{error:#} {}", error.hint().unwrap_or_default());
+                let text = format!("{error:#}");
                 if error.kind() != ErrorKind::InvalidUrl || !text.contains(explanation) {
                     faults.push(format!("{url}: {text}"));
                 }
@@ -294,7 +294,7 @@ async fn quorum_refuses_two_spellings_of_one_store() {
         (&directory, &format!("{directory}/link")),
     ] {
         let error = quorum(one, other).await.expect_err(other);
-        assert!(error.to_string().contains("listed twice"), "{error}");
+        assert!(error.message().contains("listed twice"), "{error}");
     }
 
     for (one, other) in [
@@ -322,7 +322,7 @@ async fn h56_nested_prefixes_never_give_one_record_two_holders() {
         let guard = under_ticket(first.reader()).await;
         let error = second.try_acquire().await.expect_err("is held");
         assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-        assert!(format!("{error:#}").contains("another prefix"), "{error:#}");
+        assert!(error.without_hint().contains("another prefix"), "{error:#}");
         // A break would replace a record that is sound and held.
         assert!(error.hint().is_some_and(|hint| !hint.contains("break")), "{error:?}");
         guard.confirm().await.expect("was not touched");

@@ -346,7 +346,7 @@ async fn work_is_dropped_when_a_shutdown_releases_the_lock() {
     for answer in [alone.renew().await, alone.confirm().await, claim] {
         let error = answer.expect_err("is released");
         assert_eq!(error.kind(), ErrorKind::Lost);
-        assert!(error.to_string().contains("it was released"), "{error}");
+        assert!(error.message().contains("it was released"), "{error}");
     }
 }
 

@@ -288,7 +288,7 @@ async fn gateway_that_has_lost_its_store_is_an_outage() {
 #[ignore = "needs an emulator"]
 async fn store_that_refuses_every_conditional_write_is_told_from_an_outage() {
     let (proxy, store) = proxied(Backend::Ministack).await;
-    store.lock("used").with(async |_| ()).await.expect("acquires");
+    store.lock("used").with(async |_| Ok::<_, Error>(())).await.expect("acquires");
     proxy.plan(|it| if it.method == "PUT" { Fault::Status(412) } else { Fault::Pass });
 
     for name in ["used", "new"] {
@@ -458,7 +458,13 @@ async fn store_that_sends_no_versions_is_refused_at_once() {
         (Backend::Azurite, "last-modified", "Last-Modified"),
     ] {
         let test_store = TestStore::on(backend);
-        test_store.open().await.lock("x").with(async |_| ()).await.expect("creates the record");
+        test_store
+            .open()
+            .await
+            .lock("x")
+            .with(async |_| Ok::<_, Error>(()))
+            .await
+            .expect("creates the record");
         let (proxy, url) = test_store.url().expect("has a URL").proxied();
         proxy.plan(move |_| Fault::StripResponseHeader(header));
 
@@ -556,7 +562,7 @@ async fn missing_bucket_is_named_with_its_endpoint() {
 async fn network_error_is_said_once() {
     let error = s3_at("http://127.0.0.1:1").await.lock("x").try_acquire().await.expect_err("fails");
 
-    let text = format!("{error:#}");
+    let text = error.without_hint();
     assert!(text.contains("Connection refused") && text.len() < 120, "{text}");
 }
 
@@ -572,7 +578,7 @@ async fn failed_listing_is_not_taken_for_a_listed_object() {
     let error = store.lock("x").try_acquire().await.expect_err("is unclear");
 
     assert_says(&error, ErrorKind::Unavailable, &["listing", "500 InternalError"]);
-    assert!(!format!("{error:#}").contains("lists this object"), "{error:#}");
+    assert!(!error.without_hint().contains("lists this object"), "{error:#}");
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ async fn beside_broken_workers(
             failures.set(failures.get() + 1);
             Err("no mount")
         };
-        each.run(&items, fail).await.expect("the store works")
+        report_of(each.run(&items, fail).await)
     });
 
     let (reports, _) = fleet.run(async { tokio::join!(join_all(healthy), join_all(broken)) }).await;
@@ -81,8 +81,7 @@ async fn broken_worker_that_is_started_again_and_again_uses_up_no_item() {
         let restarted = async {
             for _ in 0..12 {
                 let each = options(fleet.process().await.store.each("job")).max_failures(10);
-                let _ =
-                    each.run(&items, async |_, _| Err("no mount")).await.expect("the store works");
+                report_of(each.run(&items, async |_, _| Err("no mount")).await);
             }
         };
         let (report, ()) = fleet.run(async { tokio::join!(healthy, restarted) }).await;
@@ -119,8 +118,7 @@ async fn workers_of_one_call_do_not_all_try_a_bad_item() {
         fleet.world.clock.pass(SECOND).await;
         if item == "f0005" { Err("bad input") } else { Ok(()) }
     };
-    let report =
-        fleet.run(each.run_concurrently(files(16), 6, work)).await.expect("the store works");
+    let report = report_of(fleet.run(each.run_concurrently(files(16), 6, work)).await);
     assert_eq!((report.done, failures(&report)), (15, vec![("f0005", 2)]));
 }
 
@@ -228,7 +226,7 @@ async fn item_that_kills_a_whole_call_takes_no_other_with_it() {
         });
         let call = async {
             tokio::select! {
-                report = working => Some(report.expect("the store works")),
+                report = working => Some(report_of(report)),
                 () = killed.notified() => None,
             }
         };
@@ -263,7 +261,7 @@ async fn call_halts_at_its_limit_on_failures() {
         };
         let report = fleet.run(each.run_concurrently(files(40), concurrency, work)).await;
 
-        let report = report.expect("the store works");
+        let report = report_of(report);
         assert!(report.is_halted && !report.is_success());
         assert_eq!((report.failures.len(), report.ran_here), (3, 2 + concurrency), "{report:?}");
         let batch = fleet.inspect().await;

@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use leaselock::ErrorKind;
 use leaselock::clock::Clock as _;
 use leaselock::each::{BatchInfo, Each, Report};
 use leaselock::inspect::LockState;
 use leaselock::once::Forget;
+use leaselock::{Error, ErrorKind};
 use leaselock_test_support::bucket::{Bucket, Fate, Line};
 use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
@@ -73,13 +73,15 @@ impl Fleet {
         process: &Process,
         each: Each,
         items: &[String],
-        mut end: impl FnMut(&str) -> End,
+        end: impl FnMut(&str) -> End,
     ) -> Option<Report> {
+        let end = RefCell::new(end);
         let killed = Notify::new();
         let working = each.run(items, async |item, guard| {
             self.attempts.borrow_mut().push((item.to_owned(), guard.attempt()));
             self.world.clock.pass(self.work_time).await;
-            match end(item) {
+            let end = end.borrow_mut()(item);
+            match end {
                 End::Succeeds => Ok(()),
                 End::Fails => Err("bad input"),
                 End::Crashes => {
@@ -90,7 +92,7 @@ impl Fleet {
             }
         });
         tokio::select! {
-            report = working => Some(report.expect("the store works")),
+            report = working => Some(report_of(report)),
             () = killed.notified() => None,
         }
     }
@@ -162,6 +164,23 @@ fn files(count: usize) -> Vec<String> {
 
 fn ends_if(bad: &'static str, end: End) -> impl Fn(&str) -> End {
     move |item| if item == bad { end } else { End::Succeeds }
+}
+
+/// The report of a call, which is in its error if items have failed. Any other error fails the test.
+#[track_caller]
+fn report_of(result: leaselock::Result<Report>) -> Report {
+    match result {
+        Ok(report) => {
+            assert!(report.failures.is_empty(), "{report:?}");
+            report
+        }
+        Err(error) => {
+            assert_eq!(error.kind(), ErrorKind::GaveUp, "{error:?}");
+            let report = error.find::<Report>().expect("has the report");
+            assert!(!report.failures.is_empty() || report.is_halted, "{report:?}");
+            report.clone()
+        }
+    }
 }
 
 /// The item and the attempts of each failure.
@@ -545,7 +564,7 @@ async fn any_text_is_an_item_and_counts_once() {
 async fn bad_input_is_refused_before_any_work() {
     let store = Fleet::new().process().await.store;
     let empty = store.each("job").start(["a", ""]).expect_err("has an empty item");
-    assert_eq!(empty.to_string(), "item 2 of the batch is empty");
+    assert_eq!(empty.message(), "item 2 of the batch is empty");
 
     for prefix in ["", "/", "import/", "import/None", "a//b", "job.lock"] {
         let error = store.each(prefix).start(["a"]).expect_err(prefix);

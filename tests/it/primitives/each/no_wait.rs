@@ -28,7 +28,7 @@ async fn call_reports_what_has_failed_and_what_other_calls_are_running() {
             if item == "f0000" { Err("bad input") } else { Ok(()) }
         };
         let call = each.run_concurrently(slow_item_and_files(6), concurrency, work);
-        let report = fleet.world.clock.within(30 * SECOND, call).await.expect("the store works");
+        let report = report_of(fleet.world.clock.within(30 * SECOND, call).await);
 
         assert_eq!((report.done, report.failures.len(), report.open), (5, 1, 1), "{report:?}");
     }

@@ -53,7 +53,7 @@ async fn count_reads_each_key_directly_below_the_prefix_and_no_other() {
     fleet.workers(1, |each| each.retention(HOUR), &files(3), |_| End::Succeeds).await;
     let store = fleet.process().await.store;
     for key in ["job/day=7", "job/inner/a", "job-2/a"] {
-        let _ = store.once(key).run(async |_| Ok::<_, String>(())).await.expect("runs");
+        let _ = store.once(key).run(async |_| Ok::<_, Error>(())).await.expect("runs");
     }
     let _pause = store.lock("job/f0001").acquire().await.expect("is free");
 

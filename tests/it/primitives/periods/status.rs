@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use leaselock::ErrorKind;
 use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::schedule::Schedule;
-use leaselock::status::{Health, JobStatus, Overview, PeriodOutcome, Status};
+use leaselock::status::{Health, JobStatus, Overview, PeriodOutcome, StatusQuery};
 use leaselock_test_support::bucket::{Fate, Line, Verb};
 use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
@@ -156,7 +156,7 @@ async fn crash_alarms_before_anybody_has_taken_over() {
     assert!(verdict(&world).await.why.expect("has a reason").starts_with("died or was cut off"));
     let refused =
         new_job(&world, "@daily").await.forget(Forget::force()).await.expect_err("has a run");
-    assert!(refused.to_string().contains("died or was cut off"), "{refused}");
+    assert!(refused.message().contains("died or was cut off"), "{refused}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -197,7 +197,7 @@ async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs(
 async fn named_job_hides_neither_an_age_nor_the_jobs_below_it() {
     let world = world_at("2026-10-01T00:00:05Z");
     let store = new_process(&world).await.store;
-    let is_ok = async |status: Status| status.of(["job"]).read().await.expect("reads").is_ok;
+    let is_ok = async |status: StatusQuery| status.of(["job"]).read().await.expect("reads").is_ok;
     succeed(&new_job(&world, "@daily").await).await;
     world.clock.pass(2 * HOUR).await;
     assert!(is_ok(store.status()).await && is_ok(store.status().succeeded_within(3 * HOUR)).await);
@@ -213,13 +213,15 @@ async fn named_job_hides_neither_an_age_nor_the_jobs_below_it() {
 async fn batch_is_left_to_show_unless_a_scheduled_job_has_its_name() {
     let world = world_at("2026-10-01T00:00:05Z");
     let store = new_process(&world).await.store;
-    let assert_refused = async |status: Status| {
+    let assert_refused = async |status: StatusQuery| {
         let error = status.read().await.expect_err("is a batch");
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         assert!(error.hint().expect("has a hint").contains("`leaselock show job`"), "{error:#}");
     };
     let failing = async |_: &str, _: &_| Err::<(), _>("bad");
-    drop(store.each("job").max_attempts(1).run(["a"], failing).await.expect("runs"));
+    let error =
+        store.each("job").max_attempts(1).run(["a"], failing).await.expect_err("an item fails");
+    assert_eq!(error.kind(), ErrorKind::GaveUp);
 
     assert!(overview(&world).await.jobs.is_empty());
     assert_eq!(store.retire("job").await.expect_err("is no job").kind(), ErrorKind::NotHeld);
@@ -270,7 +272,13 @@ async fn only_jobs_are_read_and_one_bad_record_hides_none() {
     succeed(&store.once_per("digest/7", hourly).listed(false)).await;
     succeed(&store.once("payments/42")).await;
     let work = async |item: &str, _: &_| if item == "file 2" { Err("bad") } else { Ok(()) };
-    drop(store.each("import").max_attempts(1).run(["file 1", "file 2"], work).await.expect("runs"));
+    let error = store
+        .each("import")
+        .max_attempts(1)
+        .run(["file 1", "file 2"], work)
+        .await
+        .expect_err("an item fails");
+    assert_eq!(error.kind(), ErrorKind::GaveUp);
     process.connection.put(&"etl/spoilt.lock".into(), "{".into()).await.expect("writes");
 
     let (observer, keys) = (new_process(&world).await, Arc::new(Mutex::new(Vec::new())));

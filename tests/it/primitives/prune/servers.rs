@@ -75,7 +75,7 @@ async fn old_records_go_unless_the_server_ignores_conditions(test_store: TestSto
     if test_store.backend() == Backend::Minio {
         let unfit = report.unfit.as_ref().expect("MinIO ignores the condition");
         assert_eq!(unfit.kind(), ErrorKind::UnfitStore);
-        assert!(format!("{unfit:#}").contains("condition of a delete is ignored"), "{unfit:#}");
+        assert!(unfit.without_hint().contains("condition of a delete is ignored"), "{unfit:#}");
         assert!(unfit.hint().expect("has one").contains("lifecycle"));
         assert_eq!(report.total_deleted(), 1, "{report:?}");
         assert_eq!(today.lock(NAMES[0]).inspect().await.expect("reads").history.len(), 1);

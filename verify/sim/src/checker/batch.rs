@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use leaselock::ErrorKind;
 use leaselock::each::{self, Report};
 use proto::record::{Kind, Record};
 
@@ -208,7 +209,32 @@ impl Checker {
         self.batch.calls.len() - 1
     }
 
-    pub(crate) fn judge_report(&mut self, now: Time, number: usize, report: &Report) {
+    pub(crate) fn judge_batch_call(
+        &mut self,
+        now: Time,
+        number: usize,
+        outcome: &leaselock::Result<Report>,
+        hosts: &[Host],
+    ) {
+        let report = match outcome {
+            Ok(report) => report,
+            Err(error) => match error.find::<Report>() {
+                Some(report) if error.kind() == ErrorKind::GaveUp => report,
+                _ => return self.judge_failed_batch_call(now, number, error, hosts),
+            },
+        };
+        let what = || format!("c{number}: {outcome:?}, with {report:?}");
+
+        // A call that has halted can leave items behind, although others have repaired its failures.
+        let has_left_items = report.done + report.open < self.batch.calls[number].list.len();
+        let has_failed = !report.failures.is_empty() || (report.is_halted && has_left_items);
+        if outcome.is_err() != has_failed {
+            self.violate(now, "a batch fails exactly if items have failed or it has halted", what);
+        }
+        self.judge_report(now, number, report);
+    }
+
+    fn judge_report(&mut self, now: Time, number: usize, report: &Report) {
         let call = self.batch.calls[number].clone();
         let during_call = |success: &&Success| success.gone.is_none_or(|gone| gone >= call.began);
         let successes = self.batch.successes.iter().filter(during_call);
@@ -245,7 +271,7 @@ impl Checker {
         }
     }
 
-    pub(crate) fn judge_failed_batch_call(
+    fn judge_failed_batch_call(
         &mut self,
         now: Time,
         number: usize,

@@ -280,7 +280,7 @@ impl Checker {
             ErrorKind::GaveUp => self.judge_giving_up(now, call),
             // A store that fails its check has the same kind of error, and must not be excused.
             ErrorKind::UnfitStore
-                if self.period.is_some() && error.to_string().contains("clocks") =>
+                if self.period.is_some() && error.message().contains("clocks") =>
             {
                 self.judge_distrust_of_clocks(now, call, hosts);
             }

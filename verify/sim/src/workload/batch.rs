@@ -103,12 +103,7 @@ impl User {
         self.with_world(|world| {
             world
                 .note(Some(process), Kind::Idle, || format!("u{user} ends c{number}: {outcome:?}"));
-            match &outcome {
-                Ok(report) => world.checker.judge_report(world.now, number, report),
-                Err(error) => {
-                    world.checker.judge_failed_batch_call(world.now, number, error, &world.hosts)
-                }
-            }
+            world.checker.judge_batch_call(world.now, number, &outcome, &world.hosts);
         });
     }
 
@@ -130,7 +125,7 @@ impl User {
                     continue;
                 }
             };
-            let Some(Claim { item, run, .. }) = claim else { return Ok(batch.report()) };
+            let Some(Claim { item, run, .. }) = claim else { return batch.report().into_result() };
 
             let ended = if self.rng.chance(10) || !run.guard().is_held() {
                 run.release_unused().await.map(drop)
