@@ -103,7 +103,7 @@ nestings! {
     with_once_with: with once with;
     lead_once_each_with: lead once each with;
     once_each_with_once: once each with once;
-    each_once_each_once: each once each once;
+    each_each_each_each: each each each each;
 }
 
 #[tokio::test]

@@ -5,9 +5,13 @@
 //! successor's claim replaces that version, so the store refuses every later write of ours. We
 //! cannot claim again either, because we would find the larger token.
 
+// Fenced writes are the innermost work of nested tools. The public methods box their futures, or the
+// types within them would use up the compiler's limit on recursion, as `tests/composition.rs` shows.
+
 use std::fmt;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use object_store::path::Path;
 use object_store::{Attributes, UpdateVersion};
 use proto::protocol::fencing::{Claim, claim, is_empty, next};
@@ -104,8 +108,10 @@ impl Fence {
     /// # Cancel safety
     /// The content stays the same. The object may have been claimed.
     pub async fn claim(&self, path: impl Into<Path>) -> Result<Claimed> {
-        let path = path.into();
+        self.claim_path(path.into()).boxed().await
+    }
 
+    async fn claim_path(&self, path: Path) -> Result<Claimed> {
         // A claim locks out all smaller tokens. Safety does not depend on this check, but a holder
         // that knows of its loss should not start new work.
         if let Some(lease) = &self.lease
@@ -166,7 +172,11 @@ impl Fence {
     pub async fn put_fenced(&self, path: impl Into<Path>, bytes: impl Into<Bytes>) -> Result<()> {
         let content = bytes.into();
         let change = |_: Option<&Bytes>| Some(content.clone());
-        self.objects.replace(path.into(), self.token(), &self.attributes, change).await.map(drop)
+        self.objects
+            .replace(path.into(), self.token(), &self.attributes, change)
+            .boxed()
+            .await
+            .map(drop)
     }
 
     /// Writes an object that must not exist yet, such as an immutable data file:
@@ -179,7 +189,7 @@ impl Fence {
     /// Dropping the future does not stop a write that has begun.
     pub async fn put_new(&self, path: impl Into<Path>, bytes: impl Into<Bytes>) -> Result<()> {
         let (content, attributes) = (bytes.into(), self.attributes.clone());
-        self.objects.create(path.into(), content, attributes, self.token()).await
+        self.objects.create(path.into(), content, attributes, self.token()).boxed().await
     }
 
     fn claimed(&self, path: Path, stored: FencedObject) -> Claimed {
@@ -257,7 +267,10 @@ impl Claimed {
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
     pub async fn put(&mut self, bytes: impl Into<Bytes>) -> Result<()> {
-        let content = bytes.into();
+        self.put_content(bytes.into()).boxed().await
+    }
+
+    async fn put_content(&mut self, content: Bytes) -> Result<()> {
         let token = self.token();
         let mut requests = self.fence.objects.begin_write(&self.path).await?;
         loop {

@@ -16,6 +16,7 @@ mod run;
 mod success;
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -1017,9 +1018,9 @@ impl Run {
         // `LockGuard::run` discards the output of work that has outlived its lease. We keep it in
         // `returned`, because its success can often still be recorded.
         let mut returned = None;
-        let working = Box::pin(async { returned = Some(work(self.guard()).await) });
         let holding = Holding::of_work_of_once(&self.guard().state);
-        let lease_outcome = self.guard().run(holding.scope(working)).await;
+        let working = async { returned = Some(holding.scope(pin!(work(self.guard()))).await) };
+        let lease_outcome = self.guard().run(working).await;
 
         match (returned, lease_outcome) {
             (Some(Ok(value)), _) => match self.finish(&value).await {

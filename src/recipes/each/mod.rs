@@ -235,8 +235,7 @@ impl Each {
         items: impl IntoIterator<Item = impl Into<String>>,
         work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
     ) -> Result<Report> {
-        // Without the box, two tools around a fenced write could exceed the compiler's limit on recursion.
-        Box::pin(work_through(self.start(items)?, work)).await?.into_result()
+        work_through(self.start(items)?, work).await?.into_result()
     }
 
     /// As [`run`](Self::run), but works on up to `concurrency` items at a time, all in the caller's task.
