@@ -35,6 +35,7 @@ use crate::primitives::semaphore::Semaphore;
 use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::tasks::TaskRuntime;
 use crate::runtime::variables::Variables;
+use crate::storage::Purpose;
 use crate::storage::RecordStore;
 use crate::storage::check::diagnosis::Diagnosis;
 #[cfg(feature = "__http")]
@@ -252,7 +253,9 @@ impl Store {
     /// record that does not exist, which your audit log may show as denied.
     ///
     /// A pass is saved in the check cache of [`StoreBuilder::check_preconditions`], and a failure
-    /// removes an earlier pass from it.
+    /// removes an earlier pass from it. If this or an earlier check has seen the store let two writers
+    /// win, the diagnosis fails, and the store stays refused until
+    /// [`diagnose_after_repair`](Self::diagnose_after_repair) passes.
     ///
     /// # Errors
     /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the
@@ -261,9 +264,35 @@ impl Store {
     /// # Cancel safety
     /// Dropping the future does not stop a running diagnosis.
     pub async fn diagnose(&self) -> Result<Diagnosis> {
+        self.diagnose_for(Purpose::Routine).await
+    }
+
+    /// As [`diagnose`](Self::diagnose), for a store that was seen to let two writers win and has been
+    /// repaired since. If it passes, and no other check has seen that fault meanwhile, the store gives
+    /// out locks again. This is `leaselock doctor --force`.
+    ///
+    /// **Never call it as a routine.** A store with a rare fault passes most checks.
+    ///
+    /// # Errors
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the check is
+    ///   [turned off](StoreBuilder::check_preconditions) for this handle, which therefore could lift
+    ///   nothing.
+    /// - [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop a running diagnosis.
+    pub async fn diagnose_after_repair(&self) -> Result<Diagnosis> {
+        if self.client.store.skips_needed_check() {
+            let message = "the refusal of a store cannot be lifted while its check is turned off";
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
+        self.diagnose_for(Purpose::AfterRepair).await
+    }
+
+    async fn diagnose_for(&self, purpose: Purpose) -> Result<Diagnosis> {
         self.client.ensure_open()?;
         let store = Arc::clone(&self.client.store);
-        let diagnose = async move { Ok(store.diagnose_features().await) };
+        let diagnose = async move { Ok(store.diagnose_features(purpose).await) };
         self.client.call(Box::pin(diagnose)).await
     }
 
@@ -626,6 +655,8 @@ impl StoreBuilder {
     /// The check cache, an object under `.leaselock/`, then spares all processes the check. After
     /// 30 days one of them repeats it in the background, and no lock waits for that. If the store
     /// fails then, further acquisitions return [`UnfitStore`](crate::ErrorKind::UnfitStore).
+    /// A store that any check has seen to let two writers win stays refused until
+    /// [`Store::diagnose_after_repair`] passes. Without the check, that refusal is ignored.
     ///
     /// A [store of your own](Store::from_object_store) has no check cache, because its endpoint is
     /// unknown. Each handle checks it: turn that off once `diagnose` has passed.

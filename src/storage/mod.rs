@@ -68,7 +68,6 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::stream::BoxStream;
-use leaselock_check::Depth;
 use object_store::ObjectMeta;
 use object_store::path::{Path, PathPart};
 use proto::record::{Kind, Mode, Record, RecordError, SalvagedFields, Ticket};
@@ -82,6 +81,7 @@ use tokio::sync::OnceCell;
 
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::storage::check::capabilities::Capabilities;
+pub(crate) use crate::storage::check::capabilities::Purpose;
 use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::clock::StoreClock;
 pub(crate) use crate::storage::codec::check_counter;
@@ -531,6 +531,11 @@ impl RecordStore {
         self.capabilities.is_verified_for_objects()
     }
 
+    /// Whether the user has turned the check off for a store that would otherwise have to pass it.
+    pub(crate) fn skips_needed_check(&self) -> bool {
+        self.capabilities.is_trusted() && !self.transport.backend().is_local()
+    }
+
     /// Whether a check for which writes wait is running. A quorum uses this to tell a member that
     /// is slow because of its check from one that does not answer.
     pub(crate) fn is_being_checked(&self) -> bool {
@@ -549,7 +554,8 @@ impl RecordStore {
     ///
     /// The check lets writers race on scratch objects, with hundreds of requests, because a store
     /// that ignores conditions would give a lock two holders. If another process is checking, we
-    /// wait for its result. A failure is not remembered, so the next call checks again.
+    /// wait for its result. After a failure the next call checks again, unless the store has let
+    /// two writers win.
     pub(crate) async fn ensure_verified(&self) -> Result<()> {
         self.capabilities.ensure_verified(&self.transport).await
     }
@@ -594,11 +600,12 @@ impl RecordStore {
         self.capabilities.with_cache_prefetch(&self.transport, timeout, read)
     }
 
-    /// Checks the store whatever is known about it already, and remembers the result. A pass with
-    /// races verifies the store for this process, and through the cache for others. A failure
-    /// removes the cached result, but a process that has verified the store goes on using it.
-    async fn diagnose(&self, depth: Depth) -> Steps {
-        self.capabilities.diagnose(&self.transport, depth).await
+    /// Checks the store whatever is known about it already, and remembers the result. A pass
+    /// verifies the store for this process, and through the cache for others. A proof that it is unfit
+    /// does the opposite. Any other failure removes the cached pass, but a process that has verified
+    /// the store goes on using it.
+    async fn diagnose(&self, purpose: Purpose) -> Steps {
+        self.capabilities.diagnose(&self.transport, purpose).await
     }
 
     /// Adds a warning to `diagnosis` if the bucket's records turn out to be replicas.

@@ -22,6 +22,11 @@ pub(crate) struct DoctorArgs {
     /// two minutes.
     #[arg(long, value_name = "NAME")]
     pub(crate) meet: Option<String>,
+    /// Accept a repaired store again, if it passes
+    ///
+    /// Keep this out of scripts, because an unfit store can pass by luck.
+    #[arg(long, conflicts_with = "meet")]
+    pub(crate) force: bool,
     /// Print one JSON object
     ///
     /// `fit` is true if the store can hold plain locks, `features` says what works, and `findings`

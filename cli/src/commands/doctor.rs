@@ -24,6 +24,7 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
     let store = open::open(global).await?;
     let diagnosis = match &args.meet {
         Some(name) => store.diagnose_together(name, MEETING_TIMEOUT).await?,
+        None if args.force => store.diagnose_after_repair().await?,
         None => store.diagnose().await?,
     };
 

@@ -58,6 +58,35 @@ fn proxy_that_removes_conditions_is_78() {
 
 #[test]
 #[ignore = "needs an emulator"]
+fn store_that_has_let_two_writers_win_is_refused_until_a_forced_doctor_passes() {
+    let (proxy, url) = Backend::Ministack.fresh_url().proxied();
+    let sandbox = Sandbox::new();
+    let command = |arguments: &[&str]| finish(leaselock(&url, sandbox.files()).args(arguments));
+    proxy.on_all_puts(Fault::StripPreconditions);
+    assert_code(&command(&["run", "x", "--", "true"]), 78);
+    proxy.pass();
+
+    let doctor = command(&["doctor"]);
+    assert!(stdout(&doctor).contains("✗ never let two writers win"), "{}", stdout(&doctor));
+    assert!(stdout(&doctor).contains("Verdict: NOT SAFE."), "{}", stdout(&doctor));
+    for refused in [doctor, command(&["run", "x", "--", "true"])] {
+        assert_code(&refused, 78);
+        let message = stderr(&refused);
+        assert!(
+            message.contains("because at 20") && message.contains("doctor --force"),
+            "{message}"
+        );
+    }
+    assert_code(&command(&["--no-check", "run", "x", "--", "true"]), 0);
+    assert_code(&command(&["--no-check", "doctor", "--force"]), 64);
+    assert_code(&command(&["doctor", "--force", "--meet", "here"]), 64);
+
+    assert_code(&command(&["doctor", "--force"]), 0);
+    assert_code(&command(&["run", "x", "--", "true"]), 0);
+}
+
+#[test]
+#[ignore = "needs an emulator"]
 fn denied_access_is_77_and_no_answer_69() {
     for (status, expected, verdict) in [(403, 77, "NOT USABLE"), (503, 69, "UNKNOWN")] {
         let (code, text, message) = behind(Fault::Status(status));

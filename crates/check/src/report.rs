@@ -47,6 +47,9 @@ pub struct Finding<E = object_store::Error> {
     pub seen: String,
     /// The effect on locks, if the step did not pass.
     pub consequence: Option<&'static str>,
+    /// Whether the store has acknowledged a write that it had to refuse, so that two writers won. No
+    /// outage explains that, and no later pass disproves it.
+    pub is_proof: bool,
     /// The error, if the step ended with one.
     pub error: Option<E>,
     /// The duration of the whole step. The requests of a race are sent at the same time.
@@ -102,7 +105,8 @@ impl<E> Finding<E> {
     /// A finding that gets its step and its duration when it joins the report.
     pub(crate) fn new(verdict: Verdict, seen: impl Into<String>) -> Self {
         let seen = seen.into();
-        Self { check: "", verdict, seen, consequence: None, error: None, took: Duration::ZERO }
+        let took = Duration::ZERO;
+        Self { check: "", verdict, seen, consequence: None, is_proof: false, error: None, took }
     }
 
     pub(crate) fn passed(seen: impl Into<String>) -> Self {
@@ -111,6 +115,10 @@ impl<E> Finding<E> {
 
     pub(crate) fn failed(seen: impl Into<String>, consequence: &'static str) -> Self {
         Self { consequence: Some(consequence), ..Self::new(Verdict::Failed, seen) }
+    }
+
+    pub(crate) fn proof(seen: impl Into<String>) -> Self {
+        Self { is_proof: true, ..Self::failed(seen, TWO_HOLDERS) }
     }
 
     pub(crate) fn warning(seen: impl Into<String>, consequence: &'static str) -> Self {

@@ -1,6 +1,7 @@
 //! The check from one process, step by step. It also races writers, because some stores honour the conditions
 //! of sequential writes only.
 
+use std::cmp::Reverse;
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
@@ -126,7 +127,7 @@ impl<'a, E: Display> Check<'a, E> {
         self.diagnosis.dialect.has_versions = has_versions;
         // Ceph ignores all conditions in such buckets.
         let why = if has_versions { ", perhaps because of versioning" } else { "" };
-        let ignored = |what| Finding::failed(format!("{what} is ignored{why}"), TWO_HOLDERS);
+        let ignored = |what| Finding::proof(format!("{what} is ignored{why}"));
         require(self.add(CREATE_AGAIN, self.refused(key, None, ignored("If-None-Match")).await))?;
         // A contender updates the version that it has read, and a proxy may change that.
         let read = self.get(key).await.map_or(created, |object| version(object.meta));
@@ -203,9 +204,17 @@ impl<'a, E: Display> Check<'a, E> {
         expected: Option<&UpdateVersion>,
         otherwise: Finding<E>,
     ) -> Answer<Finding<E>, E> {
-        match self.put(key, expected, self.unique_body()).await {
-            Err(Failure::Refused | Failure::Absent) => Ok(Finding::passed("refused")),
-            written => written.map(|_| otherwise),
+        let body = self.unique_body();
+        match self.clearly(|| self.put_once(key, expected, body.clone())).await {
+            Ok(_) => Ok(otherwise),
+            // The store fails if it has applied the write all the same. But only its own
+            // acknowledgement counts as proof, because a proof is final.
+            Err(Failure::Refused) => match self.find_own_write(key, &body).await? {
+                Some(_) => Ok(Finding { is_proof: false, ..otherwise }),
+                None => Ok(Finding::passed("refused")),
+            },
+            Err(Failure::Absent) => Ok(Finding::passed("refused")),
+            Err(failure) => Err(failure),
         }
     }
 
@@ -252,9 +261,11 @@ impl<'a, E: Display> Check<'a, E> {
             let numbered = findings.zip(races + 1..);
             races += round.len();
 
-            // Two winners in one race must not hide behind an unclear outcome of another.
+            // Two winners in one race must not hide behind another failure or an unclear outcome.
             let objections = numbered.filter(|(finding, _)| finding.speaks_against());
-            let worst = objections.min_by_key(|(finding, _)| finding.verdict != Verdict::Failed);
+            let worst = objections.max_by_key(|(finding, number)| {
+                (finding.is_proof, finding.verdict == Verdict::Failed, Reverse(*number))
+            });
             if let Some((finding, number)) = worst {
                 let seen = format!("{}, in race {number}", finding.seen);
                 return (Finding { seen, ..finding }, races);
@@ -273,11 +284,14 @@ impl<'a, E: Display> Check<'a, E> {
         let write = |_| self.put_once(key, old_version.as_ref(), self.unique_body());
         let (mut won, mut unclear) = (0, 0);
         for _ in 0..ATTEMPTS {
-            for written in join_all((0..RACERS).map(write)).await {
-                match written {
-                    Ok(_) => won += 1,
-                    Err(Failure::Refused) => {}
+            let answers = join_all((0..RACERS).map(write)).await;
+            won = answers.iter().filter(|answer| answer.is_ok()).count();
+            for answer in answers {
+                match answer {
+                    Ok(_) | Err(Failure::Refused) => {}
                     Err(Failure::Unclear(_) | Failure::NoVersion) => unclear += 1,
+                    // Two winners must not hide behind the error of a third writer.
+                    Err(_) if won > 1 => {}
                     Err(failure) => return Err(failure),
                 }
             }
@@ -301,7 +315,7 @@ impl<'a, E: Display> Check<'a, E> {
             (1, _) => Finding::passed(text),
             (0, 0) => Finding::failed(text, NO_LOCKS),
             (0, _) => Finding { verdict: Verdict::Unclear, ..Finding::failed(text, NO_LOCKS) },
-            _ => Finding::failed(text, TWO_HOLDERS),
+            _ => Finding::proof(text),
         })
     }
 
@@ -380,9 +394,14 @@ impl<'a, E: Display> Check<'a, E> {
         let written = self.clearly(|| self.put_once(key, expected, body.clone())).await;
         let Err(Failure::Refused) = written else { return written };
         // The refusal may be about a second copy of the request.
+        self.find_own_write(key, &body).await?.ok_or(Failure::Refused)
+    }
+
+    /// The version of the object, if it has this `body`.
+    async fn find_own_write(&self, key: &Path, body: &Bytes) -> Answer<Option<UpdateVersion>, E> {
         match self.get(key).await {
-            Ok(object) if object.body == body => Ok(version(object.meta)),
-            Ok(_) | Err(Failure::Absent) => Err(Failure::Refused),
+            Ok(object) if object.body == body => Ok(Some(version(object.meta))),
+            Ok(_) | Err(Failure::Absent) => Ok(None),
             Err(failure) => Err(failure),
         }
     }

@@ -1,5 +1,6 @@
 //! The check on stores that honour conditions, and on stores that do not.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -20,6 +21,10 @@ enum Fault {
     Copies,
     /// As `NotAtomic`, but the subject claims that it needs no races.
     NotAtomicButVouchedFor,
+    /// As `NotAtomic`, and about every fourth writer does not reach the store.
+    NotAtomicAndHardToReach(AtomicUsize),
+    /// It answers as the conditions demand, but applies every write.
+    AppliesRefusedWrites,
 }
 
 struct Faulty(InMemory, Fault);
@@ -36,11 +41,29 @@ impl Subject<Error> for Faulty {
             PutMode::Update(version) => version.e_tag.clone(),
             _ => None,
         };
+        if let Fault::NotAtomicAndHardToReach(writes) = &self.1 {
+            // The steps before the races take five writes, which have to get through.
+            let count = writes.fetch_add(1, Ordering::SeqCst);
+            if count > 5 && count.is_multiple_of(4) {
+                let error = Error::Generic { store: "Faulty", source: "no connection".into() };
+                return Err(Failure::Unreachable(error));
+            }
+        }
         match self.1 {
+            Fault::AppliesRefusedWrites => {
+                let answer = self.0.write(key, body.clone(), options).await;
+                if answer.is_err() {
+                    self.0.write(key, body, PutMode::Overwrite.into()).await?;
+                }
+                return answer;
+            }
             Fault::IgnoresConditions => options.mode = PutMode::Overwrite,
             Fault::Copies => drop(self.0.write(key, body.clone(), options.clone()).await),
             Fault::SlowUpdates if expected.is_none() => {}
-            Fault::NotAtomic | Fault::NotAtomicButVouchedFor | Fault::SlowUpdates => {
+            Fault::NotAtomic
+            | Fault::NotAtomicButVouchedFor
+            | Fault::NotAtomicAndHardToReach(_)
+            | Fault::SlowUpdates => {
                 if self.read(key, None).await.ok().and_then(|it| it.meta.e_tag) != expected {
                     return Err(Failure::Refused);
                 }
@@ -124,6 +147,20 @@ async fn races_of_updates_detect_what_creates_do_not_show() {
     let diagnosis = check(&store).run(Depth::Full).await;
     assert_eq!(steps(&diagnosis, Verdict::Failed), ["races of 16 updates"]);
     assert_eq!(store.listing(&Path::default()).await.expect("lists"), []);
+}
+
+#[tokio::test]
+async fn only_an_acknowledged_write_that_had_to_be_refused_is_proof() {
+    for (fault, is_proof) in [
+        (Fault::IgnoresConditions, true),
+        (Fault::SlowUpdates, true),
+        (Fault::NotAtomicAndHardToReach(AtomicUsize::new(0)), true),
+        (Fault::AppliesRefusedWrites, false),
+    ] {
+        let diagnosis = check(&Faulty(InMemory::new(), fault)).run(Depth::Full).await;
+        assert_eq!(steps(&diagnosis, Verdict::Failed).len(), 1, "{diagnosis:?}");
+        assert_eq!(diagnosis.findings.iter().any(|it| it.is_proof), is_proof, "{diagnosis:?}");
+    }
 }
 
 #[tokio::test]

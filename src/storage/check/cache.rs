@@ -1,5 +1,5 @@
 //! The check cache: a small text object in the store which says that the store has passed its
-//! check.
+//! check, or was proved unfit.
 //!
 //! The check takes some 700 requests, which is too much for every start of a short program. So the
 //! first process that runs it leaves a line in `.leaselock/checked-1`, and others read that:
@@ -13,6 +13,9 @@
 //! its own read. Otherwise a bucket that was copied to a server which ignores conditions would
 //! bring its good result along (hazard H52). There is one line for each origin, because one store
 //! may be reached through several endpoints or mounts.
+//!
+//! In place of a pass, a line can have a [`Proof`]. Every change of the cache is a compare-and-swap
+//! that has first looked for one, so a check that passes by luck cannot replace it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,10 +23,12 @@ use std::time::Duration;
 
 use leaselock_check::Dialect;
 use object_store::path::Path;
-use proto::storage::StoreTimeBounds;
+use proto::storage::{StoreTimeBounds, Version};
+use proto::types::error::{ErrorKind, Result};
 
 use crate::runtime::clock::WallTime;
 use crate::storage::backend::Backend;
+use crate::storage::check::proof::Proof;
 use crate::storage::transport::error::RequestError;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 use crate::storage::version::{to_condition, version_of};
@@ -43,13 +48,21 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(90 * 24 * 3600);
 /// How far in the future a result may be dated. One from a clock that was years ahead would
 /// otherwise stay fresh for years. A day allows for hosts whose clocks are merely wrong by a time zone.
 const MAX_AHEAD: Duration = Duration::from_secs(24 * 3600);
-/// The largest number of lines. The oldest ones make room. Without a limit, changing endpoints
+/// The largest number of passes. The oldest ones make room. Without a limit, changing endpoints
 /// would grow the object beyond `MAX_BYTES`. An origin that loses its line merely runs the check
 /// again.
 const MAX_LINES: usize = 32;
 /// A larger object is not downloaded, and counts as empty. The limit protects our memory from a
 /// foreign object, and leaves 2 KiB for each line.
 const MAX_BYTES: usize = 64 << 10;
+
+/// How often we try to write a pass, or to remove one. The first attempt may lose a race against
+/// the line of another origin, or meet a brief outage.
+const PASS_ATTEMPTS: usize = 2;
+/// How often we try to write a proof, whose loss would cost far more than another check.
+const PROOF_ATTEMPTS: u32 = 5;
+/// The pause before a request is repeated. Some stores accept only one write a second to an object.
+const PAUSE: Duration = Duration::from_millis(1100);
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 
@@ -123,88 +136,216 @@ pub(in crate::storage) enum CacheHit {
     Stale(Dialect),
 }
 
-/// Reads the cache. Any failure is a miss, since the caller can always check the store itself.
-/// `None` therefore stands for a failed read, an absent cache, no line for our origin, and a line
-/// that we cannot parse. A line of another origin must not count, because that server may honour
-/// conditions while ours does not.
-pub(in crate::storage) async fn look_up(
-    transport: &Transport,
-    timeout: Duration,
-) -> Option<CacheHit> {
-    let (check, now) = read_pass(transport, timeout).await?;
-    if check.is_fresh(now) {
-        return Some(CacheHit::Fresh(check.dialect));
-    }
-    if now.since(check.passed_at) >= OVERDUE_AFTER {
-        tracing::warn!(
-            target: ALERT_TARGET,
-            "the store was last checked over 90 days ago: if this warning comes again, no process \
-             lives long enough to repeat the check, so run `leaselock doctor` once"
-        );
-    }
-    Some(CacheHit::Stale(check.dialect))
+/// What the line of our origin says.
+#[derive(Debug)]
+pub(in crate::storage) enum Entry {
+    Pass {
+        hit: CacheHit,
+        /// Whether it is so old that its user should be warned.
+        is_overdue: bool,
+    },
+    Proof(Proof),
+    /// There is no cache, no line for our origin, or one that we cannot parse. A line of another
+    /// origin must not count, because that server may honour conditions while ours does not.
+    Missing,
 }
 
-/// Whether the cache has a pass that needs no refresh. Unlike [`look_up`], this never warns, because
-/// its caller is about to refresh an old pass.
-pub(in crate::storage) async fn has_fresh_pass(transport: &Transport, timeout: Duration) -> bool {
-    read_pass(transport, timeout).await.is_some_and(|(check, now)| check.is_fresh(now))
-}
-
-/// The pass of our origin, and the time by which to judge its age.
-async fn read_pass(transport: &Transport, timeout: Duration) -> Option<(CachedCheck, WallTime)> {
+/// Reads the cache. `None` if that fails, which is no error because the caller can check the store
+/// itself. [`update`] then looks for a proof again.
+pub(in crate::storage) async fn look_up(transport: &Transport, timeout: Duration) -> Option<Entry> {
     // The first acquisition of a process waits for this read.
-    let object = transport.get_hedged(&key(transport), None, MAX_BYTES, timeout).await.ok()?;
+    let object = match transport.get_hedged(&key(transport), None, MAX_BYTES, timeout).await {
+        Ok(object) => object,
+        Err(RequestError::NotFound { .. }) => return Some(Entry::Missing),
+        Err(_) => return None,
+    };
+    let result = result_of(text_of(&object), &origin(transport, &object));
+    if let Some(proof) = Proof::parse(result) {
+        return Some(Entry::Proof(proof));
+    }
+    let Ok(check) = result.parse::<CachedCheck>() else { return Some(Entry::Missing) };
 
-    let our_origin = origin(transport, &object);
-    let line = lines(text_of(&object)).find(|line| line.origin == our_origin)?;
-    let check = line.check.parse().ok()?;
-    Some((check, current_time(transport, object.now)))
+    let now = current_time(transport, object.now);
+    let hit = if check.is_fresh(now) {
+        CacheHit::Fresh(check.dialect)
+    } else {
+        CacheHit::Stale(check.dialect)
+    };
+    Some(Entry::Pass { hit, is_overdue: now.since(check.passed_at) >= OVERDUE_AFTER })
 }
 
-/// A change to the line of one origin.
+/// A change to the line of one origin, after a check that has found no proof.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::storage) enum CacheUpdate {
-    /// The store has just passed, with these quirks.
-    Insert(Dialect),
-    /// The store has just failed, so other processes must not rely on an earlier result.
+pub(in crate::storage) enum CacheUpdate<'a> {
+    /// The store has just passed, with these quirks. The pass may replace the proof that it `lifts`,
+    /// but no other.
+    Insert { dialect: Dialect, lifts: Option<&'a Proof> },
+    /// The store has just failed, so other processes must not rely on an earlier pass.
     Remove,
 }
 
-/// Changes the line of `origin` by one read and one conditional write, whose condition takes the
-/// form that `dialect` asks for.
+impl CacheUpdate<'_> {
+    fn may_replace(self, proof: &Proof) -> bool {
+        matches!(self, Self::Insert { lifts: Some(lifted), .. } if lifted == proof)
+    }
+}
+
+/// Changes the line of `origin`, with conditions in the form that `dialect` asks for. Returns the
+/// proof that the line has afterwards, if any.
+///
+/// If the write fails we only warn, because the result of our own check stands without the cache.
 ///
 /// # Errors
-/// A request failed, or another process has changed the cache in between.
+/// The cache cannot be read for now, so it may have a proof.
 pub(in crate::storage) async fn update(
     transport: &Transport,
     origin: &str,
-    update: CacheUpdate,
+    update: CacheUpdate<'_>,
     dialect: Dialect,
-) -> Result<(), RequestError> {
-    let key = key(transport);
-    let (store_time, old) = match transport.get(&key, None, MAX_BYTES, CHECK_REQUEST_TIMEOUT).await
-    {
-        Ok(object) => (object.now, Some(object)),
-        // There is no cache yet. A pass creates it, and a failure has no line to remove.
-        Err(RequestError::NotFound { now, .. }) => match update {
-            CacheUpdate::Insert(_) => (now, None),
-            CacheUpdate::Remove => return Ok(()),
-        },
-        Err(error) => return Err(error),
-    };
+) -> Result<Option<Proof>> {
+    let mut failures: Vec<RequestError> = Vec::new();
+    loop {
+        // We also read after the last attempt, because it may have lost against a proof.
+        let old = match Snapshot::read(transport).await {
+            Ok(old) => old,
+            // S3 gives this answer about a cache that does not exist, to a user who may not list. Such
+            // a user could never get a lock if we insisted.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                warn_of_unrecorded_result(transport);
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        let proof = old.proof_of(origin);
+        if proof.as_ref().is_some_and(|proof| !update.may_replace(proof)) {
+            return Ok(proof);
+        }
+        if failures.len() == PASS_ATTEMPTS {
+            // A conflict mostly means that other processes are just writing the same result.
+            if !failures.last().is_some_and(RequestError::is_precondition_failure) {
+                warn_of_unrecorded_result(transport);
+            }
+            return Ok(proof);
+        }
 
-    let passed_at = current_time(transport, store_time);
-    let check = match update {
-        CacheUpdate::Insert(dialect) => Some(CachedCheck { passed_at, dialect }),
-        CacheUpdate::Remove => None,
-    };
-    let text = replace_line(old.as_ref().map_or("", text_of), origin, check);
+        let result = match update {
+            CacheUpdate::Insert { dialect, .. } => {
+                Some(CachedCheck { passed_at: old.read_at, dialect }.to_string())
+            }
+            CacheUpdate::Remove if old.version.is_none() => return Ok(None),
+            CacheUpdate::Remove => None,
+        };
+        let Err(error) = old.replace(transport, origin, result.as_deref(), dialect).await else {
+            return Ok(None);
+        };
+        if error.is_throttled() {
+            pause(transport).await;
+        }
+        failures.push(error);
+    }
+}
 
-    // Without the condition, we could bring back a line that another process has just removed.
-    let mode = dialect.condition(old.map(|old| to_condition(&version_of(&old.meta))));
-    transport.put(&key, text.into(), mode, uncached("text/plain"), CHECK_REQUEST_TIMEOUT).await?;
-    Ok(())
+/// Writes `proof` into the line of `origin`, and returns whether a read has shown it there.
+///
+/// An acknowledgement is not enough from this store. It may test the condition of a pass that is on
+/// its way, apply our write, and then apply that pass. So we give such a write time to arrive, read
+/// the cache back, and write again if the proof has gone.
+pub(in crate::storage) async fn save_proof(
+    transport: &Transport,
+    origin: &str,
+    proof: &Proof,
+) -> bool {
+    let text = proof.to_string();
+    let dialect = Dialect { bare_e_tags: proof.bare_e_tags(), ..Dialect::default() };
+
+    // An earlier proof has to be replaced, because a check that is under way may be about to lift
+    // it. One that appears after our first read is as new as ours, and serves as well.
+    let mut first_read: Option<Option<Proof>> = None;
+    for attempts_left in (0..=PROOF_ATTEMPTS).rev() {
+        if let Ok(old) = Snapshot::read(transport).await {
+            let found = old.proof_of(origin);
+            let earlier = first_read.get_or_insert_with(|| found.clone());
+            if found.is_some() && found != *earlier {
+                return true;
+            }
+            if attempts_left > 0
+                && let Err(error) = old.replace(transport, origin, Some(&text), dialect).await
+            {
+                tracing::debug!(?error, "the proof that the store is unfit was not written");
+            }
+        }
+        if attempts_left > 0 {
+            pause(transport).await;
+        }
+    }
+    false
+}
+
+/// The cache as one read has found it.
+struct Snapshot {
+    text: String,
+    /// `None` if there is no cache yet.
+    version: Option<Version>,
+    read_at: WallTime,
+}
+
+impl Snapshot {
+    /// Reads the cache, and tries once more after a transient error.
+    async fn read(transport: &Transport) -> Result<Self> {
+        let key = key(transport);
+        let get = || transport.get(&key, None, MAX_BYTES, CHECK_REQUEST_TIMEOUT);
+        let mut answer = get().await;
+        if answer.as_ref().is_err_and(|error| {
+            !matches!(error, RequestError::NotFound { .. }) && error.is_transient()
+        }) {
+            pause(transport).await;
+            answer = get().await;
+        }
+
+        match answer {
+            Ok(object) => Ok(Self {
+                text: text_of(&object).to_owned(),
+                version: Some(version_of(&object.meta)),
+                read_at: current_time(transport, object.now),
+            }),
+            Err(RequestError::NotFound { now, .. }) => Ok(Self {
+                text: String::new(),
+                version: None,
+                read_at: current_time(transport, now),
+            }),
+            Err(error) => Err(error.into_error(&key)),
+        }
+    }
+
+    fn proof_of(&self, origin: &str) -> Option<Proof> {
+        Proof::parse(result_of(&self.text, origin))
+    }
+
+    /// Writes the cache with `result` in the line of `origin`, or without that line.
+    async fn replace(
+        &self,
+        transport: &Transport,
+        origin: &str,
+        result: Option<&str>,
+        dialect: Dialect,
+    ) -> Result<(), RequestError> {
+        let text = replace_line(&self.text, origin, result);
+        // Without the condition, we could overwrite a proof, or bring back a pass that another process
+        // has just removed.
+        let mode = dialect.condition(self.version.as_ref().map(to_condition));
+        let (key, attributes) = (key(transport), uncached("text/plain"));
+        transport.put(&key, text.into(), mode, attributes, CHECK_REQUEST_TIMEOUT).await?;
+        Ok(())
+    }
+}
+
+async fn pause(transport: &Transport) {
+    transport.pause_until(transport.now().plus(PAUSE)).await;
+}
+
+fn warn_of_unrecorded_result(transport: &Transport) {
+    let folder = transport.scratch_folder();
+    tracing::warn!(%folder, "the result of the check was not recorded");
 }
 
 /// Describes, in one line, the place and the server from which `object` came.
@@ -272,17 +413,27 @@ fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     pairs.map(|(check, origin)| Line { check, origin })
 }
 
+/// The text before the tab in the line of `origin`. It is empty if there is no such line.
+fn result_of<'a>(text: &'a str, origin: &str) -> &'a str {
+    lines(text).find(|line| line.origin == origin).map_or("", |line| line.check)
+}
+
 /// The `old` text without the line of `origin`, and with `check`, if there is one, as its new first
 /// line. The lines of other origins stay, or their processes would have to check again. The newest
-/// come first, so the limit on lines drops the oldest.
-fn replace_line(old: &str, origin: &str, check: Option<CachedCheck>) -> String {
-    let check = check.map(|check| check.to_string());
-    let ours = check.as_deref().map(|check| Line { check, origin });
+/// come first, so the limits drop the oldest. Proofs come before passes, which are cheap to lose.
+fn replace_line(old: &str, origin: &str, check: Option<&str>) -> String {
+    let ours = check.map(|check| Line { check, origin });
     let others = lines(old).filter(|line| line.origin != origin);
+    let (proofs, passes): (Vec<_>, Vec<_>) =
+        ours.into_iter().chain(others).partition(|line| Proof::parse(line.check).is_some());
 
     let mut text = String::new();
-    for line in ours.into_iter().chain(others).take(MAX_LINES) {
-        text.extend([line.check, "\t", line.origin, "\n"]);
+    for Line { check, origin } in proofs.into_iter().chain(passes.into_iter().take(MAX_LINES)) {
+        let line = format!("{check}\t{origin}\n");
+        // Readers would take a larger cache for an empty one.
+        if text.len() + line.len() <= MAX_BYTES {
+            text.push_str(&line);
+        }
     }
     text
 }
@@ -327,19 +478,21 @@ mod tests {
     fn update_changes_only_the_line_of_its_origin() {
         let old = "a newer form\tthere\n1 true true true\there\n";
         assert_eq!(
-            replace_line(old, "here", Some(check())),
+            replace_line(old, "here", Some(TEXT)),
             format!("{TEXT}\there\na newer form\tthere\n")
         );
         assert_eq!(replace_line(old, "here", None), "a newer form\tthere\n");
     }
 
     #[test]
-    fn oldest_line_makes_room() {
-        let mut text = String::new();
+    fn oldest_pass_makes_room_but_no_proof_does() {
+        let proof = "unfit 1 2 false two have won";
+        let mut text = replace_line("", "oldest", Some(proof));
         for origin in 0..=MAX_LINES {
-            text = replace_line(&text, &origin.to_string(), Some(check()));
+            text = replace_line(&text, &origin.to_string(), Some(TEXT));
         }
-        assert_eq!(lines(&text).count(), MAX_LINES);
+        assert_eq!(result_of(&text, "oldest"), proof);
+        assert_eq!(lines(&text).count(), 1 + MAX_LINES);
         assert!(lines(&text).all(|line| line.origin != "0"));
     }
 }

@@ -30,22 +30,26 @@
 //!            refresh fails ▼    │ a new pass
 //!                          Revoked
 //! ```
+//!
+//! Most failures only remove the pass, and the next call checks again. But while we know of a [`Proof`]
+//! that the store lets two writers win, no pass counts. The cache brings that proof to later processes.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leaselock_check::Depth;
+use leaselock_check::{Depth, Failure};
 use proto::storage::{USUAL_REQUEST, Version};
 use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::Notify;
 
 use crate::runtime::clock::BootTime;
 use crate::runtime::mutex::Mutex;
-use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate};
+use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate, Entry};
 use crate::storage::check::claim::{self, Claim, Claimant, Turn};
 use crate::storage::check::diagnosis::{self, Dialect, Finding, Steps, Verdict};
 use crate::storage::check::leftovers;
+use crate::storage::check::proof::Proof;
 use crate::storage::transport::Transport;
 
 /// How long after the read of a stale result its refresh begins. The lock that caused the read is
@@ -65,6 +69,8 @@ pub(in crate::storage) struct Capabilities {
     knowledge: Mutex<Knowledge>,
     /// Whether we read and write the check cache.
     uses_cache: bool,
+    /// Whether the store needs no check. Not even a proof then stops its locks.
+    is_trusted: bool,
     /// Whether a read of a record has already been accompanied by a read of the cache.
     has_prefetched_cache: AtomicBool,
     /// Held during a check for which writes wait. Tasks that start together thus share one check,
@@ -87,7 +93,7 @@ impl Capabilities {
     pub(in crate::storage) fn trusted() -> Self {
         let knowledge =
             Knowledge { state: CheckState::Trusted, keeps_metadata: true, ..Knowledge::default() };
-        Self { knowledge: Mutex::new(knowledge), ..Self::default() }
+        Self { knowledge: Mutex::new(knowledge), is_trusted: true, ..Self::default() }
     }
 
     /// Whether a write that admits a holder may be sent without a check. If it is false, the store
@@ -96,9 +102,21 @@ impl Capabilities {
         self.knowledge.lock().is_verified()
     }
 
+    pub(in crate::storage) fn is_trusted(&self) -> bool {
+        self.is_trusted
+    }
+
     /// Whether the bucket has changed since its pass, and has not passed again.
     pub(in crate::storage) fn is_contradicted(&self) -> bool {
         matches!(self.knowledge.lock().state, CheckState::Contradicted { .. })
+    }
+
+    /// Fails if we know of a proof that the store is unfit. This sends no request.
+    pub(in crate::storage) fn ensure_no_proof(&self) -> Result<()> {
+        match self.knowledge.lock().proof() {
+            Some(proof) => Err(proof.to_error()),
+            None => Ok(()),
+        }
     }
 
     /// Whether a fenced object may be written without a check. A store that drops metadata would
@@ -133,7 +151,8 @@ impl Capabilities {
     ///
     /// # Errors
     /// [`UnfitStore`](ErrorKind::UnfitStore) if it fails, or another kind if access is denied or
-    /// the result is unclear. No error is remembered, so the next call checks again.
+    /// the result is unclear. Only a proof is remembered. After any other error, the next call checks
+    /// again.
     pub(in crate::storage) async fn ensure_verified(&self, transport: &Transport) -> Result<()> {
         let began = transport.now();
         let _turn = self.check_turn.lock().await;
@@ -144,6 +163,8 @@ impl Capabilities {
         }
         let result = if self.uses_cache {
             Box::pin(self.check_or_wait(transport)).await
+        } else if let Err(error) = self.ensure_no_proof() {
+            Err(error)
         } else {
             self.require_pass(transport, Depth::Full).await
         };
@@ -157,7 +178,7 @@ impl Capabilities {
         result
     }
 
-    /// Runs the full check, unless the cache has a pass or another process delivers a result.
+    /// Runs the full check, unless the cache has a result or another process delivers a result.
     async fn check_or_wait(&self, transport: &Transport) -> Result<()> {
         let mut claimant = Claimant::new(transport, claim::WAITER_PATIENCE);
         loop {
@@ -166,6 +187,7 @@ impl Capabilities {
             if self.is_verified() {
                 return Ok(());
             }
+            self.ensure_no_proof()?;
             match claimant.try_claim().await {
                 Turn::Ours(claim) => return self.check_under_claim(transport, claim).await,
                 Turn::NotYet => claimant.pause().await,
@@ -177,7 +199,7 @@ impl Capabilities {
 
     /// Runs the full check, and ends the `claim` so that those who wait learn the result.
     async fn check_under_claim(&self, transport: &Transport, claim: Claim<'_>) -> Result<()> {
-        let (diagnosis, origin) = claim.keep_during(self.run(transport, Depth::Full)).await;
+        let (diagnosis, origin) = claim.keep_during(self.run(transport, Depth::Full, None)).await;
         let result = to_result(diagnosis);
         match (&result, origin) {
             (Err(error), Some(origin)) if error.kind() == ErrorKind::UnfitStore => {
@@ -225,8 +247,14 @@ impl Capabilities {
 
     /// Repeats the full check, unless another process does so or has done so.
     async fn try_refresh(&self, transport: &Transport) -> Refresh {
-        if cache::has_fresh_pass(transport, USUAL_REQUEST).await {
-            return Refresh::Done;
+        match cache::look_up(transport, USUAL_REQUEST).await {
+            Some(Entry::Pass { hit: CacheHit::Fresh(_), .. }) => return Refresh::Done,
+            Some(Entry::Proof(proof)) => {
+                alert_failure(&proof.to_error());
+                self.knowledge.lock().on_proof(KnownProof::Saved(proof));
+                return Refresh::Done;
+            }
+            _ => {}
         }
         let mut claimant = Claimant::new(transport, claim::REFRESH_INTERVAL);
         let Turn::Ours(claim) = claimant.try_claim().await else { return Refresh::StillDue };
@@ -234,7 +262,7 @@ impl Capabilities {
         // Leftovers go first. If every process ends before its refresh does, they would otherwise
         // pile up.
         leftovers::remove(transport).await;
-        let (diagnosis, _) = self.run(transport, Depth::Full).await;
+        let (diagnosis, _) = self.run(transport, Depth::Full, None).await;
 
         let is_unfit = diagnosis::shows_unfit_store(&diagnosis);
         match to_result(diagnosis) {
@@ -256,7 +284,8 @@ impl Capabilities {
     /// Prepares a write that admits no holder.
     ///
     /// Such a write may renew a lease, which could expire during the full check. So we accept a
-    /// cached result, or else run the short check.
+    /// cached result, or else run the short check. A proof is a result too: it stops new holders, but
+    /// those who hold a lock have to be able to keep it and to give it up.
     ///
     /// # Errors
     /// As for [`ensure_verified`](Self::ensure_verified).
@@ -272,7 +301,9 @@ impl Capabilities {
         if self.knowledge.lock().has_passed_basic_check() {
             return Ok(());
         }
-        self.require_pass(transport, Depth::Short).await
+        let result = self.require_pass(transport, Depth::Short).await;
+        // A proof that this very check has found stops the write no more than one in the cache would.
+        if self.knowledge.lock().has_passed_basic_check() { Ok(()) } else { result }
     }
 
     /// As [`ensure_verified`](Self::ensure_verified), but also refuses a store that drops metadata.
@@ -286,7 +317,8 @@ impl Capabilities {
         // hundreds. A failure is not remembered, so the next call tries again.
         if !self.knowledge.lock().keeps_metadata {
             // This check has a single step.
-            let finding = self.diagnose(transport, Depth::Metadata).await.findings.remove(0);
+            let (mut diagnosis, _) = self.run(transport, Depth::Metadata, None).await;
+            let finding = diagnosis.findings.remove(0);
             if finding.verdict != Verdict::Passed {
                 return Err(metadata_error(finding));
             }
@@ -341,35 +373,85 @@ impl Capabilities {
         }
     }
 
-    /// Runs a check whatever we know already, and remembers its result.
-    pub(in crate::storage) async fn diagnose(&self, transport: &Transport, depth: Depth) -> Steps {
-        let (diagnosis, _) = self.run(transport, depth).await;
-        if depth == Depth::Report && diagnosis.is_fit() {
+    /// Runs every step of the check whatever we know already, and remembers the result.
+    pub(in crate::storage) async fn diagnose(
+        &self,
+        transport: &Transport,
+        purpose: Purpose,
+    ) -> Steps {
+        // We look before the check begins. A proof that comes later may be from after the repair, so
+        // this check must not lift it.
+        if self.uses_cache {
+            self.read_cache(transport, USUAL_REQUEST).await;
+        }
+        let lifts = match purpose {
+            Purpose::Routine => None,
+            Purpose::AfterRepair => self.knowledge.lock().proof().cloned(),
+        };
+
+        let (diagnosis, _) = self.run(transport, Depth::Report, lifts.as_ref()).await;
+        if diagnosis.is_fit() {
             Box::pin(leftovers::remove(transport)).await;
         }
         diagnosis
     }
 
     /// Runs a check and remembers its result. Returns it, and its origin if that is known.
-    async fn run(&self, transport: &Transport, depth: Depth) -> (Steps, Option<String>) {
+    ///
+    /// If there is a proof afterwards, that is the first step of the result, which has thus failed.
+    /// Only a pass of the check that `lifts` a proof removes it.
+    async fn run(
+        &self,
+        transport: &Transport,
+        depth: Depth,
+        lifts: Option<&Proof>,
+    ) -> (Steps, Option<String>) {
         if depth == Depth::Full {
             tracing::info!("checking whether the store can hold locks");
         }
         let began_in = self.knowledge.lock().state;
-        let (diagnosis, origin) = diagnosis::run(transport, depth).await;
+        let (mut diagnosis, origin) = diagnosis::run(transport, depth).await;
+
+        // False may only mean that this check has not tried metadata, so it must not erase what we
+        // know.
+        if diagnosis.dialect.keeps_metadata {
+            self.knowledge.lock().keeps_metadata = true;
+        }
+        // The metadata check tries no conditions, and so says nothing about the rest.
+        if depth == Depth::Metadata {
+            return (diagnosis, origin);
+        }
 
         // A check that could not read a single object has not found out whom it was talking to, so
         // there is no line of the cache that it could change. Nor can it have passed, so this
         // process has nothing to remember either.
         if let Some(origin) = &origin {
-            Box::pin(self.on_check_finished(transport, origin, &diagnosis, depth, began_in)).await;
+            if !diagnosis.is_fit() {
+                Box::pin(self.on_check_failed(transport, origin, &diagnosis)).await;
+            } else if depth == Depth::Short {
+                // A store without atomicity passes this check, which never lets writers race.
+                self.knowledge.lock().dialect = Some(diagnosis.dialect);
+            } else {
+                let passed = self.on_check_passed(transport, origin, diagnosis.dialect, lifts);
+                match Box::pin(passed).await {
+                    Ok(()) => {
+                        self.knowledge.lock().on_pass(diagnosis.dialect.has_versions, began_in)
+                    }
+                    Err(error) => diagnosis.findings.push(unread_cache_finding(error)),
+                }
+            }
+        }
+
+        if let Some(proof) = self.knowledge.lock().proof() {
+            diagnosis.findings.insert(0, proof.to_finding());
         }
         (diagnosis, origin)
     }
 
     /// Runs a check, and turns the first step that speaks against the store into an error.
     async fn require_pass(&self, transport: &Transport, depth: Depth) -> Result<()> {
-        to_result(self.diagnose(transport, depth).await)
+        let (diagnosis, _) = self.run(transport, depth, None).await;
+        to_result(diagnosis)
     }
 
     /// Reads the cache and takes in what it says, unless we know better already.
@@ -377,89 +459,136 @@ impl Capabilities {
         if !self.uses_cache || self.is_verified() {
             return;
         }
-        if let Some(hit) = cache::look_up(transport, timeout).await {
-            self.knowledge.lock().on_cache_hit(hit);
-            if matches!(hit, CacheHit::Stale(_)) && self.is_verified() {
-                self.found_stale_pass.notify_one();
+        let Some(Entry::Pass { hit, is_overdue }) = self.read_cache(transport, timeout).await
+        else {
+            return;
+        };
+        if is_overdue {
+            tracing::warn!(
+                target: ALERT_TARGET,
+                "the store was last checked over 90 days ago: if this warning comes again, no process \
+                 lives long enough to repeat the check, so run `leaselock doctor` once"
+            );
+        }
+        self.knowledge.lock().on_cache_hit(hit);
+        if matches!(hit, CacheHit::Stale(_)) && self.is_verified() {
+            self.found_stale_pass.notify_one();
+        }
+    }
+
+    /// Reads the cache, and takes in whether it has a proof. `None` if the read fails.
+    async fn read_cache(&self, transport: &Transport, timeout: Duration) -> Option<Entry> {
+        // Only a proof that was in the cache before this read can have been lifted. Any other is
+        // missing because it has not got there.
+        let saved = match &self.knowledge.lock().proof {
+            Some(KnownProof::Saved(proof)) => Some(proof.clone()),
+            Some(KnownProof::Unsaved(_)) | None => None,
+        };
+        let entry = cache::look_up(transport, timeout).await?;
+        match (&entry, saved) {
+            (Entry::Proof(proof), _) => {
+                self.knowledge.lock().on_proof(KnownProof::Saved(proof.clone()));
+            }
+            (_, Some(lifted)) => self.knowledge.lock().on_proof_lifted(&lifted),
+            (_, None) => {}
+        }
+        Some(entry)
+    }
+
+    /// Saves the pass of a check with races, unless the cache has a proof that it may not lift.
+    ///
+    /// This comes before the store is verified. A short program may exit as soon as it may use the
+    /// store, and the next one would have to check again.
+    ///
+    /// # Errors
+    /// We cannot tell whether there is a proof, so the pass must not count.
+    async fn on_check_passed(
+        &self,
+        transport: &Transport,
+        origin: &str,
+        dialect: Dialect,
+        lifts: Option<&Proof>,
+    ) -> Result<()> {
+        self.knowledge.lock().dialect = Some(dialect);
+
+        // Another task may have found a proof meanwhile, which has not reached the cache.
+        if self.knowledge.lock().proof().is_some_and(|proof| Some(proof) != lifts) {
+            return Ok(());
+        }
+        // A trusted store and the caller's own never read the cache, so nobody would use the line.
+        if self.uses_cache {
+            let update = CacheUpdate::Insert { dialect, lifts };
+            if let Some(proof) = cache::update(transport, origin, update, dialect).await? {
+                self.knowledge.lock().on_proof(KnownProof::Saved(proof));
+                return Ok(());
+            }
+        }
+        if let Some(lifted) = lifts {
+            self.knowledge.lock().on_proof_lifted(lifted);
+        }
+        Ok(())
+    }
+
+    /// Sees to it that no process goes on trusting a store whose check has not passed.
+    async fn on_check_failed(&self, transport: &Transport, origin: &str, diagnosis: &Steps) {
+        // A check that failed early has not found out that the store wants ETags without quotes.
+        // Unless we add what we knew before, the store would reject our write of the cache.
+        let bare_e_tags = diagnosis.dialect.bare_e_tags || self.dialect().bare_e_tags;
+
+        if let Some(finding) = diagnosis.findings.iter().find(|finding| finding.is_proof) {
+            let (now, nonce) = (transport.clock().now().wall, transport.rng().bits() as u64);
+            let proof = Proof::new(finding, now, nonce, bare_e_tags);
+            return self.on_proof_found(transport, origin, proof).await;
+        }
+
+        // An outage or a denial is no failure of the store, and changes nothing.
+        if self.uses_cache && diagnosis::shows_unfit_store(diagnosis) {
+            let dialect = Dialect { bare_e_tags, ..diagnosis.dialect };
+            match cache::update(transport, origin, CacheUpdate::Remove, dialect).await {
+                Ok(Some(proof)) => self.knowledge.lock().on_proof(KnownProof::Saved(proof)),
+                Ok(None) => {}
+                Err(error) => tracing::warn!(%error, "the earlier pass was not removed"),
             }
         }
     }
 
-    /// Remembers the result of a check, in this process and in the line of `origin` in the cache.
-    async fn on_check_finished(
-        &self,
-        transport: &Transport,
-        origin: &str,
-        diagnosis: &Steps,
-        depth: Depth,
-        began_in: CheckState,
-    ) {
-        // False may only mean that this check has not tried metadata, so it must not erase what we
-        // know.
-        if diagnosis.dialect.keeps_metadata {
-            self.knowledge.lock().keeps_metadata = true;
+    /// Stops new holders, at once in this process and then through the cache in later ones.
+    async fn on_proof_found(&self, transport: &Transport, origin: &str, proof: Proof) {
+        if self.is_trusted {
+            return;
         }
-        // To know the dialect counts as having passed the short check. So it must not come from a
-        // check that did not pass, nor from the metadata check, which tries no conditions and has
-        // not found the form of ETags. Writes would otherwise go to a store that may ignore their
-        // conditions.
-        if diagnosis.is_fit() && depth != Depth::Metadata {
-            self.knowledge.lock().dialect = Some(diagnosis.dialect);
-        }
-
-        // A store without atomicity passes the other depths, which never let writers race.
-        let is_full = matches!(depth, Depth::Full | Depth::Report);
-        // An outage or a denial is neither a pass nor a failure.
-        let has_failed = diagnosis::shows_unfit_store(diagnosis);
-
-        // A failure removes the cached result, or other processes would go on trusting the store.
-        // A pass of a lesser check and an unclear result prove too little to change anything.
-        if diagnosis.is_fit() && is_full {
-            // The cache comes first. A short program may exit as soon as it may use the store, and
-            // the next one would have to check again.
-            let update = CacheUpdate::Insert(diagnosis.dialect);
-            self.update_cache(transport, origin, update, diagnosis.dialect).await;
-            self.knowledge.lock().on_pass(diagnosis.dialect.has_versions, began_in);
-        } else if has_failed {
-            self.update_cache(transport, origin, CacheUpdate::Remove, diagnosis.dialect).await;
-        }
-    }
-
-    /// Tries twice to change the cache, after a check that has `found` these quirks. If that fails
-    /// we only warn, because the result of our own check stands without the cache.
-    async fn update_cache(
-        &self,
-        transport: &Transport,
-        origin: &str,
-        update: CacheUpdate,
-        found: Dialect,
-    ) {
-        // A trusted store and the caller's own never read the cache, so nobody would use the line.
+        self.knowledge.lock().on_proof(KnownProof::Unsaved(proof.clone()));
         if !self.uses_cache {
             return;
         }
 
-        // A check that failed early has not found out that the store wants ETags without quotes.
-        // Unless we add what we knew before, the store would reject the removal of its line.
-        let bare_e_tags = found.bare_e_tags || self.dialect().bare_e_tags;
-        let dialect = Dialect { bare_e_tags, ..found };
-
-        // The first attempt may lose a race against the line of another origin, or meet a brief
-        // outage. A store that throttles it may accept only one write a second.
-        let Err(error) = cache::update(transport, origin, update, dialect).await else { return };
-        if error.is_throttled() {
-            transport.pause_until(transport.now().plus(Duration::from_millis(1100))).await;
-        }
-        match cache::update(transport, origin, update, dialect).await {
-            Ok(()) => {}
-            // This mostly means that other processes are just writing the same result.
-            Err(error) if error.is_precondition_failure() => {}
-            Err(_) => {
-                let folder = transport.scratch_folder();
-                tracing::warn!(%folder, "the result of the check was not recorded");
-            }
+        if cache::save_proof(transport, origin, &proof).await {
+            self.knowledge.lock().on_proof(KnownProof::Saved(proof));
+        } else {
+            tracing::warn!(
+                target: ALERT_TARGET,
+                "the store has let two writers win, but that could not be saved in {}, so other \
+                 processes may go on using it",
+                transport.scratch_folder()
+            );
         }
     }
+}
+
+/// Why the user asks for a diagnosis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// To learn whether the store is fit. Scripts do that, and may repeat it until it passes.
+    Routine,
+    /// The store has been repaired, so a pass lifts the proof from before.
+    AfterRepair,
+}
+
+/// The step that keeps a pass from counting, because of this `error` in reading the cache.
+fn unread_cache_finding(error: Error) -> Finding {
+    let mut finding = Finding::from(Failure::Unclear(error));
+    finding.check = "read the result of earlier checks";
+    finding
 }
 
 /// Reports the failure of a check in the background, whose `error` no call returns.
@@ -512,7 +641,9 @@ enum Refresh {
 #[derive(Debug, Default)]
 struct Knowledge {
     state: CheckState,
-    /// Set by a cached result of any age, or by a check of conditions that has passed.
+    /// While there is one, `state` is not verified.
+    proof: Option<KnownProof>,
+    /// Set by a cached result of any age, by a check of conditions that has passed, and by a proof.
     dialect: Option<Dialect>,
     /// False until we know that the store keeps metadata.
     keeps_metadata: bool,
@@ -520,6 +651,14 @@ struct Knowledge {
     needless_checks: u32,
     /// When writes last waited for a full check that passed. It is empty if they never have.
     last_wait_for_pass: Range<BootTime>,
+}
+
+#[derive(Debug)]
+enum KnownProof {
+    /// We have seen it in the cache, so another process can lift it for us.
+    Saved(Proof),
+    /// Only this process knows it.
+    Unsaved(Proof),
 }
 
 /// Whether the store has passed the full check.
@@ -534,8 +673,8 @@ enum CheckState {
     Contradicted { has_versions: bool },
     /// It needs no check, and its writes are compared with nothing.
     Trusted,
-    /// It has failed a refresh, so no new holder is admitted until it passes again. Leases are still
-    /// renewed and released: to drop them would only invite a second holder sooner.
+    /// It has failed a refresh or was proved unfit, so no new holder is admitted until it passes again.
+    /// Leases are still renewed and released: to drop them would only invite a second holder sooner.
     Revoked,
 }
 
@@ -548,13 +687,40 @@ impl Knowledge {
     }
 
     /// Whether a write that admits no holder may be sent. A known dialect means that some check of
-    /// conditions has passed, however long ago. A trusted store is verified without having one.
+    /// conditions has passed, however long ago, or has ended with a proof. A trusted store is verified
+    /// without having one.
     fn has_passed_basic_check(&self) -> bool {
         self.is_verified() || self.dialect.is_some()
     }
 
+    fn proof(&self) -> Option<&Proof> {
+        let (KnownProof::Saved(proof) | KnownProof::Unsaved(proof)) = self.proof.as_ref()?;
+        Some(proof)
+    }
+
+    /// Takes in a proof, which ends our trust in any pass.
+    fn on_proof(&mut self, known: KnownProof) {
+        let (KnownProof::Saved(proof) | KnownProof::Unsaved(proof)) = &known;
+        let bare_e_tags = proof.bare_e_tags();
+        self.dialect.get_or_insert(Dialect { bare_e_tags, ..Dialect::default() });
+        self.proof = Some(known);
+        if self.is_verified() {
+            self.state = CheckState::Revoked;
+        }
+    }
+
+    /// Forgets the `lifted` proof, but no later one. The store still needs a pass.
+    fn on_proof_lifted(&mut self, lifted: &Proof) {
+        if self.proof() == Some(lifted) {
+            self.proof = None;
+        }
+    }
+
     /// Takes in a pass that the cache has recorded for this server, unless we know better.
     fn on_cache_hit(&mut self, hit: CacheHit) {
+        if self.proof.is_some() {
+            return;
+        }
         let (CacheHit::Fresh(dialect) | CacheHit::Stale(dialect)) = hit;
         let is_believed = match self.state {
             CheckState::Unchecked => true,
@@ -574,6 +740,9 @@ impl Knowledge {
 
     /// Takes in a pass of our own, by a check that began while we were in the state `began_in`.
     fn on_pass(&mut self, has_versions: bool, began_in: CheckState) {
+        if self.proof.is_some() {
+            return;
+        }
         match self.state {
             CheckState::Trusted => return,
             // The bucket has changed during this check, which may have tested it as it was before.

@@ -57,6 +57,8 @@ impl RecordStore {
     pub(crate) async fn check_deletion(&self) -> Result<DeletionCheck> {
         // This finds out in which form the store wants its conditions.
         self.ensure_basic_check().await?;
+        // Unlike a renewal or a release, pruning can wait until the store is repaired.
+        self.capabilities.ensure_no_proof()?;
 
         let updates_create = self.with_scratch_key(|key| self.update_missing_object(key)).await?;
         let unfit = match self.check_conditional_delete().await {

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock_check::{Depth, Verdict, step};
+use leaselock_check::{Verdict, step};
 use object_store::path::{Path, PathPart};
 use object_store::{PutMode, UpdateVersion};
 use proto::record::Kind;
@@ -16,7 +16,6 @@ use proto::storage::Version;
 use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::runtime::clock::BootTime;
-use crate::storage::RecordStore;
 use crate::storage::backend::Backend;
 use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::check::features::{self, Support, Trials};
@@ -25,6 +24,7 @@ use crate::storage::transport::error::RequestError;
 use crate::storage::transport::patience::OnOutage;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
 use crate::storage::version::last_modified;
+use crate::storage::{Purpose, RecordStore};
 
 /// How many successes and how many errors the trial of the clock asks for. The monitor of dates has
 /// also seen the answers of the whole check before.
@@ -32,8 +32,8 @@ const DATED_ANSWERS: usize = 3;
 
 impl RecordStore {
     /// Runs every check, whatever is known about the store already.
-    pub(crate) async fn diagnose_features(&self) -> Diagnosis {
-        let mut steps = self.diagnose(Depth::Report).await;
+    pub(crate) async fn diagnose_features(&self, purpose: Purpose) -> Diagnosis {
+        let mut steps = self.diagnose(purpose).await;
         let features = match features::problem_of_check(&steps) {
             Some(problem) => features::without_locks(&problem),
             None => {

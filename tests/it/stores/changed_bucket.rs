@@ -43,13 +43,16 @@ impl Bucket {
         self.conditions.on_all_puts(Fault::StripPreconditions);
     }
 
-    fn suspend_versioning(&self) {
+    async fn repair(&self) {
         self.answer_with("x-amz-version-id", "null");
         self.conditions.pass();
+        let operator = leaselock::open(&self.url).await.expect("opens");
+        assert!(operator.diagnose_after_repair().await.expect("is open").is_fit());
     }
 
     async fn wait_until_the_pass_is_withdrawn(&self) {
-        let is_withdrawn = async || self.test_store.get(".leaselock/checked-1").await.is_empty();
+        let is_withdrawn =
+            async || self.test_store.get(".leaselock/checked-1").await.starts_with(b"unfit ");
         eventually_async("the pass is withdrawn", is_withdrawn).await;
     }
 
@@ -88,7 +91,7 @@ async fn h52_versioning_that_breaks_conditions_stops_running_processes() {
 
     // Locks work again once the mistake is undone, and its repetition is noticed too.
     for _ in 0..2 {
-        bucket.suspend_versioning();
+        bucket.repair().await;
         use_lock(&processes[0]).await;
 
         bucket.turn_versioning_on_like_ceph();

@@ -83,27 +83,32 @@ async fn cache_counts_only_for_what_was_checked() {
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn diagnosis_writes_the_cache_and_withdraws_it() {
-    let (_test_store, proxy, url) = bucket();
+    let (test_store, proxy, url) = bucket();
     let store = leaselock::open(&url).await.expect("opens");
     assert!(store.diagnose().await.expect("is open").is_fit());
     assert!(!is_checked(&proxy, &url, Fault::Pass).await);
-    proxy.plan(|_| Fault::StripPreconditions);
+    proxy.plan(|it| match it.header("if-match") {
+        Some(_) if it.path.contains("/check-") => Fault::Status(501),
+        _ => Fault::Pass,
+    });
     assert!(!store.diagnose().await.expect("is open").is_fit());
+    assert_eq!(test_store.get(CACHE).await, b"".as_slice());
     assert!(is_checked(&proxy, &url, Fault::Pass).await);
 }
 
 #[tokio::test]
 #[ignore = "needs an emulator"]
-async fn skipped_and_failed_checks_are_not_cached() {
+async fn skipped_check_leaves_no_pass_and_one_bad_race_leaves_a_proof() {
     let (test_store, proxy, url) = bucket();
     let store = Store::builder(&url).check_preconditions(false).open().await.expect("opens");
     drop(store.lock("x").acquire().await.expect("acquires"));
+    test_store.object_store().head(&test_store.path(CACHE)).await.expect_err("is absent");
     // One race in many has several winners.
     proxy.plan(
         |it| if (100..132).contains(&it.seq) { Fault::StripPreconditions } else { Fault::Pass },
     );
     assert_eq!(cycle(&url, "y").await.expect_err("is unfit").kind(), ErrorKind::UnfitStore);
-    test_store.object_store().head(&test_store.path(CACHE)).await.expect_err("is absent");
+    assert!(test_store.get(CACHE).await.starts_with(b"unfit "));
 }
 
 #[tokio::test]

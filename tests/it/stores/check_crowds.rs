@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use leaselock::{ErrorKind, ReleaseOutcome, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind, Limits};
+use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Limits};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::world::World;
-use object_store::ObjectStoreExt;
+use object_store::{ObjectStoreExt, PutMode};
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 const SECOND: Duration = Duration::from_secs(1);
@@ -190,10 +190,15 @@ async fn waiters_learn_from_the_checker_that_the_store_is_unfit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failure_does_not_count_against_a_repaired_store() {
+async fn failure_without_a_proof_does_not_count_against_a_repaired_store() {
     let world = new_world();
     let broken = Bucket::new(world.bucket.as_store());
-    broken.configure(|profile| profile.has_racy_writes = true);
+    broken.on_request(|request| match request.options.mode {
+        PutMode::Update(_) if request.key.as_ref().contains("/check-") => {
+            Fate::Fails(FailKind::BeforeNotSupported)
+        }
+        _ => Fate::Plain,
+    });
     let store = checking_process_on(&world, &broken).await;
     let refused = timed(&world, store.lock("x").acquire()).await.result;
     assert_eq!(refused.expect_err("is unfit").kind(), ErrorKind::UnfitStore);
@@ -259,7 +264,9 @@ async fn failed_refresh_stops_new_holders_but_not_the_present_one() {
     let guard = timed(&world, store.lock("x").acquire()).await.result.expect("trusts the old pass");
     world.clock.pass(40 * SECOND).await;
 
-    assert_eq!(cache(&world).await, "");
+    assert!(cache(&world).await.starts_with("unfit "));
+    // The fault is rare, so the next check would pass.
+    world.bucket.configure(|profile| profile.has_racy_writes = false);
     let here = timed(&world, store.lock("y").acquire()).await.result;
     assert_eq!(here.expect_err("is unfit").kind(), ErrorKind::UnfitStore);
     let elsewhere = timed(&world, run_job(&world)).await.result;

@@ -11,6 +11,7 @@ mod environment;
 mod names;
 mod policies;
 mod profiles;
+mod proofs;
 mod request_queue;
 mod s3_dialects;
 mod shared_clients;

@@ -120,6 +120,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "pass-overrules-proof",
+        mistake: "a check that passes by luck replaces the proof that two writers have won",
+        caught_by: Rust(
+            "it",
+            "stores::proofs::check_that_was_under_way_does_not_overwrite_a_proof",
+        ),
+        edits: &[replace("src/storage/check/cache.rs", "!update.may_replace(proof)", "false")],
+    },
+    Mutant {
+        name: "proof-forgotten",
+        mistake: "a store that has let two writers win is checked again, like any that has failed",
+        caught_by: Rust("it", "stores::proofs::store_that_has_let_two_writers_win_stays_refused"),
+        edits: &[replace("src/storage/check/capabilities.rs", "finding.is_proof", "false")],
+    },
+    Mutant {
         name: "link-is-no-other-place",
         mistake: "a record says under which name it was written, but not where that name leads",
         caught_by: Rust("it", "stores::spellings::h56_links_never_give_one_record_two_holders"),

@@ -1,0 +1,113 @@
+//! The proof that a store is unfit: it has acknowledged a write that it had to refuse.
+//!
+//! A store whose conditions fail only now and then passes most checks, and cron or a retry repeats a
+//! check until it does. So a pass says little, while one such write settles the matter (hazard H14).
+//! The proof takes the place of the pass in the [check cache](super::cache), and never ages. Only the
+//! pass of a check that a person has asked for after a repair *lifts* it.
+
+use std::fmt;
+
+use chrono::{DateTime, SecondsFormat};
+use leaselock_check::{Failure, Finding};
+use proto::types::error::{Error, ErrorKind};
+
+use crate::runtime::clock::WallTime;
+
+/// The first word of its text. That of a pass is a number.
+const MARK: &str = "unfit";
+
+const HINT: &str = "keep your locks in another store. Once this one is repaired, only `leaselock \
+     doctor --force` with the same URL and endpoint lifts the refusal, if it passes. If you use a \
+     library, get that command from the package leaselock-cli, or in Rust call \
+     `Store::diagnose_after_repair`";
+
+/// What a check has seen, and when. Its text has the fields in this order:
+///
+/// ```text
+/// unfit 1798162800 7391845620 false races of 16 updates: 2 of 16 won, in race 4
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::storage) struct Proof {
+    /// The time in Unix seconds.
+    seconds: i64,
+    /// Tells two proofs of the same second apart, so that a check lifts only the one from before it began.
+    nonce: u64,
+    /// Whether the store wants ETags without quotes. Renewals and releases go on, and need to know.
+    bare_e_tags: bool,
+    /// The step of the check, and what the store did in it.
+    seen: String,
+}
+
+impl Proof {
+    pub(super) fn new(
+        finding: &Finding<Error>,
+        time: WallTime,
+        nonce: u64,
+        bare_e_tags: bool,
+    ) -> Self {
+        let seconds = time.since(WallTime::from_micros(0)).as_secs() as i64;
+        Self { seconds, nonce, bare_e_tags, seen: format!("{}: {}", finding.check, finding.seen) }
+    }
+
+    /// `None` if `text` is not that of a proof.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let fields: Vec<&str> = text.splitn(5, ' ').collect();
+        let [MARK, seconds, nonce, bare_e_tags, seen] = fields[..] else { return None };
+        Some(Self {
+            seconds: seconds.parse().ok()?,
+            nonce: nonce.parse().ok()?,
+            bare_e_tags: bare_e_tags.parse().ok()?,
+            // The text comes from the store, and will be shown on a terminal.
+            seen: seen.replace(char::is_control, " "),
+        })
+    }
+
+    pub(super) fn bare_e_tags(&self) -> bool {
+        self.bare_e_tags
+    }
+
+    /// The error for a caller who wants a lock.
+    pub(super) fn to_error(&self) -> Error {
+        let message = format!(
+            "the store cannot hold locks, because at {} it accepted a write that it had to refuse ({})",
+            self.date(),
+            self.seen
+        );
+        Error::new(ErrorKind::UnfitStore, message).with_hint(HINT)
+    }
+
+    /// The failed step with which every report on this store begins.
+    pub(super) fn to_finding(&self) -> Finding<Error> {
+        let mut finding = Finding::from(Failure::Rejected(self.to_error()));
+        finding.seen = format!("that happened at {}", self.date());
+        finding.check = "never let two writers win";
+        finding.consequence = Some("two holders of one lock at once");
+        finding
+    }
+
+    fn date(&self) -> String {
+        let time = DateTime::from_timestamp(self.seconds, 0).unwrap_or_default();
+        time.to_rfc3339_opts(SecondsFormat::Secs, true)
+    }
+}
+
+impl fmt::Display for Proof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { seconds, nonce, bare_e_tags, seen } = self;
+        write!(f, "{MARK} {seconds} {nonce} {bare_e_tags} {seen}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proof_survives_a_round_trip_and_names_its_date() {
+        let text = "unfit 1798162800 7 true races of 16 updates: 2 of 16 won, in race 4";
+        let proof = Proof::parse(text).unwrap();
+        assert_eq!(proof.to_string(), text);
+        assert!(proof.to_error().to_string().contains("at 2026-12-25T01:40:00Z"));
+        assert_eq!(Proof::parse("1798162800 false false true"), None);
+    }
+}
