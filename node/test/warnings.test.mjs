@@ -19,6 +19,16 @@ function collectWarnings(t) {
   return warnings;
 }
 
+function variablesFor(server) {
+  return {
+    AWS_ENDPOINT_URL: `http://127.0.0.1:${server.address().port}`,
+    AWS_ALLOW_HTTP: "true",
+    AWS_REGION: "us-east-1",
+    AWS_ACCESS_KEY_ID: "key",
+    AWS_SECRET_ACCESS_KEY: "secret",
+  };
+}
+
 test("missed periods are reported before the work begins, and a loss only by its guard", async (t) => {
   const warnings = collectWarnings(t);
   const fake = fakeStore(t);
@@ -65,13 +75,7 @@ test("a warning of the library's own thread arrives without a further call", asy
   });
   await event(replica.listen(0, "127.0.0.1"), "listening");
   t.after(() => replica.close().closeAllConnections());
-  const env = {
-    AWS_ENDPOINT_URL: `http://127.0.0.1:${replica.address().port}`,
-    AWS_ALLOW_HTTP: "true",
-    AWS_REGION: "us-east-1",
-    AWS_ACCESS_KEY_ID: "key",
-    AWS_SECRET_ACCESS_KEY: "secret",
-  };
+  const env = variablesFor(replica);
   const warnings = collectWarnings(t);
   await open("memory:///")
     .lock("a")
@@ -89,9 +93,32 @@ test("a warning of the library's own thread arrives without a further call", asy
   assert.match(warnings[0], /^LeaselockWarning LEASELOCK_STORE_CHECK: .* is a replica from another bucket/);
 });
 
-test("the warnings are those that the command prints with -q", () => {
+test("a release that the store refuses is a warning, and the work keeps its result", async (t) => {
+  let isRefusing = false;
+  const bucket = createServer((request, response) => {
+    request.resume();
+    if (request.method === "GET") response.writeHead(404, { "content-length": 0 }).end();
+    else if (isRefusing) response.writeHead(403).end("<Error><Code>AccessDenied</Code></Error>");
+    else response.writeHead(200, { etag: '"1"', "content-length": 0 }).end();
+  });
+  await event(bucket.listen(0, "127.0.0.1"), "listening");
+  t.after(() => bucket.close().closeAllConnections());
+  const warnings = collectWarnings(t);
+  const store = open("s3://bucket/locks", { env: variablesFor(bucket), check: false });
+
+  const result = await store.lock("orders").run(() => {
+    isRefusing = true;
+    return "appended";
+  });
+
+  assert.equal(result, "appended");
+  await until(() => warnings.length > 0);
+  assert.match(warnings[0], /^LeaselockWarning LEASELOCK_RELEASE: orders: .*refused the release.*AccessDenied/);
+});
+
+test("the warnings are those that the command prints", () => {
   const targetsIn = (path) => readFileSync(new URL(path, import.meta.url), "utf8").match(/"leaselock::\w+"/g);
-  // -q hides this one, because a read that fails for good has an error of its own.
+  // This one is left out, because a read that fails for good has an error of its own.
   const ofCommand = targetsIn("../../cli/src/config/log.rs").filter((target) => target !== '"leaselock::outage"');
 
   assert.deepEqual(targetsIn("../src/warnings.rs").toSorted(), ofCommand.toSorted());

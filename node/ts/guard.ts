@@ -66,7 +66,7 @@ export interface OwnedGuard extends Guard, AsyncDisposable {
    * Releases the lock. The guard is invalid at once, and a second call has the outcome of the first.
    *
    * Rejects with a `LostError` if the lease had been lost, so that the work may have overlapped with another holder's.
-   * If the store does not answer, it resolves by the time that the lease expires.
+   * If the store refuses or does not answer, it resolves by the time that the lease expires.
    */
   readonly release: () => Promise<void>;
   /**

@@ -535,6 +535,24 @@ def test_refused_renewal_is_repeated_with_new_keys(serve, home):
         assert guard.is_held
 
 
+def test_refused_release_only_warns(serve, export, caplog):
+    bucket = SimpleNamespace(is_refusing=False)
+
+    def answer(request):
+        if request.method != "PUT":
+            return ABSENT
+        return error(403, "AccessDenied") if bucket.is_refusing else (200, "", ("ETag", '"1"'))
+
+    export(**KEYS)
+    store = at(serve(answer), check=False)
+    guard = store.lock("other").acquire()
+    with store.lock("orders"):
+        bucket.is_refusing = True
+
+    assert guard.release() is False
+    eventually("the reason is logged", lambda: re.search("orders: .*refused the release.*AccessDenied", caplog.text))
+
+
 def test_refused_token_of_the_host_is_replaced(serve, export):
     current = SimpleNamespace(token="first")
     service = serve(lambda _: (200, json.dumps({"access_token": current.token, "expires_in": 3600})))

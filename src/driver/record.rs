@@ -30,7 +30,7 @@ use proto::machine::{
 };
 use proto::record::{HolderEntry, Kind, Mode, Record, Ticket};
 use proto::types::backoff::RETRYING;
-use proto::types::error::{Result, ended_early, shut_down};
+use proto::types::error::{ErrorKind, Result, ended_early, shut_down};
 use tokio::sync::oneshot;
 
 use crate::driver::attachments::{Attachments, Caller, ReleaseReply};
@@ -823,7 +823,22 @@ impl LockedRecord<'_> {
     /// Logs a release that went wrong, and replies to its caller. The release of a dropped guard
     /// has no caller, and the log is then the only sign of its failure.
     fn finish_release(&mut self, reply_to: ReleaseReply, outcome: Result<ReleaseOutcome>) {
-        catch_panic(|| telemetry::report_release(self.record.name(), &outcome));
+        let name = self.record.name();
+        let outcome = match outcome {
+            // Only a loss says something about the work, which was protected to its end otherwise. A
+            // caller that got the store's refusal as an error would take finished work for failed,
+            // and might repeat it.
+            Err(error) if error.kind() != ErrorKind::Lost => {
+                catch_panic(|| telemetry::report_refused_release(name, &error));
+                Ok(ReleaseOutcome::Unconfirmed)
+            }
+            Ok(ReleaseOutcome::Unconfirmed) => {
+                catch_panic(|| telemetry::report_unconfirmed_release(name));
+                Ok(ReleaseOutcome::Unconfirmed)
+            }
+            // The guard reports a loss itself.
+            released_or_lost => released_or_lost,
+        };
         if let Some(reply_to) = reply_to {
             self.defer_reply(reply_to, outcome);
         }

@@ -3,11 +3,10 @@
 //! The subscriber and the recorder are code of the user, and may panic (hazard H31). Tickets are
 //! leases too, but a program does not ask for them as locks, so they are not counted as such.
 
-use proto::lease::ReleaseOutcome;
 use proto::machine::AcquireRequest;
 use proto::protocol::expiry::ExpiryRule;
 use proto::record::{Kind, Record};
-use proto::types::error::Result;
+use proto::types::error::Error;
 use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
 
@@ -66,13 +65,18 @@ pub(super) fn report_takeover(lock: &str, rule: ExpiryRule) {
     metrics::counter!("leaselock_takeovers_total", "rule" => rule.as_str()).increment(1);
 }
 
-/// Logs a release that went wrong. If the guard was dropped, nobody else would ever learn of it.
-pub(super) fn report_release(lock: &str, outcome: &Result<ReleaseOutcome>) {
-    match outcome {
-        Ok(ReleaseOutcome::Unconfirmed) => tracing::warn!(%lock, "the release is not confirmed"),
-        // The guard reports a loss itself.
-        Err(error) if error.loss_reason().is_some() => {}
-        Err(error) => tracing::warn!(%lock, %error, "the release failed"),
-        Ok(ReleaseOutcome::Released) => {}
-    }
+/// Logs a release whose outcome the store has left open. If the guard was dropped, nobody else would
+/// ever learn of it.
+pub(super) fn report_unconfirmed_release(lock: &str) {
+    tracing::warn!(%lock, "the release is not confirmed");
+}
+
+/// Logs why the store has refused a release. No call returns this error, so the command and the
+/// package for Node.js print it, and rely on the name of the target.
+pub(super) fn report_refused_release(lock: &str, error: &Error) {
+    tracing::warn!(
+        target: "leaselock::release",
+        "{lock}: the store has refused the release, so others have to wait until the lease \
+         expires: {error:#}"
+    );
 }

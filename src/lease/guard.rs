@@ -738,6 +738,9 @@ impl LockGuard {
     /// answer, after retries until the end of the lease. After a [break](crate::Break), this lets
     /// the next holder in.
     ///
+    /// If the store refuses the release, for example because credentials were withdrawn, the outcome
+    /// is [`Unconfirmed`](ReleaseOutcome::Unconfirmed), and a warning in the log has the reason.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
@@ -750,10 +753,8 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost before the release, so the work may
-    ///   have overlapped with another holder's. The release may be the first to find that out.
-    /// - Any other kind: the store refused, for example because credentials were withdrawn. The
-    ///   lease expires.
+    /// [`Lost`](crate::ErrorKind::Lost): the lease was lost before the release, so the work may
+    /// have overlapped with another holder's. The release may be the first to find that out.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the release; only its outcome is lost.

@@ -553,18 +553,14 @@ async fn combine_releases(
     let mut released = 0;
     let mut not_lost = outcomes.len();
     let mut first_loss = None;
-    let mut first_error = None;
 
     while let Some(outcome) = outcomes.next().await {
         match outcome {
             Ok(ReleaseOutcome::Released) => released += 1,
             Ok(ReleaseOutcome::Unconfirmed) => {}
-            Err(loss) if loss.loss_reason().is_some() => {
+            Err(loss) => {
                 not_lost -= 1;
                 first_loss.get_or_insert(loss);
-            }
-            Err(error) => {
-                first_error.get_or_insert(error);
             }
         }
         if released >= needed {
@@ -579,8 +575,5 @@ async fn combine_releases(
     {
         return Err(loss);
     }
-    match first_error {
-        Some(error) => Err(error),
-        None => Ok(ReleaseOutcome::Unconfirmed),
-    }
+    Ok(ReleaseOutcome::Unconfirmed)
 }

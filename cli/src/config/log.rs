@@ -21,6 +21,8 @@ const SCHEDULE_TARGET: &str = "leaselock::schedule";
 const RESIZED_TARGET: &str = "leaselock::resized";
 /// The target of its warning that a read keeps failing. The read may yet succeed, so `-q` hides this one.
 const OUTAGE_TARGET: &str = "leaselock::outage";
+/// The target of its warning that says why the store has refused a release. `-q` hides this one too.
+const RELEASE_TARGET: &str = "leaselock::release";
 
 /// Starts the log if it is asked for, or else only the alerts.
 ///
@@ -53,11 +55,13 @@ pub(crate) fn start(global: &GlobalArgs) {
 
 /// Prints the events of the targets above like the command's own messages, most of them even with `-q`.
 fn start_alerts(is_quiet: bool) {
+    let unless_quiet = if is_quiet { LevelFilter::OFF } else { LevelFilter::WARN };
     let filter = Targets::new()
         .with_target(STORE_CHECK_TARGET, LevelFilter::WARN)
         .with_target(SCHEDULE_TARGET, LevelFilter::WARN)
         .with_target(RESIZED_TARGET, LevelFilter::WARN)
-        .with_target(OUTAGE_TARGET, if is_quiet { LevelFilter::OFF } else { LevelFilter::WARN });
+        .with_target(OUTAGE_TARGET, unless_quiet)
+        .with_target(RELEASE_TARGET, unless_quiet);
     let layer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_level(false)

@@ -197,7 +197,7 @@ pub(super) fn exception_of<'py>(arguments: &Bound<'py, PyTuple>) -> Bound<'py, P
 /// Turns the result of a release into whether the store has confirmed it.
 ///
 /// # Errors
-/// The lease had been lost, or the release has failed, unless the work has raised.
+/// The lease had been lost, unless the work has raised.
 pub(super) fn report_release(
     release: leaselock::Result<ReleaseOutcome>,
     work: WorkOutcome,

@@ -245,20 +245,13 @@ impl CompositeTask {
         self.state.loss().is_none() && live < self.round.context().majority
     }
 
-    /// Executes the guard's release. `reply` is `None` if the guard was just dropped, and then only
-    /// the log shows a failure.
+    /// Executes the guard's release. `reply` is `None` if the guard was just dropped.
     async fn release_for_guard(
         &mut self,
         kind: ReleaseKind,
         reply: Option<oneshot::Sender<Result<ReleaseOutcome>>>,
     ) {
         let result = self.release_members(kind).await;
-        // The guard reports a loss itself.
-        if let Err(error) = &result
-            && error.loss_reason().is_none()
-        {
-            tracing::warn!(lock = %self.state.name, %error, "the release failed");
-        }
         if let Some(reply) = reply {
             let _ = reply.send(result);
         }

@@ -383,13 +383,34 @@ async fn holder_trusts_its_lease_no_longer_than_the_record_says() {
 // ---------------------------------------------------------------------------------------- releases
 
 #[tokio::test]
-async fn release_refused_as_unsupported_is_an_error() {
+async fn refused_release_is_unconfirmed() {
     let world = new_world();
     let guard = acquire(&world).await;
     world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeNotSupported);
-    let error = world.clock.passing(guard.release()).await.expect_err("is refused");
-    assert_eq!(error.kind(), ErrorKind::UnfitStore);
+    let outcome = world.clock.passing(guard.release()).await.expect("is no error");
+    assert_eq!(outcome, ReleaseOutcome::Unconfirmed);
     assert_eq!(world.bucket.counts().writes(), 1, "a retry would not help");
+}
+
+#[tokio::test]
+async fn refused_release_of_several_locks_is_unconfirmed() {
+    let world = new_world();
+    let guard = world.process().await.lock_all(["a", "b"]).acquire().await.expect("acquires");
+    world.bucket.fail_next_puts(1, FailKind::BeforeNotSupported);
+    let outcome = world.clock.passing(guard.release()).await.expect("is no error");
+    assert_eq!(outcome, ReleaseOutcome::Unconfirmed);
+}
+
+/// Its caller has asked for nothing but the release, and can try again.
+#[tokio::test]
+async fn refused_release_of_a_detached_lease_is_an_error() {
+    let world = new_world();
+    let lease = acquire_without_renewal(&world).await.detach().await.expect("detaches");
+    let lock = new_lock(&world).await;
+    world.bucket.fail_next_puts(1, FailKind::BeforeNotSupported);
+    let refused = world.clock.passing(lock.release_detached(lease.holder)).await;
+    assert_eq!(refused.expect_err("is refused").kind(), ErrorKind::UnfitStore);
+    world.clock.passing(lock.release_detached(lease.holder)).await.expect("releases");
 }
 
 #[tokio::test]

@@ -50,7 +50,7 @@ impl ReleaseKind {
 pub enum ReleaseOutcome {
     /// The lock is free.
     Released,
-    /// The store did not confirm the release in time. The lock becomes free when the lease expires,
-    /// at the latest.
+    /// The store refused the release, or did not confirm it in time. The lock becomes free when the
+    /// lease expires, at the latest.
     Unconfirmed,
 }
