@@ -553,6 +553,13 @@ def test_refused_release_only_warns(serve, export, caplog):
     eventually("the reason is logged", lambda: re.search("orders: .*refused the release.*AccessDenied", caplog.text))
 
 
+@pytest.mark.parametrize("name", ["aws_role_arn", "AWS_ROLE_ARN", "s3.role-arn", "client.role-arn"])
+def test_role_that_would_be_ignored_is_refused(name, export):
+    export(**KEYS)
+    with pytest.raises(leaselock.InvalidUrl, match="would be ignored.*profile"):
+        leaselock.open("s3://lake", storage_options={name: "arn:aws:iam::123456789012:role/writer"})
+
+
 def test_refused_token_of_the_host_is_replaced(serve, export):
     current = SimpleNamespace(token="first")
     service = serve(lambda _: (200, json.dumps({"access_token": current.token, "expires_in": 3600})))

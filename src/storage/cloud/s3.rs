@@ -16,7 +16,7 @@ use crate::storage::cloud::aws_profile::{PROFILE_OPTION, Profile, ProfileChoice,
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::conditional_delete::{Amazon, deleter};
 use crate::storage::cloud::credentials::Source;
-use crate::storage::cloud::credentials::aws::{AwsSources, CREDENTIAL_HELP};
+use crate::storage::cloud::credentials::aws::{AwsSources, CREDENTIAL_HELP, uses_web_identity};
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::http_clients::HttpClients;
 use crate::storage::cloud::location;
@@ -60,9 +60,13 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let settings_decide_signing = settings.contains(KEY_ID)
         || settings.contains(SECRET_KEY)
         || settings.is_on("aws_skip_signature");
+    let has_other_login = settings_decide_signing || options.credentials.is_some();
+    if has_other_login || !uses_web_identity(&choice, &profile, &settings) {
+        reject_options_of_web_identity(&settings)?;
+    }
     // A mistyped profile may have been meant to choose the server. If it also has to provide the
     // credentials, their source reports it, before any request is sent.
-    if (settings_decide_signing || options.credentials.is_some()) && !has_endpoint(&settings) {
+    if has_other_login && !has_endpoint(&settings) {
         choice.require(&profile).map_err(invalid_profile)?;
     }
 
@@ -175,6 +179,25 @@ fn reject_fips_region(settings: &Settings<AmazonS3ConfigKey>) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses the options that only a login with a web identity uses. To ignore a role would sign the
+/// requests as somebody whom the user has not meant. The variables of the same names may be left over
+/// from other work, so we pass over them, as boto3 does.
+fn reject_options_of_web_identity(settings: &Settings<AmazonS3ConfigKey>) -> Result<()> {
+    for name in ["aws_role_arn", "aws_web_identity_token_file"] {
+        if settings.is_option(name) && settings.contains(name) {
+            let message = format!(
+                "the store option {name} would be ignored, because it only applies to a login with \
+                 a web identity, and there is none or other credentials come first"
+            );
+            let hint = "to assume a role with other credentials, choose a profile with role_arn by the \
+                        option aws_profile, or pass a function that returns the role's credentials \
+                        (credential_provider in Python, credentials in Node.js and Rust)";
+            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
+        }
+    }
+    Ok(())
 }
 
 fn has_endpoint(settings: &Settings<AmazonS3ConfigKey>) -> bool {

@@ -126,6 +126,49 @@ mod variables {
     use super::*;
 
     #[tokio::test]
+    async fn role_in_an_option_is_refused_unless_a_web_identity_uses_it() {
+        const ROLE: &str = "arn:aws:iam::123456789012:role/writer";
+        let home = tempfile::tempdir().expect("a temporary folder");
+        let profiles = "[profile plain]\nregion = eu-west-1\n\
+                        [profile pod]\nweb_identity_token_file = /token\n\
+                        [profile chain]\nrole_arn = another\nsource_profile = plain\n";
+        write(&home.path().join(".aws/config"), profiles);
+        let store = |variables: &[(&str, &str)]| {
+            given("s3://bucket", &[&[("HOME", text(home.path()))], variables].concat())
+        };
+        let with_role = |variables: &[(&str, &str)]| store(variables).option("role_arn", ROLE);
+        let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "/token");
+        let (key, secret) = (("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b"));
+
+        let ignored = [
+            with_role(&[]),
+            with_role(&[key, secret]),
+            with_role(&[token, key, secret]),
+            with_role(&[token, ("AWS_PROFILE", "chain")]),
+            with_role(&[token]).option("aws_profile", "plain"),
+            with_role(&[token]).option("aws_skip_signature", "true"),
+            store(&[key, secret, ("AWS_ROLE_ARN", ROLE)])
+                .option("web_identity_token_file", "/token"),
+        ];
+        for (number, builder) in ignored.into_iter().enumerate() {
+            let error = builder.open().await.expect_err("is refused");
+            assert_eq!(error.kind(), ErrorKind::InvalidUrl, "{number}: {error:?}");
+            assert!(error.to_string().contains("would be ignored"), "{number}: {error:?}");
+        }
+
+        let harmless = [
+            with_role(&[token]),
+            with_role(&[("AWS_PROFILE", "pod")]),
+            with_role(&[]).option("web_identity_token_file", "/token"),
+            store(&[key, secret, ("AWS_ROLE_ARN", ROLE)]),
+            store(&[key, secret, ("AWS_ROLE_ARN", ROLE)]).option("role_arn", ""),
+        ];
+        for (number, builder) in harmless.into_iter().enumerate() {
+            builder.open().await.unwrap_or_else(|error| panic!("{number}: {error:?}"));
+        }
+    }
+
+    #[tokio::test]
     async fn stores_that_differ_only_in_their_variables_keep_their_own_server_and_keys() {
         let (one, other) = (Server::start().await, Server::start().await);
 

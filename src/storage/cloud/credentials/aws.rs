@@ -334,6 +334,21 @@ impl AwsSources {
     }
 }
 
+/// Whether [`AwsSources`] would log in with a web identity that the `settings` can shape. Only then does
+/// it use their role. This follows the order of [`AwsSources::find`].
+pub(in crate::storage::cloud) fn uses_web_identity(
+    choice: &ProfileChoice,
+    profile: &Profile,
+    settings: &Settings<AmazonS3ConfigKey>,
+) -> bool {
+    if assumes_role(profile) || choice.is_option() {
+        return false;
+    }
+    let variables = effective_variables(settings, choice);
+    let of_variable = variables.get("AWS_WEB_IDENTITY_TOKEN_FILE").map(String::as_str);
+    of_variable.or(profile.get("web_identity_token_file")).is_some_and(|file| !file.is_empty())
+}
+
 /// Whether the profile gets its role with other credentials, and not with a web identity.
 fn assumes_role(profile: &Profile) -> bool {
     profile.has("role_arn") && !profile.has("web_identity_token_file")
