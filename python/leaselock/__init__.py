@@ -92,8 +92,8 @@ def open(  # noqa: A001 (leaselock.open)
     `~/.aws`, and the role of the host.
 
     - storage_options: a mapping of settings, such as the region or the
-      endpoint. You can pass the one that you already use for s3fs, deltalake,
-      polars or PyIceberg.
+      endpoint. It takes the names that s3fs, deltalake, polars and PyIceberg
+      have for these and the keys.
     - options: the same settings as keyword arguments, such as
       `region="eu-central-1"`, `profile="prod"` or `allow_http=True`.
     - credential_provider: a function that returns new credentials, for example
@@ -116,7 +116,8 @@ def open(  # noqa: A001 (leaselock.open)
     Raises `InvalidUrl`, `InvalidOptions` or `MissingCredentials`. If the store
     is a directory, it can also raise `StoreAbsent` or `PermissionDenied`.
     """
-    from ._options import from_obstore, normalised
+    from ._options import from_obstore, normalised, with_given_names
+    from .errors import InvalidUrl
 
     given = {**(storage_options or {}), **options}
     if not isinstance(url, str):
@@ -126,7 +127,12 @@ def open(  # noqa: A001 (leaselock.open)
         credential_provider = credential_provider or obstore_provider
     if create:
         given["create"] = True
-    return _leaselock.open(url, normalised(url, given), prefix, check, credential_provider)
+
+    try:
+        return _leaselock.open(url, normalised(url, given), prefix, check, credential_provider)
+    except InvalidUrl as error:
+        error.args = (with_given_names(str(error), url, given),)
+        raise
 
 
 def log_level(level: int) -> None:

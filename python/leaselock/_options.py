@@ -1,9 +1,9 @@
 """Translates the options of a store from the names that other libraries use.
 
 A program that works with object storage already has its settings in the form of s3fs, deltalake,
-polars, PyIceberg or obstore. `leaselock.open` accepts them as they are. This module turns them into
-the names of the Rust library object_store, with text as values. It passes on a name that it does
-not know, so that the native part can refuse it.
+polars, PyIceberg or obstore. This module turns the common ones into the names of the Rust library
+object_store, with text as values. It passes on a name that it does not know, so that the native part
+can refuse it, and then puts the user's own spelling back into that error.
 """
 
 from __future__ import annotations
@@ -64,33 +64,51 @@ IGNORED = (
 
 def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
     """The options with the names and texts that the native part knows."""
-    options = dict(_renamed(given))
-
-    # To gcsfs, `token` is the path of a file with credentials, and not a token.
-    if url.startswith("gs:") and "token" in options:
-        options["google_application_credentials"] = options.pop("token")
+    options = {ours: text for _, ours, text in _renamed(url, given)}
 
     # s3fs and PyIceberg use an http:// endpoint without asking for permission. Their settings
     # therefore never contain `allow_http`, and would be refused here.
-    if any(name in S3FS_NAMES or name.startswith(ICEBERG_PREFIXES) for name in given):
+    has_endpoint = not url.startswith(("file:", "memory:"))
+    if has_endpoint and any(name in S3FS_NAMES or name.startswith(ICEBERG_PREFIXES) for name in given):
         options.setdefault("allow_http", "true")
     return options
 
 
-def _renamed(given: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def with_given_names(message: str, url: str, given: Mapping[str, object]) -> str:
+    """The `message` of the native part, with the options named as the user has written them."""
+    import re
+
+    written = {ours: theirs for theirs, ours, _ in _renamed(url, given)}
+    # Only in these places does a message name an option. Elsewhere, `endpoint` is just a word.
+    before = r'(store option: "|remove "|store options? |store options \S+ and )'
+    for ours, theirs in written.items():
+        # `re.sub` would take a backslash in the name for an escape.
+        message = re.sub(f'{before}{re.escape(ours)}(?=[" ])', r"\g<1>" + theirs.replace("\\", r"\\"), message)
+    return message
+
+
+def _renamed(url: str, given: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
+    """For each option its name as it was given, our name for it, and its text."""
     for name, value in given.items():
         # Programs pass on options that are not set, which must not become the text "None".
         if value is None or name.lower() in IGNORED:
             continue
         if name in ("client_kwargs", "s3_additional_kwargs"):  # s3fs passes them to boto3.
-            yield from _renamed(value)
+            yield from _renamed(url, value)
         elif name == "use_ssl":
-            yield "allow_http", _text(not value)
+            yield name, "allow_http", _text(not value)
         else:
-            for prefix in ICEBERG_PREFIXES:
-                if name.startswith(prefix):
-                    name = name[len(prefix) :].replace("-", "_")
-            yield NAMES.get(name, name), _text(value)
+            yield name, _our_name(url, name), _text(value)
+
+
+def _our_name(url: str, name: str) -> str:
+    for prefix in ICEBERG_PREFIXES:
+        if name.startswith(prefix):
+            name = name[len(prefix) :].replace("-", "_")
+    # To gcsfs, `token` is the path of a file with credentials, and not a token.
+    if name == "token" and url.startswith("gs:"):
+        return "google_application_credentials"
+    return NAMES.get(name, name)
 
 
 def _text(value: object) -> str:

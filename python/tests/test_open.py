@@ -98,6 +98,27 @@ def test_options_of_other_libraries_are_known(tmp_path, library):
         leaselock.open(url, storage_options={**options, "aws_regoin": "x"})
 
 
+@pytest.mark.parametrize(
+    "url, options, message",
+    [
+        ("s3://locks", {"s3.path-style-access": "true"}, 'unknown store option: "s3.path-style-access" (hint: leave it'),
+        ("s3://locks", {"py-io-impl": "pyarrow"}, 'unknown store option: "py-io-impl"'),
+        ("s3://locks", {"gcs.oauth2.token": "a"}, 'unknown store option: "gcs.oauth2.token"'),
+        ("gs://locks", {"client_kwargs": {"region_name": "a"}}, 'unknown store option: "region_name"'),
+        ("memory:///", {"s3.region": "a"}, 'remove "s3.region"'),
+        ("s3://locks", {"s3.endpoint": "minio"}, "the store option s3.endpoint is invalid"),
+        (
+            "s3://locks",
+            {"s3.endpoint": "https://a", "aws_endpoint": "https://b"},
+            "the store options aws_endpoint and s3.endpoint contradict",
+        ),
+    ],
+)
+def test_refused_option_is_named_as_it_was_written(url, options, message):
+    with pytest.raises(leaselock.InvalidUrl, match=re.escape(message)):
+        leaselock.open(url, storage_options=options)
+
+
 def test_options_of_adlfs_and_gcsfs_are_known(tmp_path):
     url, _, query = url_on("azurite", tmp_path).partition("?")
     given = dict(parse_qsl(query))

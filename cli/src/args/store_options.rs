@@ -25,6 +25,8 @@ pub(crate) struct StoreSettings {
 pub(crate) struct StoreOption {
     /// In lower case.
     pub(crate) name: String,
+    /// The name as the user wrote it.
+    pub(crate) written_name: String,
     pub(crate) value: String,
     /// The option, the variable or the line of the file that has set it.
     pub(crate) origin: String,
@@ -121,7 +123,13 @@ impl StoreSettings {
     /// Adds the source of the store's URL to a failure of that store. The user may not know that a
     /// variable or a file has chosen it. There is nothing to add if they have typed `--store`, or
     /// if it is the default store.
-    pub(crate) fn explain(&self, failure: CliError) -> CliError {
+    ///
+    /// An option that the failure quotes gets the spelling by which the user can find it.
+    pub(crate) fn explain(&self, mut failure: CliError) -> CliError {
+        for StoreOption { name, written_name, .. } in &self.options {
+            failure.message =
+                failure.message.replace(&format!("{name:?}"), &format!("{written_name:?}"));
+        }
         match &self.url_origin {
             Some(origin) => failure.detail(&format!("the store is set by {origin}")),
             None => failure,
@@ -221,7 +229,14 @@ mod tests {
         let mut settings = StoreSettings::default();
         let (name, value) = ("aws_region".to_owned(), "r".to_owned());
         let origin = "leaselock.toml:1".to_owned();
-        settings.add_option(StoreOption { name, value, origin, is_from_command_line: false });
+        let written_name = String::clone(&name);
+        settings.add_option(StoreOption {
+            name,
+            written_name,
+            value,
+            origin,
+            is_from_command_line: false,
+        });
 
         for (url, count) in [("s3://b", 1), ("https://h/b", 1), ("gs://b", 0), ("file:///d", 0)] {
             assert_eq!(settings.options(url).count(), count, "{url}");

@@ -68,9 +68,7 @@ impl Key {
 
         match text.split_once('=') {
             Some((name, value)) if !name.is_empty() => {
-                // Stores ignore the case of their options, so `AWS_REGION` from a later source must
-                // replace `aws_region` from an earlier one.
-                let option = Some(name.to_ascii_lowercase());
+                let option = Some(name.to_owned());
                 Ok(Setting { key: self.name, option, text: value.to_owned(), origin })
             }
             // There is no `=`, or no name before it. The text may be a bare secret, so we do not
@@ -84,7 +82,7 @@ impl Key {
 #[derive(Debug)]
 pub(crate) struct Setting {
     pub(crate) key: &'static str,
-    /// The name of the store option, in lower case. `None` for all other keys.
+    /// The name of the store option, as the user wrote it. `None` for all other keys.
     pub(super) option: Option<String>,
     /// The value, which may contain secrets. Print [`shown`](Self::shown) instead.
     pub(super) text: String,
@@ -97,7 +95,9 @@ impl Setting {
     /// credentials.
     pub(super) fn name(&self) -> String {
         match &self.option {
-            Some(option) => format!("{}.{option}", self.key),
+            // Stores ignore the case of their options, so `AWS_REGION` from a later source must
+            // replace `aws_region` from an earlier one.
+            Some(option) => format!("{}.{}", self.key, option.to_ascii_lowercase()),
             None => self.key.to_owned(),
         }
     }

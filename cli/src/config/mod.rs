@@ -151,7 +151,8 @@ impl Settings {
             // and any other is kept from the stores of other providers.
             if let Some(name) = &setting.option {
                 global.store_settings.add_option(StoreOption {
-                    name: name.clone(),
+                    name: name.to_ascii_lowercase(),
+                    written_name: name.clone(),
                     value: setting.text.clone(),
                     origin: setting.origin.absolute(),
                     is_from_command_line: setting.origin.is_option(),

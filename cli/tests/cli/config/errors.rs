@@ -114,3 +114,11 @@ fn error_of_a_store_has_the_source_of_its_url() {
     let output = home.output(&["ls", "--store", "s4://c"]);
     assert!(!stderr(&output).contains("leaselock.toml"), "{}", stderr(&output));
 }
+
+#[test]
+fn unknown_store_option_is_quoted_as_it_was_written() {
+    let arguments = ["--store", "s3://locks", "--store-option", "AWS_Regoin=r", "ls"];
+    let output = Home::new().output(&arguments);
+    assert_code(&output, 64);
+    assert!(stderr(&output).contains("unknown store option: \"AWS_Regoin\""), "{output:?}");
+}
