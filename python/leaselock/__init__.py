@@ -127,6 +127,9 @@ def open(  # noqa: A001 (leaselock.open)
         credential_provider = credential_provider or obstore_provider
     if create:
         given["create"] = True
+    if credential_provider is not None and not callable(credential_provider):
+        kind = type(credential_provider).__name__
+        raise TypeError(f"credential_provider must be a function that returns credentials, not {kind}")
 
     try:
         return _leaselock.open(url, normalised(url, given), prefix, check, credential_provider)

@@ -119,6 +119,11 @@ def test_refused_option_is_named_as_it_was_written(url, options, message):
         leaselock.open(url, storage_options=options)
 
 
+def test_credential_provider_must_be_a_function():
+    with pytest.raises(TypeError, match="credential_provider must be a function.*not OfBotocore"):
+        leaselock.open("s3://locks", credential_provider=OfBotocore())
+
+
 def test_options_of_adlfs_and_gcsfs_are_known(tmp_path):
     url, _, query = url_on("azurite", tmp_path).partition("?")
     given = dict(parse_qsl(query))
