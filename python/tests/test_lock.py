@@ -238,7 +238,7 @@ def test_refused_detach_keeps_the_lock(store):
         store.election("e").acquire(),
     ]
     for guard in guards:
-        with pytest.raises(TypeError, match="auto_renew=False"):
+        with pytest.raises(TypeError, match="only a plain lock.*auto_renew=False"):
             guard.detach()
         assert guard.is_held
     with pytest.raises(leaselock.InvalidOptions, match="writer"):

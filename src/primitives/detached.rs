@@ -89,8 +89,8 @@ impl LockGuard {
         // An entry that tasks hand to each other, or that lives by our ticket, still depends on
         // this process.
         if !self.backend.can_detach() {
-            let message =
-                "cannot detach a shared lease: acquire a plain lock with auto_renew(false)";
+            let message = "only a plain lock whose lease is not shared can be detached: acquire it \
+                           with store.lock(name).auto_renew(false)";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
 

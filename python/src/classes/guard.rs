@@ -486,7 +486,8 @@ impl Guard {
         self.held_single_guard("detach")?;
         if self.renewal != Renewal::Manual {
             return Err(PyTypeError::new_err(
-                "only a lock without renewal can be detached: acquire it with auto_renew=False",
+                "only a plain lock from store.lock(name, auto_renew=False) can be detached, and no \
+                 read lock, write lock, semaphore, election or quorum",
             ));
         }
 
