@@ -1,65 +1,89 @@
 //! A lock in a handler for AWS Lambda: `cargo run --example lambda_handler -- [STORE-URL]`.
 //!
-//! The platform freezes a function between calls, so a background task could not renew the lease. Instead,
-//! the lease is longer than the longest call, and the handler releases it before it answers. The example
-//! `lambda_style` keeps the lock from one call to the next.
+//! The platform freezes a function as soon as its handler returns, and drops the event if that was a
+//! success. So the handler releases the lock on every path before it returns, and fails whenever its
+//! work was not done. `docs/tasks/functions.md` explains these rules.
 //!
-//! With the crate `lambda_runtime`, the last line of `main` is
-//! `run(service_fn(|event: LambdaEvent<Event>| handle(&store, event.payload))).await`.
+//! With the crate `lambda_runtime`, pass the payload of each `LambdaEvent` to `handle`, with the time
+//! that is left until the deadline in its context.
 
 use std::time::Duration;
 
-use leaselock::{ErrorKind, Store};
+use leaselock::inspect::LockState;
+use leaselock::{ErrorKind, LockGuard, Store};
 
-/// For calls of up to 60 s: a lease is safe to use for 0.9 × TTL.
-const TTL: Duration = Duration::from_secs(70);
+/// The function's time limit. After a call was killed, the next one needs time to wait out the TTL and
+/// then to work.
+const TIME_LIMIT: Duration = Duration::from_secs(60);
+/// The lease is renewed while the call runs, so the work may take longer than this.
+const TTL: Duration = Duration::from_secs(10);
+/// Up to 20 s for the work, and one TTL for a release that the store does not answer.
+const RESERVE: Duration = Duration::from_secs(30);
+
+const LOCK: &str = "examples/lambda_handler";
+const TABLE: &str = "examples/lambda_handler/orders";
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-struct Event {
-    table: String,
-    row: String,
-}
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     let default = format!("file://{}", directory.path().display());
-    // Not in the handler: `main` runs once per instance, so leaselock keeps its connections.
-    let store = leaselock::open(std::env::args().nth(1).unwrap_or(default)).await?;
+    let url = std::env::args().nth(1).unwrap_or(default);
+    let store = leaselock::open(&url).await?;
 
-    let event = |row: &str| Event { table: "orders".to_owned(), row: row.to_owned() };
-    println!("first: {}", handle(&store, event("1")).await?);
-    println!("second: {}", handle(&store, event("2")).await?);
-    let other = store.lock("tables/orders").try_acquire().await?;
-    println!("while another instance holds the lock: {}", handle(&store, event("3")).await?);
-    drop(other);
-    let table = store.objects().read("orders").await?.ok_or("the table is missing")?;
+    // The platform may deliver an event twice.
+    for order in ["1", "2", "2"] {
+        handle(&url, order, TIME_LIMIT).await?;
+        println!("order {order} is in the table");
+    }
+
+    let error = handle(&url, "no number", TIME_LIMIT).await.expect_err("the order is invalid");
+    println!("a call whose work fails: {error}");
+    assert_eq!(store.lock(LOCK).inspect().await?.state, LockState::Free);
+
+    let other_instance = store.lock(LOCK).acquire().await?;
+    let error = handle(&url, "3", RESERVE).await.expect_err("the lock is busy");
+    println!("a call that has no time to wait for another: {error}");
+    let kind = error.downcast_ref::<leaselock::Error>().map(leaselock::Error::kind);
+    assert_eq!(kind, Some(ErrorKind::Busy));
+    other_instance.release().await?;
+
+    let table = store.objects().read(TABLE).await?.ok_or("the table is missing")?;
     assert_eq!(table.bytes().as_ref(), b"1\n2\n");
     Ok(())
 }
 
 /// Handles one call.
-async fn handle(store: &Store, event: Event) -> Result<&'static str, Failure> {
-    let lock = store.lock(format!("tables/{}", event.table));
-    // If the platform kills this call, the lease expires.
-    let lock = lock.ttl(TTL).auto_renew(false);
-    let guard = match lock.try_acquire().await {
-        // A real handler returns the error, and the platform retries later.
-        Err(error) if error.kind() == ErrorKind::Busy => return Ok("busy"),
-        attempt => attempt?,
-    };
-    // If this call freezes now, another call may claim the table. The store then refuses this one's write.
-    let mut table = guard.fence(&store.objects()).claim(event.table).await?;
-    let mut rows = table.bytes().map(|old| old.to_vec()).unwrap_or_default();
-    rows.extend(format!("{}\n", event.row).bytes());
-    table.put(rows).await?;
-    match guard.release().await {
-        Ok(_) => Ok("written"),
-        // The fence has accepted the write, so an error would only make the caller repeat it.
-        Err(error) if error.kind() == ErrorKind::Lost => {
-            Ok("written, but the lease was lost before the release")
-        }
-        Err(error) => Err(error.into()),
+async fn handle(url: &str, order: &str, time_left: Duration) -> Result<(), Failure> {
+    // This reuses the connections of earlier calls.
+    let store = leaselock::open(url).await?;
+    let outcome = append_under_lock(&store, order, time_left).await;
+
+    // A waiter leaves the lock's queue in the background. If it were frozen first, it would hold up
+    // later calls for one TTL.
+    store.shutdown().await;
+    outcome
+}
+
+/// A busy lock is an error too, so that the platform delivers the event again.
+async fn append_under_lock(store: &Store, order: &str, time_left: Duration) -> Result<(), Failure> {
+    let lock = store.lock(LOCK).ttl(TTL);
+    let guard = lock.acquire_timeout(time_left.saturating_sub(RESERVE)).await?;
+
+    // `with` awaits the release, also after an error.
+    guard.with(async |guard| append(store, guard, order).await).await
+}
+
+/// Adds an order to the table, unless an earlier delivery of the event has done so.
+async fn append(store: &Store, guard: &LockGuard, order: &str) -> Result<(), Failure> {
+    let row = order.parse::<u64>()?.to_string();
+
+    // If this call stalls and another one claims the table, the store refuses our write.
+    let mut table = guard.fence(&store.objects()).claim(TABLE).await?;
+    let rows = String::from_utf8(table.bytes().map(|old| old.to_vec()).unwrap_or_default())?;
+    if !rows.lines().any(|old| old == row) {
+        table.put(format!("{rows}{row}\n")).await?;
     }
+    Ok(())
 }
