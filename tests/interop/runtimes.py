@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Runs the examples of functions.md and each.md in the real runtimes: tests/interop/runtimes.py LEASELOCK [PATTERN]
+"""Runs examples of the documents in the real runtimes: tests/interop/runtimes.py LEASELOCK [PATTERN]
 
 `./test runtimes` installs the programs, and starts MinIO. The Python extension is in the folder of LEASELOCK.
-Lambda is AWS's runtime client with a stand-in for the service. Every runtime listens on the loopback interface only.
+Lambda is AWS's runtime client with a stand-in for the service, and its durable functions are in AWS's local runner.
+Every runtime listens on the loopback interface only.
 """
 
 import contextlib
@@ -22,7 +23,8 @@ import psutil
 
 from hosts import ENDPOINT, LEASELOCK, MINIO, ROOT, Relay, TwoHosts, expect, lines, main, wait_for
 
-PAGES = "".join((ROOT / "docs" / name).read_text() for name in ["tasks/functions.md", "tools/each.md"])
+PAGE_NAMES = ["tasks/functions.md", "tools/detached-leases.md", "tools/each.md"]
+PAGES = "".join((ROOT / "docs" / name).read_text() for name in PAGE_NAMES)
 #: The code below each heading that has some.
 EXAMPLES = dict(re.findall(r"^#+ ([\w ]+)\n(?:(?!^#).)*?```python\n(.*?)```", PAGES, re.S | re.M))
 
@@ -30,22 +32,23 @@ SHOP = '''
 import time
 from pathlib import Path
 
-import leaselock._asyncio
-
 SITE = Path(__file__).parent.parent
-# The usual 2 s are too short for a host that stalls.
-leaselock._asyncio.WITHDRAWAL_TIMEOUT = 60
 
 def load_orders(day):
-    """Notes the run, and works for as long as the file `hold` exists."""
+    """Notes the run, and works for as long as the file `hold` exists. It fails if the file `broken-DAY` does."""
     with open(SITE / "runs", "a") as file:
         file.write(f"{day}\\n")
     while (SITE / "hold").exists():
         time.sleep(0.1)
+    if (SITE / f"broken-{day}").exists():
+        raise ConnectionError("the shop is down")
     return f"loaded {day}"
 
-async def fetch_orders(day):
-    return load_orders(day)
+def migrate(event):
+    load_orders("migrate")
+
+def deploy(event):
+    load_orders("deploy")
 '''
 
 
@@ -152,17 +155,19 @@ class RuntimeApi(JsonHandler):
         # We freeze at the earliest moment, so that nothing can finish in the background.
         self.server.process.send_signal(signal.SIGSTOP)
         self.reply(202, {"status": "OK"})
-        self.server.results.put(result)
+        # The path ends with "response" or "error", and only that tells the service whether to try again.
+        kind = self.path.rsplit("/", 1)[1]
+        self.server.results.put((kind, result["errorType"] if kind == "error" else result))
 
 
 class Function:
     """One instance of the example's handler in AWS's runtime client. It is frozen between its calls."""
 
-    def __init__(self, site, host):
+    def __init__(self, site, host, **variables):
         self.api = site.serve(ThreadingHTTPServer(("127.0.0.1", 0), RuntimeApi))
         self.api.calls, self.api.results = queue.Queue(), queue.Queue()
-        address = f"127.0.0.1:{self.api.server_port}"
-        self.process = host.start("python", "-m", "awslambdaric", "example.handler", AWS_LAMBDA_RUNTIME_API=address)
+        variables["AWS_LAMBDA_RUNTIME_API"] = f"127.0.0.1:{self.api.server_port}"
+        self.process = host.start("python", "-m", "awslambdaric", "example.handler", **variables)
         self.api.process = self.process
 
     def begin(self, day, time_limit=60):
@@ -170,6 +175,7 @@ class Function:
         self.process.send_signal(signal.SIGCONT)
 
     def result(self):
+        """Either ("response", what the handler has returned) or ("error", the class of its exception)."""
         self.process.runs_until("the result of the call", lambda: not self.api.results.empty())
         return self.api.results.get()
 
@@ -179,53 +185,231 @@ class Function:
 
 
 class Lambda(Runtime):
-    title = "A handler for AWS Lambda"
+    title, lock = "A handler for AWS Lambda", "orders/load"
+
+    def test_failed_work_is_an_error_and_leaves_the_lock_free(self):
+        (self.folder / "broken-monday").touch()
+        expect(Function(self, self.first).call("monday"), ("error", "ConnectionError"), "the result")
+        expect(self.show(self.lock)["state"], "free", "the lock of the frozen function")
+
+    def test_absent_store_is_an_error(self):
+        function = Function(self, self.first, AWS_ENDPOINT="http://127.0.0.1:9")
+        expect(function.call("monday", time_limit=5), ("error", "Unavailable"), "the result")
+        expect(self.runs(), [], "the runs")
 
     def test_frozen_function_holds_no_lock(self):
         functions = [Function(self, host) for host in self.hosts]
         for number, function in enumerate(functions * 2):
-            expect(function.call(f"day-{number}"), f"loaded day-{number}", "the result")
+            expect(function.call(f"day-{number}"), ("response", f"loaded day-{number}"), "the result")
             # On a busy host, the signal takes effect only when the process is next scheduled.
             wait_for("the freeze", lambda pid=function.process.pid: psutil.Process(pid).status() == psutil.STATUS_STOPPED)
-            expect(self.show("orders/load")["state"], "free", "the lock of a frozen function")
+            expect(self.show(self.lock)["state"], "free", "the lock of a frozen function")
+
+    def queue_behind_a_holder(self, time_limit):
+        holder = self.second.start("leaselock", "run", self.lock, "--", "sleep", 600)
+        holder.runs_until("the lock", lambda: self.show(self.lock)["holders"])
+        # Over a quick link, a cleanup in the background would be over before we look.
+        self.relay.delay = 0.5
+
+        function = Function(self, self.first)
+        function.begin("monday", time_limit)
+        function.process.runs_until("a waiter", lambda: self.show(self.lock)["waiters"])
+        return holder, function
+
+    def test_busy_lock_is_an_error_and_leaves_no_waiter(self):
+        _, function = self.queue_behind_a_holder(time_limit=50)
+        expect(function.result(), ("error", "Timeout"), "the result")
+        expect(self.show(self.lock)["waiters"], [], "the queue")
+        expect(self.runs(), [], "the runs")
+
+    def test_call_that_has_waited_leaves_nothing_behind(self):
+        holder, function = self.queue_behind_a_holder(time_limit=300)
+        holder.terminate()
+        expect(function.result(), ("response", "loaded monday"), "the result")
+        lock = self.show(self.lock)
+        expect((lock["state"], lock["waiters"]), ("free", []), "the lock and its queue")
 
     def test_call_after_a_kill_gets_the_lock_within_its_time_limit(self):
         killed, other = [Function(self, host) for host in self.hosts]
         (self.folder / "hold").touch()
         killed.begin("monday")
         killed.process.runs_until("the work", self.runs)
-        expect(other.call("monday", time_limit=21), "busy", "a call beside the first")
+        expect(other.call("monday", time_limit=31), ("error", "Timeout"), "a call beside the first")
 
         killed.process.kill()
         (self.folder / "hold").unlink()
-        expect(other.call("monday"), "loaded monday", "the call after the kill")
+        expect(other.call("monday"), ("response", "loaded monday"), "the call after the kill")
         expect(self.runs(), ["monday", "monday"], "the runs")
-
-
-class AsyncLambda(Runtime):
-    title = "A handler with asyncio"
-
-    def test_cancelled_waiter_is_not_frozen_in_the_queue(self):
-        everything = ["--limit", 4, "--permits", 4]
-        holder = self.second.start("leaselock", "run", *everything, "partner-api", "--", "sleep", 600)
-        holder.runs_until("the permits", lambda: self.show("partner-api")["holders"])
-        # Over a quick link, a cleanup in the background would be over before we look.
-        self.relay.delay = 0.5
-
-        function = Function(self, self.first)
-        function.begin("monday", time_limit=20)
-        function.process.runs_until("a waiter", lambda: self.show("partner-api")["waiters"])
-        expect(function.result(), "out of time", "the result")
-        expect(self.show("partner-api")["waiters"], [], "the queue")
 
     def test_long_freeze_causes_no_warning(self):
         function = Function(self, self.first)
-        expect(function.call("monday"), "loaded monday", "the first result")
+        expect(function.call("monday"), ("response", "loaded monday"), "the first result")
         # This is longer than the TTL of the example.
         time.sleep(12)
-        expect(function.call("tuesday"), "loaded tuesday", "the result after the freeze")
-        expect(function.call("wednesday"), "loaded wednesday", "the next result")
+        expect(function.call("tuesday"), ("response", "loaded tuesday"), "the result after the freeze")
+        expect(function.call("wednesday"), ("response", "loaded wednesday"), "the next result")
         expect(re.findall("the lease is .*", function.process.output()), [], "the warnings")
+
+
+#: Runs one execution. After each attempt of a step, it asks the test whether the engine should get the answer.
+DURABLE_DRIVER = """
+import json, sys, urllib.request
+from aws_durable_execution_sdk_python import DurableContext
+from aws_durable_execution_sdk_python_testing.runner import DurableFunctionTestRunner
+import example
+
+def tell_test(*message):
+    with urllib.request.urlopen(sys.argv[1], json.dumps(message).encode()) as answer:
+        return json.load(answer)
+
+def step_under_test(context, function, name):
+    def attempt(step_context):
+        result = function(step_context)
+        if tell_test("step", name, step_context.attempt) == "lose":
+            raise ConnectionError("the answer was lost")
+        return result
+    return step(context, attempt, name=name)
+
+step, DurableContext.step = DurableContext.step, step_under_test
+with DurableFunctionTestRunner(handler=example.handler, poll_interval=0.1, execution_timeout=3600) as runner:
+    result = runner.run(input="{}")
+tell_test("end", result.status.name, result.error and result.error.message)
+"""
+
+
+class DriverApi(JsonHandler):
+    def do_POST(self):
+        self.server.messages.put(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        self.reply(200, self.server.answers.get())
+
+
+class Execution:
+    """One execution of the example's durable function. It pauses whenever the code of a step has returned."""
+
+    def __init__(self, site, host):
+        self.api = site.serve(ThreadingHTTPServer(("127.0.0.1", 0), DriverApi))
+        self.api.messages, self.api.answers = queue.Queue(), queue.Queue()
+        self.process = host.start("python", site.project / "driver.py", f"http://127.0.0.1:{self.api.server_port}")
+
+    def next_message(self):
+        self.process.runs_until("its next step", lambda: not self.api.messages.empty())
+        return self.api.messages.get()
+
+    def expect_step(self, name, attempt=1):
+        expect(self.next_message(), ["step", name, attempt], "the next step")
+
+    def go_on(self):
+        self.api.answers.put("keep")
+
+    def lose_answer(self):
+        self.api.answers.put("lose")
+
+    def pass_steps(self, *names):
+        for name in names:
+            self.expect_step(name)
+            self.go_on()
+
+    def expect_end(self, status, error=""):
+        message = self.next_message()
+        expect(message[:2], ["end", status], f"the end, of which the driver says {message}")
+        assert error in (message[2] or ""), f"the execution has failed for another reason: {message}"
+        self.go_on()
+
+
+class Durable(Runtime):
+    title, lock = "Steps that are retried", "deploy/production"
+
+    def prepare(self):
+        super().prepare()
+        (self.project / "driver.py").write_text(DURABLE_DRIVER)
+
+    def holders(self):
+        return [holder["id"] for holder in self.show(self.lock)["holders"]]
+
+    def test_lock_keeps_a_rival_out_although_each_step_is_repeated(self):
+        execution = Execution(self, self.first)
+        for name in ["acquire", "migrate", "deploy"]:
+            execution.expect_step(name)
+            before = self.holders()
+            Execution(self, self.second).expect_end("FAILED", "is held by")
+            execution.lose_answer()
+            execution.expect_step(name, attempt=2)
+            # An acquisition that got no answer removes its lease in the background, perhaps after a long freeze.
+            # So the first step must not go on with that lease, whereas all others must keep theirs.
+            expect(self.holders() == before, name != "acquire", f"whether the second attempt of {name} keeps the lease")
+            execution.go_on()
+        expect(self.runs(), ["migrate", "migrate", "deploy", "deploy"], "the runs")
+
+        # The rival gets the lock between the two attempts of the release, and has to keep it.
+        execution.expect_step("release")
+        rival = Execution(self, self.second)
+        rival.expect_step("acquire")
+        execution.lose_answer()
+        execution.expect_step("release", attempt=2)
+        execution.go_on()
+        execution.expect_end("SUCCEEDED")
+
+        rival.go_on()
+        rival.pass_steps("migrate", "deploy", "release")
+        rival.expect_end("SUCCEEDED")
+        expect(self.show(self.lock)["state"], "free", "the lock")
+
+    def test_control_with_an_owner_that_executions_share(self):
+        example = self.project / "example.py"
+        example.write_text(example.read_text().replace("arn.encode()", 'b"deployer"'))
+        Execution(self, self.first).expect_step("acquire")
+        Execution(self, self.second).pass_steps("acquire", "migrate")
+        expect(self.runs(), ["migrate"], "the work of a rival that has taken the lease")
+
+    def test_work_that_fails_once_keeps_the_lock(self):
+        (self.folder / "broken-deploy").touch()
+        # The first attempt removes the cause of its failure.
+        shop = self.project / "shop.py"
+        shop.write_text(SHOP.replace("        raise", '        (SITE / "broken-deploy").unlink()\n        raise'))
+
+        execution = Execution(self, self.first)
+        execution.pass_steps("acquire", "migrate")
+        execution.expect_step("deploy", attempt=2)
+        execution.go_on()
+        execution.pass_steps("release")
+        execution.expect_end("SUCCEEDED")
+        expect(self.runs(), ["migrate", "deploy", "deploy"], "the runs")
+
+    def test_work_that_keeps_failing_frees_the_lock_and_warns_the_next_holder(self):
+        (self.folder / "broken-deploy").touch()
+        execution = Execution(self, self.first)
+        execution.pass_steps("acquire", "migrate")
+        execution.expect_step("give-up")
+        execution.lose_answer()
+        execution.expect_step("give-up", attempt=2)
+        execution.go_on()
+
+        execution.expect_end("FAILED", "the shop is down")
+        previous = self.second.run("leaselock", "run", "--no-wait", self.lock, "--", "printenv", "LEASELOCK_PREVIOUS")
+        expect(previous.split()[-1], "failed", "the end of the hold")
+
+    def test_lock_that_is_lost_during_the_last_work_fails_the_execution(self):
+        execution = Execution(self, self.first)
+        execution.pass_steps("acquire")
+        execution.expect_step("migrate")
+        (self.folder / "hold").touch()
+        execution.go_on()
+        execution.process.runs_until("the deployment", lambda: "deploy" in self.runs())
+        self.second.run("leaselock", "break", "--force", self.lock)
+        (self.folder / "hold").unlink()
+
+        execution.pass_steps("give-up")
+        execution.expect_end("FAILED", "the lease is lost")
+        expect(self.runs(), ["migrate", "deploy"], "the runs")
+
+    def test_release_that_keeps_failing_does_not_fail_finished_work(self):
+        execution = Execution(self, self.first)
+        execution.pass_steps("acquire", "migrate", "deploy")
+        # The SDK makes six attempts by default.
+        for attempt in range(1, 7):
+            execution.expect_step("release", attempt)
+            execution.lose_answer()
+        execution.expect_end("SUCCEEDED")
 
 
 class Batch(Runtime):
@@ -363,7 +547,7 @@ with SparkSession.builder.master("local[2]").config(map=settings).getOrCreate() 
 
 
 class Temporal(Batch):
-    title = "Temporal"
+    title = "An activity of Temporal"
     driver = """
 import asyncio, os
 from concurrent.futures import ThreadPoolExecutor
@@ -395,4 +579,4 @@ asyncio.run(main())
 
 
 # Spark and Ray each keep two cores busy while they start, which would let the leases of other tests expire.
-main(Lambda, AsyncLambda, Dask, DaskEach, Ray, Spark, Temporal, at_once=1)
+main(Lambda, Durable, Dask, DaskEach, Ray, Spark, Temporal, at_once=1)
