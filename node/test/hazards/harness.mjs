@@ -47,8 +47,10 @@ export const awsVariables = {
 };
 export const url = bareUrl + minio.search;
 
+export const { open } = createRequire(join(project, "package.json"))("leaselock");
+
 /** The same store, as this process sees it. */
-export const rival = createRequire(join(project, "package.json"))("leaselock").open(url);
+export const rival = open(url);
 
 /** The programs get nothing else of our environment, and find no cloud and nobody to report their usage to. */
 const environment = {

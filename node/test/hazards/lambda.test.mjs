@@ -2,14 +2,49 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
+import { connect, createServer as createRelay } from "node:net";
 import { join } from "node:path";
+import { pipeline } from "node:stream";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 
-import { listen, newFolder, Program, previousEnd, project, rival, SHORT_TTL_MS, target, url } from "./harness.mjs";
+import {
+  listen,
+  newFolder,
+  open,
+  Program,
+  previousEnd,
+  project,
+  rival,
+  SHORT_TTL_MS,
+  target,
+  url,
+} from "./harness.mjs";
 import { Messages, PATIENCE_MS } from "./stage.mjs";
+
+const README = readFileSync(new URL("../../README.md", import.meta.url), "utf8");
+const README_HANDLER = README.match(/^\/\/ index\.mjs\n.*?(?=^```)/ms)[0];
+/** The time that the handler of README.md keeps for its work and the release. */
+const RESERVE_MS = 30_000;
+
+const SHOP = `export async function loadOrders(day) {
+  if (day === "someday") throw new Error("no such day");
+  return "loaded " + day;
+}`;
+
+/** Returns the address of a relay to `endpoint`, which holds up all that a client sends for half a second. */
+async function slowLinkTo(t, endpoint) {
+  const { hostname, port } = new URL(endpoint);
+  async function* delayed(pieces) {
+    for await (const piece of pieces) yield await setTimeout(500, piece);
+  }
+  // A client that goes away is no fault of the test.
+  const relay = createRelay((client) => pipeline(client, delayed, connect(port, hostname), client, () => {}));
+  return `http://${await listen(t, relay)}`;
+}
 
 /** One instance of a function, and the part of Lambda's Runtime API with which it fetches calls and returns results. */
 class Instance {
@@ -18,7 +53,7 @@ class Instance {
   #freezes;
 
   /** Like a scene, `handler` cannot use the variables around it. It gets the event, a store and `Messages`. */
-  static async start(t, handler, env = {}) {
+  static start(t, handler, env) {
     const folder = newFolder();
     writeFileSync(
       join(folder, "index.mjs"),
@@ -27,7 +62,18 @@ class Instance {
       const shared = { store: open(${JSON.stringify(url)}), messages: new Messages(${JSON.stringify(folder)}) };
       export const handler = async (event) => (${handler})(event, shared);`,
     );
+    return Instance.#startIn(t, folder, env);
+  }
 
+  /** The handler of README.md, with its locks in the store at `storeUrl`. */
+  static ofReadme(t, storeUrl) {
+    const folder = newFolder();
+    writeFileSync(join(folder, "index.mjs"), README_HANDLER);
+    writeFileSync(join(folder, "shop.mjs"), SHOP);
+    return Instance.#startIn(t, folder, { LEASELOCK_STORE: storeUrl });
+  }
+
+  static async #startIn(t, folder, env = {}) {
     const instance = new Instance();
     instance.messages = new Messages(folder);
     // An instance that serves several calls at once is never frozen.
@@ -59,7 +105,8 @@ class Instance {
     if (this.#freezes) this.program.kill("SIGSTOP");
     response.writeHead(202).end();
     // The path ends with the id of the call and "response" or "error".
-    this.#results.set(request.url.split("/").at(-2), result);
+    const [id, kind] = request.url.split("/").slice(-2);
+    this.#results.set(id, { [kind]: result });
   }
 
   /** Waits until this many threads ask for a call. Otherwise one that has started early could take several. */
@@ -67,14 +114,14 @@ class Instance {
     return this.program.runsUntil("all threads asked for a call", () => this.#idleClients.length >= count);
   }
 
-  /** Returns what the handler has returned, or the client's report of its error. */
-  async call(event) {
+  /** Returns what the client has reported to the service: either `{ response }` or `{ error }`. */
+  async call(event, timeLimitMs = PATIENCE_MS) {
     const id = randomUUID();
     this.program.kill("SIGCONT");
     const client = await this.program.runsUntil("it asked for a call", () => this.#idleClients.shift());
     client.writeHead(200, {
       "Lambda-Runtime-Aws-Request-Id": id,
-      "Lambda-Runtime-Deadline-Ms": Date.now() + PATIENCE_MS,
+      "Lambda-Runtime-Deadline-Ms": Date.now() + timeLimitMs,
       "Lambda-Runtime-Invoked-Function-Arn": "arn:aws:lambda:us-east-1:000000000000:function:example",
       "Content-Type": "application/json",
     });
@@ -86,15 +133,41 @@ class Instance {
 
 describe("Lambda", { concurrency: true }, () => {
   test("a frozen function holds no lock, whether its work has returned or thrown", async (t) => {
-    const instance = await Instance.start(t, ({ name, fails }, { store }) =>
-      store.lock(name).run(() => (fails ? Promise.reject(new Error("declined")) : "paid")),
-    );
-    const lock = rival.lock(randomUUID());
-    assert.equal(await instance.call({ name: lock.name }), "paid");
+    const instance = await Instance.ofReadme(t, url);
+    const lock = rival.lock("orders/load");
+    assert.deepEqual(await instance.call({ day: "monday" }), { response: "loaded monday" });
     assert.equal((await lock.inspect()).state, "free");
-    assert.equal((await instance.call({ name: lock.name, fails: true })).errorMessage, "declined");
+    assert.equal((await instance.call({ day: "someday" })).error?.errorMessage, "no such day");
     assert.equal((await lock.inspect()).state, "free");
-    assert.equal(await instance.call({ name: lock.name }), "paid");
+    assert.deepEqual(await instance.call({ day: "tuesday" }), { response: "loaded tuesday" });
+  });
+
+  test("a call that has waited in vain fails and leaves the queue, and its retry does the work", async (t) => {
+    const ownUrl = new URL(url.replace("?", "/busy?"));
+    const lock = open(ownUrl.href).lock("orders/load");
+    // Over a quick link, a cleanup in the background would be over before we look.
+    ownUrl.searchParams.set("aws_endpoint", await slowLinkTo(t, ownUrl.searchParams.get("aws_endpoint")));
+    const instance = await Instance.ofReadme(t, ownUrl.href);
+
+    await lock.run(async () => {
+      const result = instance.call({ day: "monday" }, RESERVE_MS + 20_000);
+      await instance.program.runsUntil(
+        "it had joined the queue",
+        async () => (await lock.inspect()).waiters.length,
+        250,
+      );
+      assert.equal((await result).error?.errorType, "BusyError");
+      assert.deepEqual((await lock.inspect()).waiters, []);
+    });
+    assert.deepEqual(await instance.call({ day: "monday" }), { response: "loaded monday" });
+  });
+
+  test("a call fails if the store is away", async (t) => {
+    const away = new URL(url);
+    away.searchParams.set("aws_endpoint", "http://127.0.0.1:9");
+    const instance = await Instance.ofReadme(t, away.href);
+    const { error } = await instance.call({ day: "monday" }, RESERVE_MS + 1000);
+    assert.equal(error?.errorType, "UnavailableError");
   });
 
   test("a guard that is kept from one call to the next reports its loss", async (t) => {
@@ -104,9 +177,9 @@ describe("Lambda", { concurrency: true }, () => {
       return "held";
     });
     const event = { name: randomUUID(), ttlMs: SHORT_TTL_MS };
-    assert.equal(await instance.call(event), "held");
+    assert.deepEqual(await instance.call(event), { response: "held" });
     assert.equal(await previousEnd(event.name), "expired");
-    assert.equal((await instance.call(event)).errorType, "LostError");
+    assert.equal((await instance.call(event)).error?.errorType, "LostError");
   });
 
   test("with AWS_LAMBDA_MAX_CONCURRENCY, four threads run the work of one key once", async (t) => {
@@ -128,7 +201,7 @@ describe("Lambda", { concurrency: true }, () => {
     await instance.program.runsUntil("all calls had begun", () => callers.every(instance.messages.has));
     instance.messages.tell("all have called");
 
-    const results = await calls;
+    const results = (await calls).map(({ response }) => response);
     assert.equal(new Set(results.map(({ threadId }) => threadId)).size, 4);
     const { done } = await rival.once(key).inspect();
     for (const { receipt } of results) assert.deepEqual(receipt, done.result);
