@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the recipes for schedulers and shells: docs/recipes/check.py [LEASELOCK]
+"""Tests the recipes for schedulers and shells: tests/interop/stand_ins.py [LEASELOCK]
 
 Runs the commands from the files unchanged, as cron, a CI system or a scheduler would run them. A directory replaces the
 bucket, and small scripts replace the work. Each recipe also gets a job that fails, and one that is stopped. Needs git and PyYAML.
@@ -25,7 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import yaml
 
-RECIPES = pathlib.Path(__file__).resolve().parent
+RECIPES = pathlib.Path(__file__).resolve().parents[2] / "docs/recipes"
 LEASELOCK = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/debug/leaselock").resolve()
 BUCKET = "s3://BUCKET/PREFIX"
 GAVE_UP = 123
@@ -127,7 +127,7 @@ def wait_for(condition, what):
         if condition():
             return
         time.sleep(0.01)
-    sys.exit(f"docs/recipes/check.py: timed out while waiting for {what}")
+    sys.exit(f"tests/interop/stand_ins.py: timed out while waiting for {what}")
 
 
 def text(name):
@@ -142,7 +142,7 @@ def in_one_period(recipe):
 
 def expect(found, expected, what):
     if found != expected:
-        sys.exit(f"docs/recipes/check.py: {what}: expected {expected!r}, found {found!r}")
+        sys.exit(f"tests/interop/stand_ins.py: {what}: expected {expected!r}, found {found!r}")
 
 
 def recipe(check):
@@ -921,8 +921,7 @@ def links_from_the_documents():
     docs = RECIPES.parent
     pages = "".join(page.read_text() for page in docs.rglob("*.md"))
     for path in sorted(RECIPES.iterdir()):
-        if path.name != "check.py":
-            expect(f"recipes/{path.name})" in pages, True, f"whether a page links recipes/{path.name}")
+        expect(f"recipes/{path.name})" in pages, True, f"whether a page links recipes/{path.name}")
     crontab = (RECIPES / "crontab").read_text()
     page = (docs / "tasks/cron.md").read_text()
     expect(f"\n{crontab}```" in page, True, "whether docs/tasks/cron.md has all of recipes/crontab")
