@@ -162,6 +162,50 @@ class TwoHosts:
             host.die()
 
 
+class Postgres:
+    """A server that the hosts of `site` reach through their variables.
+
+    A statement that uses the table `gate` waits while the gate is closed.
+    Postgres refuses root. For root it runs as `nobody`, who must be able to read the checkout.
+    """
+
+    def __init__(self, site):
+        self.folder, user = site.folder / "postgres", []
+        self.folder.mkdir()
+        if os.geteuid() == 0:
+            site.folder.chmod(0o711)
+            shutil.chown(self.folder, "nobody")
+            user = ["setpriv", "--reuid=nobody", "env", "--chdir=/"]
+        site.export(PGDATA=str(self.folder), PGHOST=str(self.folder), PGUSER="shop", PGDATABASE="postgres")
+        self.host = Host(site.folder / "database", site.first.env)
+        self.host.run(*user, "initdb", "--no-sync", "--username=shop", "--encoding=UTF8")
+        settings = ["--listen_addresses=", "--log_lock_waits=on", "--max_prepared_transactions=1"]
+        self.server = self.host.start(*user, "postgres", "-k", self.folder, *settings)
+        self.server.runs_until("its start", lambda: "ready to accept connections" in self.server.output())
+        self.sql("create table gate ()")
+
+    def sql(self, statement):
+        return self.host.run("psql", "-qAtc", statement).split()
+
+    def close_gate(self):
+        self.sql("begin; lock gate; prepare transaction 'closed'")
+
+    def open_gate(self):
+        self.sql("commit prepared 'closed'")
+
+    def clients_at_the_gate(self):
+        """How many connections have had to wait so far."""
+        return len(set(re.findall(r"process (\d+) still waiting", self.server.output())))
+
+    def is_busy(self):
+        """Whether a client's connection is still there, apart from the one that asks."""
+        return self.sql("select count(*) from pg_stat_activity where backend_type = 'client backend'") != ["1"]
+
+    def stop(self):
+        self.server.send_signal(signal.SIGINT)
+        self.server.wait()
+
+
 def passes(kind, test):
     if interrupted.is_set():
         return False

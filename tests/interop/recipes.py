@@ -18,11 +18,11 @@ import uuid
 from datetime import datetime
 
 import psutil
-from hosts import ENDPOINT, ROOT, Job, Relay, TwoHosts, expect, lines, lives, main, wait_for
+from hosts import ENDPOINT, ROOT, Job, Postgres, Relay, TwoHosts, expect, lines, lives, main, wait_for
 
 RECIPES = ROOT / "docs/recipes"
 PAGE = (ROOT / "docs/tasks/programs.md").read_text()
-DELETE_WORKSPACE, PRUNE = [block.split() for block in re.findall(r"```sh\n(.*?)```", PAGE, re.S)]
+DELETE_WORKSPACE, PRUNE, MIGRATE = [block.split() for block in re.findall(r"```sh\n(.*?)```", PAGE, re.S)]
 
 
 def contents(folder):
@@ -86,6 +86,11 @@ class Site(TwoHosts):
         # ALRM is the timer of `timeout`.
         code = self.change_hosts(lambda job: job.send_signal(signal.SIGALRM), "interrupted", wrapper=("timeout", "1h"))
         expect(code, 124, "the exit code of timeout")
+
+    def test_unfinished_work_is_no_success(self):
+        job = self.begin()
+        job.terminate()
+        assert job.code() != 0, "the recipe exits with 0 in the middle of its work"
 
 
 CONFIGURATION = """
@@ -256,6 +261,12 @@ class Litestream(Site):
         lost = (self.committed(self.first) | self.committed(self.second)) - at_risk - self.replicated()
         expect(len(lost), 0, "lost rows")
 
+    def test_unfinished_work_is_no_success(self):
+        """A service has no work to finish, so a stop may end with 0. A service that fails must not."""
+        (self.folder / "app.py").write_text("open('started', 'w').close(); raise SystemExit(3)")
+        job = self.serve(self.first).runs_until("the service", (self.first.folder / "started").exists)
+        assert job.code() != 0, "the recipe hides the failure of the service"
+
     def test_failed_restore_serves_nothing(self):
         self.add_rows_and_stop(self.first, self.serve(self.first))
         # Only Litestream gets the wrong key.
@@ -371,4 +382,138 @@ class Rclone(Site):
             assert found == self.files, f"wrong files on {host.folder.name}: {found.keys() ^ self.files.keys()}"
 
 
-main(Restic, Rclone, Terraform, OpenTofu, Litestream)
+#: Waits while the gate is closed. A second run would multiply the price again.
+TO_CENTS = "update prices set price = price * 100 where not exists (select from gate)"
+
+
+class Migration(TwoHosts):
+    """Each host is a replica of a service. The one migration of their database turns the price 5 into 500.
+
+    Each subclass has its `recipe`, and the method `write_migration`.
+    """
+
+    def prepare(self):
+        self.export(PATH=f"{os.environ['NODE_PATH']}/.bin:{self.first.env['PATH']}")
+        self.database = Postgres(self)
+        self.database.sql("create table prices as select 5 as price")
+        self.write_migration()
+
+    def close(self):
+        super().close()
+        self.database.stop()
+
+    def write(self, name, text):
+        for host in self.hosts:
+            (host.folder / name).parent.mkdir(exist_ok=True)
+            (host.folder / name).write_text(text)
+
+    def expect_price(self, expected):
+        expect(int(*self.database.sql("table prices")), expected, "the price")
+
+    def begin(self, command):
+        """Starts the first replica, and returns it in the middle of its statement."""
+        self.database.close_gate()
+        return self.first.start(*command).runs_until("its statement", self.database.clients_at_the_gate)
+
+    def stop_in_the_statement(self):
+        job = self.begin(self.recipe)
+        job.terminate()
+        assert job.code() != 0, "a stopped migration exits with 0"
+
+
+class Dbmate(Migration):
+    recipe = MIGRATE
+
+    def prepare(self):
+        super().prepare()
+        self.export(DATABASE_URL=f"postgres://shop@/postgres?socket={self.database.folder}", DBMATE_NO_DUMP_SCHEMA="true")
+
+    def write_migration(self, options=""):
+        undo = "update prices set price = price / 100"
+        self.write("migrations/7_cents.sql", f"-- migrate:up {options}\n{TO_CENTS};\n-- migrate:down\n{undo};\n")
+        self.export(DBMATE_MIGRATIONS_DIR="migrations")
+
+    def follow(self, command):
+        """Starts the second replica. Opens the gate when it waits there or for the lock, and returns its exit code."""
+        job = self.second.start(*command)
+        job.runs_until("its wait", lambda: "held by" in job.output() or self.database.clients_at_the_gate() == 2)
+        self.database.open_gate()
+        return job.code()
+
+    def test_two_replicas_migrate_once(self):
+        self.write_migration("transaction:false")
+        first = self.begin(self.recipe)
+        expect([self.follow(self.recipe), first.code()], [0, 0], "exit codes")
+        self.expect_price(500)
+
+    def test_control_without_leaselock(self):
+        self.write_migration("transaction:false")
+        command = self.recipe[self.recipe.index("--") + 1 :]
+        first = self.begin(command)
+        self.follow(command)
+        first.code()
+        self.expect_price(50000)
+
+    def test_replica_that_waits_in_vain_fails(self):
+        self.begin(self.recipe)
+        impatient = ["1s" if word == "30m" else word for word in self.recipe]
+        expect(self.second.start(*impatient).code(), 75, "the exit code")
+
+    def test_failed_migration_is_repeated(self):
+        self.database.sql("alter table prices add constraint cheap check (price < 100)")
+        assert self.first.start(*self.recipe).code() != 0, "a failed migration exits with 0"
+        self.database.sql("alter table prices drop constraint cheap")
+        self.second.run(*self.recipe)
+        self.expect_price(500)
+
+    def deploy_after_a_rollback(self, command):
+        self.first.run(*command)
+        self.first.run("dbmate", "rollback")
+        self.second.run(*command)
+
+    def test_migration_is_repeated_after_a_rollback(self):
+        self.deploy_after_a_rollback(self.recipe)
+        self.expect_price(500)
+
+    def test_control_with_once(self):
+        self.deploy_after_a_rollback([*self.recipe[:2], "--once", *self.recipe[2:]])
+        self.expect_price(5)
+
+    def test_stopped_transaction_is_applied_once(self):
+        self.stop_in_the_statement()
+        expect(self.follow(self.recipe), 0, "the exit code of the next replica")
+        self.expect_price(500)
+
+    def test_control_stopped_without_a_transaction(self):
+        self.write_migration("transaction:false")
+        self.stop_in_the_statement()
+        expect(self.follow(self.recipe), 0, "the exit code of the next replica")
+        wait_for("the end of the old statement", lambda: not self.database.is_busy())
+        self.expect_price(50000)
+
+    def test_option_ends_the_statement_of_a_stopped_replica(self):
+        self.write_migration("transaction:false")
+        self.export(PGOPTIONS=re.search("PGOPTIONS='(.*?)'", PAGE)[1])
+        self.stop_in_the_statement()
+        wait_for("the end of the old statement", lambda: not self.database.is_busy())
+        expect(self.follow(self.recipe), 0, "the exit code of the next replica")
+        self.expect_price(500)
+
+
+class Knex(Migration):
+    recipe = [*MIGRATE[: MIGRATE.index("--") + 1], "knex", "migrate:latest"]
+
+    def write_migration(self):
+        # knex looks for itself among the packages of the project.
+        (self.folder / "node_modules").symlink_to(os.environ["NODE_PATH"])
+        self.write("knexfile.js", "module.exports = { client: 'pg', connection: {} }")
+        steps = f"up: (knex) => knex.raw({TO_CENTS!r}), down: async () => {{}}"
+        self.write("migrations/7_cents.js", f"module.exports = {{ config: {{ transaction: false }}, {steps} }}")
+
+    def test_its_own_lock_stays_after_a_stop(self):
+        self.stop_in_the_statement()
+        job = self.second.start(*self.recipe)
+        expect((job.code(), "already locked" in job.output()), (1, True), "a refusal")
+
+
+main(Restic, Rclone, Terraform, OpenTofu, Litestream, Dbmate, Knex)

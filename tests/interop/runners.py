@@ -3,10 +3,8 @@
 
 `./test job-runners` installs the programs, and starts MinIO. The Python extension is in the folder of LEASELOCK.
 Each runner has a control: a test that changes the recipe, and must see the double run.
-Postgres refuses root. For root it runs as `nobody`, who must be able to read the checkout.
 """
 
-import os
 import re
 import shlex
 import shutil
@@ -15,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 
 import psutil
 
-from hosts import LEASELOCK, MINIO, ROOT, Bucket, Host, TwoHosts, expect, lines, lives, main, wait_for
+from hosts import LEASELOCK, MINIO, ROOT, Bucket, Host, Postgres, TwoHosts, expect, lines, lives, main, wait_for
 from shifted_clock import ShiftedClock
 
 PAGE = (ROOT / "docs/tasks/job-runners.md").read_text()
@@ -103,44 +101,36 @@ select id from incoming
 
 
 class Dbt(Runner):
-    """A run waits before its commit while the test locks the table `gate`."""
+    """A run waits before its commit while the gate is closed."""
 
     title = environment = "dbt"
 
     def prepare(self):
         super().prepare()
-        data, user = self.folder / "postgres", []
-        data.mkdir()
-        if os.geteuid() == 0:
-            self.folder.chmod(0o711)
-            shutil.chown(data, "nobody")
-            user = ["setpriv", "--reuid=nobody", "env", "--chdir=/"]
-        self.export(PGDATA=str(data), PGHOST=str(data), PGUSER="shop", PGDATABASE="postgres")
-        self.first.run(*user, "initdb", "--no-sync", "--username=shop", "--encoding=UTF8")
-        settings = ["--listen_addresses=", "--log_lock_waits=on", "--max_prepared_transactions=1"]
-        self.serve(*user, "postgres", "-k", data, *settings)
-        self.sql("create table gate (); create table orders as select 1 as id")
-        self.sql("create table incoming as select generate_series(1, 3) as id")
+        self.database = Postgres(self)
+        self.server = self.database.server
+        self.database.sql("create table orders as select 1 as id")
+        self.database.sql("create table incoming as select generate_series(1, 3) as id")
         for host in self.hosts:
             (host.folder / "dbt_project.yml").write_text("{name: shop, profile: shop}")
-            (host.folder / "profiles.yml").write_text(PROFILE % data)
+            (host.folder / "profiles.yml").write_text(PROFILE % self.database.folder)
             (host.folder / "models").mkdir()
             (host.folder / "models/orders.sql").write_text(MODEL)
 
-    def sql(self, statement):
-        return self.first.run("psql", "-qAtc", statement).split()
-
-    def runs_at_the_gate(self):
-        return len(set(re.findall(r"process (\d+) still waiting", self.server.output())))
-
     def keys_after_two_runs(self):
-        self.sql("begin; lock gate; prepare transaction 'closed'")
-        first = self.first.start("sh", "-c", self.recipe).runs_until("its insert", self.runs_at_the_gate)
+        self.database.close_gate()
+        first = self.first.start("sh", "-c", self.recipe).runs_until("its insert", self.database.clients_at_the_gate)
         second = self.second.start("sh", "-c", self.recipe)
-        second.runs_until("its wait", lambda: "held by" in second.output() or self.runs_at_the_gate() == 2)
-        self.sql("commit prepared 'closed'")
+        second.runs_until("its wait", lambda: "held by" in second.output() or self.database.clients_at_the_gate() == 2)
+        self.database.open_gate()
         expect([first.code(), second.code()], [0, 0], "exit codes")
-        return [int(key) for key in self.sql("select id from orders order by id")]
+        return [int(key) for key in self.database.sql("select id from orders order by id")]
+
+    def test_a_stopped_run_fails(self):
+        self.database.close_gate()
+        job = self.first.start(*shlex.split(self.recipe, comments=True))
+        job.runs_until("its insert", self.database.clients_at_the_gate).terminate()
+        assert job.code() != 0, "dbt exits with 0 in the middle of a model"
 
     def test_two_runs_insert_each_key_once(self):
         expect(self.keys_after_two_runs(), [1, 2, 3], "keys")
@@ -187,6 +177,11 @@ class Snakemake(Runner):
     def test_a_run_waits_and_repairs_a_killed_one(self):
         expect(self.run_after_a_kill().code(), 0, "the exit code")
         expect(lines(self.project / "orders"), ["begun", "second"], "the output")
+
+    def test_a_stopped_run_fails(self):
+        job = self.await_notes(self.start(self.first), "runs", 1)
+        job.terminate()
+        assert job.code() != 0, "Snakemake exits with 0 in the middle of a job"
 
     def test_control_with_its_own_lock(self):
         self.change_recipe("--nolock")
