@@ -32,12 +32,13 @@ jobs:
       - name: Deploy
         timeout-minutes: 15
         run: exec ./unless-superseded main deploy/production ./deploy production
-      # Also runs after a failure or cancellation. Fails with 121 if the lock was lost.
+      # Also runs after a failure or cancellation.
       - name: Release the lock
         if: ${{ always() && steps.lock.outcome == 'success' }}
         env:
           STATUS: ${{ job.status }}
         # The next holder learns whether the deployment may be half done.
+        # 121: the lock was lost. After any other error it just expires, which must not fail a finished deployment.
         run: |
           case $STATUS in
             success) leaselock release --handle lease.json ;;
@@ -45,4 +46,4 @@ jobs:
               --interrupted "run $GITHUB_RUN_ID was cancelled" ;;
             *) leaselock release --handle lease.json \
               --failed "run $GITHUB_RUN_ID has failed" ;;
-          esac
+          esac || [ $? != 121 ]

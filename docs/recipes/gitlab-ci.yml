@@ -29,9 +29,10 @@ release:
     - ./unless-superseded main deploy/production ./migrate production
     - leaselock renew --handle lease.json --owner "job $CI_JOB_ID"
     - ./unless-superseded main deploy/production ./deploy production
-    - leaselock release --handle lease.json
+    # 121: the lock was lost. After any other error it just expires, which must not fail a finished deployment.
+    - leaselock release --handle lease.json || [ $? != 121 ]
   # Also runs after a failure. GitLab ignores its exit code, so `script` needs its own release.
   after_script:
     # The next holder learns that the deployment may be half done.
     - if [ "$CI_JOB_STATUS" = canceled ]; then end=--interrupted; else end=--failed; fi
-    - if [ -e lease.json ]; then leaselock release --handle lease.json "$end" "job $CI_JOB_ID"; fi
+    - if [ "$CI_JOB_STATUS" != success ] && [ -e lease.json ]; then leaselock release --handle lease.json "$end" "job $CI_JOB_ID"; fi

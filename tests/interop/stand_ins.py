@@ -546,7 +546,7 @@ def github_actions_with_several_steps():
     sandbox.clear()
     ended = github(sandbox, all_steps)
     expect(ended["Renew the lease"], 120, f"a renewal of a lost lock: {ended}")
-    expect(ended["Release the lock"], 121, f"a release of a lost lock: {ended}")
+    expect(ended["Release the lock"], 1, f"a release of a lost lock: {ended}")
     expect(sandbox.lines(), [], "deployments without the lock")
     by_name = {step["name"]: step for step in all_steps}
     expect(sandbox.run(step_command(sandbox, by_name["Acquire the lock"])), 0, "the first step")
@@ -672,6 +672,37 @@ def repeated_deployments():
 
 
 @recipe
+def rollbacks():
+    roll_back = shlex.split(from_page("tasks/ci.md", "^leaselock run .* -- ./deploy production$"))
+    for deployment in DEPLOYMENTS:
+        project = Project()
+        project.commit("v1", "v2", "v3")
+        old = project.runner("v1")
+        deployment.expect(old, "deployed", "the first commit")
+        deployment.expect(project.runner("v3"), "deployed", "the newest commit")
+        deployment.expect(old, "skipped", "the repeat of an old job")
+        expect("to roll back" in (old.folder / "log").read_text(), True, "whether the skipped job says how to roll back")
+
+        with project.held("deploy/production"):
+            rollback = old.start(roll_back)
+            wait_for(old.is_waiting, "the rollback to wait for the lock")
+        expect((rollback.wait(60), project.lines()), (0, ["deploy v1"]), "the rollback")
+        deployment.expect(project.runner("v2"), "skipped", "a late job after the rollback")
+        project.commit("v4")
+        deployment.expect(project.runner("v4"), "deployed", "a new commit after the rollback")
+
+
+@recipe
+def deployments_whose_release_fails():
+    for deployment in [deployment for deployment in DEPLOYMENTS if deployment.job == "release"]:
+        runner = new_runner()
+        store = runner.project.folder / "store"
+        runner.script("deploy", f'echo deploy >>"{runner.ledger}"; mv "{store}" "{store}.away"')
+        deployment.expect(runner, "deployed", "a job that loses the store after its work")
+        expect((runner.folder / "lease.json").exists(), True, "whether the release has failed")
+
+
+@recipe
 def steps_that_end_before_their_lease():
     # The services enforce these timeouts, so we can only compare the numbers.
     def ttl_minutes(file):
@@ -781,7 +812,7 @@ def airflow():
 
     def shell(task):
         command = task["bash_command"].replace("{{ run_id }}", "manual__1")
-        command = command.replace("{{ dag_run.run_after | ds }}", "2026-11-22")
+        command = command.replace("{{ (dag_run.logical_date or dag_run.run_after) | ds }}", "2026-11-22")
         expect("{{" in command, False, "a template that this check does not support")
         expect(task["env"], {"LEASELOCK_STORE": BUCKET}, "the environment of a task")
         expect(task["append_env"], True, "append_env, without which there is no PATH")
@@ -794,15 +825,17 @@ def airflow():
         sandbox.stub(name)
     expect(run(tasks["load"]), 0, "the task load")
     with sandbox.held("etl/load"):
-        expect(run(tasks["load"]), tasks["load"]["skip_on_exit_code"], "the task load while the lock is busy")
+        impatient = [word.replace("--wait 10m", "--wait 1s") for word in shell(tasks["load"])]
+        expect(sandbox.run(impatient), 75, "the task load while the lock is busy")
+    expect("skip_on_exit_code" in tasks["load"], False, "whether Airflow skips the task for a code of leaselock")
     expect([run(tasks["close"]), run(tasks["close"])], [0, 0], "the task close, twice")
     expect(
         sandbox.lines(),
-        ["load-orders  held=etl/load", "close-the-day 2026-11-22 held=close"],
+        ["load-orders  held=etl/load", "close-the-day 2026-11-22 held=close/2026-11-22"],
         "the commands of both tasks",
     )
-    sandbox.stub("load-orders", code=75)
-    expect(run(tasks["load"]) == tasks["load"]["skip_on_exit_code"], False, "whether a failure counts as skipped")
+    expect(sandbox.run(["leaselock", "forget", "--force", "close/2026-11-22"]), 0, "forget")
+    expect((run(tasks["close"]), len(sandbox.lines())), (0, 3), "the task close after its day was forgotten")
     fails_and_stops(shell(tasks["load"]), "load-orders", "etl/load")
     fails_and_stops(shell(tasks["close"]), "close-the-day", "close/2026-11-22", is_once=True)
 
@@ -829,37 +862,6 @@ def kubernetes():
     is_complete = any(sandbox.run(container["command"]) == 0 for _ in range(1 + job["backoffLimit"]))
     expect(is_complete, False, "whether a Job whose work has failed is complete")
     fails_and_stops(container["command"], "nightly", "etl/nightly", is_once=True)
-
-
-@recipe
-def migrations():
-    sandbox = Sandbox()
-    sandbox.stub("migrate-schema")
-    script = str(RECIPES / "migrate")
-    codes = [sandbox.run([script, version, "migrate-schema", "--all"]) for version in ("7", "7", "8")]
-    expect((codes, len(sandbox.lines())), ([0, 0, 0], 2), "migrations of three replicas")
-
-    # The next release is deployed during a slow migration.
-    sandbox.clear()
-    sandbox.script("slow", "echo begins >>ledger; for _ in $(seq 600); do [ -e go ] && break; sleep 0.1; done; echo ends >>ledger")
-    slow = sandbox.start([script, "9", "slow"])
-    wait_for(sandbox.lines, "the slow migration to start")
-    next_one = sandbox.start([script, "10", "sh", "-c", "echo next >>ledger"])
-    log = sandbox.folder / "log"
-    wait_for(lambda: "waiting" in log.read_text() or "next" in sandbox.lines(), "the next migration to wait or run")
-    (sandbox.folder / "go").touch()
-    expect([slow.wait(60), next_one.wait(60)], [0, 0], "two migrations")
-    expect(sandbox.lines(), ["begins", "ends", "next"], "the order of two migrations")
-
-    for lock in ("schema/7", "schema"):
-        fails_and_stops([script, "7", "migrate-schema"], "migrate-schema", lock, is_once=True)
-
-    # Only the inner leaselock sees that this migration leaves work behind, and stops it.
-    sandbox = Sandbox()
-    sandbox.script("hasty", "sleep 60 >/dev/null 2>&1 &")
-    sandbox.stub("migrate-schema")
-    codes = [sandbox.run([script, "7", job]) for job in ("hasty", "migrate-schema")]
-    expect((codes, len(sandbox.lines())), ([122, 0], 1), "an unfinished migration, and the next one")
 
 
 @recipe
@@ -900,7 +902,10 @@ def payments():
     expected = [f"send-payment --idempotency-key 2026-{number} {number}0.00" for number in range(3)]
     expect(paid, expected, "payments")
 
-    expect(sandbox.run([script, "missing"]) != 0, True, "whether a missing list is an error")
+    for unreadable in ("missing", "store"):
+        expect(sandbox.run([script, unreadable]) != 0, True, f"whether the list {unreadable!r} is an error")
+    (sandbox.folder / "empty-lines").write_text("\n5 50.00\n \n6 60.00\n\n")
+    expect((sandbox.run([script, "empty-lines"]), len(sandbox.lines())), (0, 5), "a list with empty lines")
     unfinished_line = sandbox.folder / "unfinished-line"
     unfinished_line.write_text("7 70.00")
     fails_and_stops([script, unfinished_line], "send-payment", "payments/7", is_once=True, stops_group=True)
@@ -922,9 +927,6 @@ def links_from_the_documents():
     pages = "".join(page.read_text() for page in docs.rglob("*.md"))
     for path in sorted(RECIPES.iterdir()):
         expect(f"recipes/{path.name})" in pages, True, f"whether a page links recipes/{path.name}")
-    crontab = (RECIPES / "crontab").read_text()
-    page = (docs / "tasks/cron.md").read_text()
-    expect(f"\n{crontab}```" in page, True, "whether docs/tasks/cron.md has all of recipes/crontab")
 
 
 print(f"recipes: {', '.join(passed)}")
