@@ -1,7 +1,8 @@
 """Several processes append to one Parquet table. The lock and the fence prevent lost and duplicate rows.
 
 Each batch is a new file, and the manifest lists the files of the table. The fence protects only the manifest. A writer
-that was paused can leave an unused file, but the store refuses its manifest.
+that was paused can leave an unused file, but the store refuses its manifest. The manifest also names the batch of each
+file, so a writer that is started again after a failure adds only what is missing.
 """
 
 import io
@@ -29,16 +30,19 @@ def append(url: str, writer: int, batches: int) -> None:
         with store.lock("tables/events", ttl=30, timeout=120) as guard:
             fence = guard.fence()
             manifest = fence.claim(MANIFEST)
-            files = json.loads(manifest.data) if manifest.data else []
+            files = json.loads(manifest.data) if manifest.data else {}
+            batch_id = f"{writer}/{batch}"
+            if batch_id in files:
+                continue
             name = f"tables/events/part-{guard.token}.parquet"
             fence.put_new(name, data.getvalue())
-            manifest.put(json.dumps([*files, name]).encode())
+            manifest.put(json.dumps({**files, batch_id: name}).encode())
 
 
 def read(url: str) -> pyarrow.Table:
     store = leaselock.open(url)
-    files = json.loads(store.objects().read(MANIFEST) or b"[]")
-    return pyarrow.concat_tables([table(store.objects().read(name)) for name in files])
+    files = json.loads(store.objects().read(MANIFEST) or b"{}")
+    return pyarrow.concat_tables([table(store.objects().read(name)) for name in files.values()])
 
 
 def table(data: Optional[bytes]) -> pyarrow.Table:

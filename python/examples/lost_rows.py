@@ -35,7 +35,7 @@ pyarrow, dataset, zarr = map(package, ["pyarrow", "pyarrow.dataset", "zarr"])
 
 class Delta:
     title = "Delta Lake: read, concatenate, overwrite"
-    needs = {"deltalake==1.7.0": deltalake, "pyarrow==26.0.1": pyarrow}
+    needs = {"deltalake==1.8.0": deltalake, "pyarrow==26.0.1": pyarrow}
 
     def create(self, path: str, rows: int) -> None:
         deltalake.write_deltalake(path, table())

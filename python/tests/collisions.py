@@ -323,20 +323,19 @@ class Scenes:
         alike = code.replace("events", "alike")
         expect(outcome(alike, "alike", "price"), ([None, None], [(1, 10), (2, 20)]), "equal schemas")
 
-    def delta_overwrites_of_an_empty_table(self, code):
+    def delta_appends_that_add_a_column(self, code):
         import polars
-        from deltalake import DeltaTable, Field, Schema
+        from deltalake import write_deltalake
 
-        def outcome(code, table, is_naive=False):
-            DeltaTable.create(f"{self.lake}/{table}", Schema([Field("id", "long")]))
-            row = {"orders": polars.DataFrame({"id": [1]})}
-            code = on_table(code, table)
-            expect(self.overtake(code, f"/{table}/", row, row, is_naive=is_naive), [None, None], "errors")
-            return polars.read_delta(f"{self.lake}/{table}")["id"].to_list()
+        def errors_of(code, table, is_naive=False):
+            write_deltalake(f"{self.lake}/{table}", polars.DataFrame({"id": [1]}))
+            slow, fast = ({"orders": polars.DataFrame({"id": [number], "price": [10]})} for number in (2, 3))
+            errors = self.overtake(code.replace("events", table), f"/{table}/_delta_log/", slow, fast, is_naive=is_naive)
+            return [kind_of(error) for error in errors]
 
-        naive = changed(code, "write_lock", "read_lock")
-        expect(outcome(naive, "naive-empty", is_naive=True), [1, 1], "shared overwrites")
-        expect(outcome(code, "empty"), [1], "exclusive overwrites")
+        shared = changed(code, 'mode="append"', 'mode="append", schema_mode="merge"')
+        expect(errors_of(shared, "naive-wider", is_naive=True), ["CommitFailedError", None], "under the shared lock")
+        expect(errors_of(changed(shared, "read_lock", "write_lock"), "wider"), [None, None], "under the exclusive lock")
 
     def delta_late_write(self, code):
         """A job loses its lock between its read and its write, and the next holder adds a row."""
@@ -366,20 +365,11 @@ class Scenes:
         by_polars = changed(code, r"write_deltalake\(table, merged,", "merged.write_delta(table,")
         expect(ids_after(by_polars, self.share, "late-by-polars"), [1, 3], "a late write by polars in a directory")
 
-    def delta_late_write_after_an_append(self, code):
-        """This only shows the limit of the recipe, which the page states."""
-        import polars
-        from deltalake import write_deltalake
+    def delta_ids_after_a_retry(self, code, table, errors):
+        """Adds the row 2 of a new day to a table with the row 1. `errors` are those of the job and of its retry.
 
-        path = f"{self.lake}/appended"
-        write_deltalake(path, polars.DataFrame({"id": [1]}))
-        append = f"from deltalake import write_deltalake; write_deltalake({path!r}, orders, mode='append')"
-        row = {"orders": polars.DataFrame({"id": [2]})}
-        expect(self.freeze(on_table(code, "appended"), "merged = ", "appended", row, append), "Lost", "the error")
-        expect(sorted(polars.read_delta(path)["id"]), [1, 2, 2], "a late write after an append")
-
-    def delta_ids_after_a_lost_answer(self, code, table, errors):
-        """Adds the row 2 of a new day to a table with the row 1. `errors` are those of the job and of its retry."""
+        The first commit is stored, and then raises. `delta_commit_that_times_out` shows that this happens, but is slow.
+        """
         import polars
         from deltalake import write_deltalake
 
@@ -387,20 +377,23 @@ class Scenes:
         variables = {"orders": polars.DataFrame({"id": [2], "day": ["tuesday"]}), "day": "tuesday"}
         # The keys of `once` and `each` must be new for each table.
         code = re.sub(r'(?<=")(append|load)/', f"{table}-key/", on_table(code, table))
-        expect(self.retry_after_a_lost_answer(code, f"/{table}/_delta_log/", variables), errors, "errors")
+        code = changed(code, r"( +)write_deltalake\(.*\n", r"\g<0>\1if faults: raise faults.pop()\n")
+        first = self.workers[0].submit(job, code, {**variables, "faults": [TimeoutError()]}).exception(TIMEOUT_SECONDS)
+        retry = self.workers[0].submit(job, code, {**variables, "faults": []}).exception(TIMEOUT_SECONDS)
+        expect([kind_of(first), kind_of(retry)], errors, "errors")
         return sorted(polars.read_delta(f"{self.lake}/{table}")["id"])
 
-    def delta_lost_answer(self, code):
-        errors = ["CommitFailedError", None]
+    def delta_retry(self, code):
+        errors = ["TimeoutError", None]
         naive = changed(code, r"\.unique\(.*", "")
-        expect(self.delta_ids_after_a_lost_answer(naive, "naive-merged", errors), [1, 2, 2], "rows that are only added")
-        expect(self.delta_ids_after_a_lost_answer(code, "merged", errors), [1, 2], "rows that are matched by key")
+        expect(self.delta_ids_after_a_retry(naive, "naive-merged", errors), [1, 2, 2], "rows that are only added")
+        expect(self.delta_ids_after_a_retry(code, "merged", errors), [1, 2], "rows that are matched by key")
 
-    def delta_lost_answer_under_once(self, code):
-        errors = ["CommitFailedError", None]
+    def delta_retry_under_once(self, code):
+        errors = ["TimeoutError", None]
         naive = changed(code, r"if table\.transaction_version.*", "if True:")
-        expect(self.delta_ids_after_a_lost_answer(naive, "naive-marked", errors), [1, 2, 2], "a mark that is ignored")
-        expect(self.delta_ids_after_a_lost_answer(code, "marked", errors), [1, 2], "a mark that is looked for")
+        expect(self.delta_ids_after_a_retry(naive, "naive-marked", errors), [1, 2, 2], "a mark that is ignored")
+        expect(self.delta_ids_after_a_retry(code, "marked", errors), [1, 2], "a mark that is looked for")
 
     def delta_mark_after_a_restore(self, code):
         import leaselock
@@ -420,14 +413,14 @@ class Scenes:
         expect(ids_after("friday", 3), [1], "corrected rows under the old key")
         expect(ids_after("friday-corrected", 3), [1, 3], "corrected rows under a new key")
 
-    def delta_lost_answer_under_each(self, code):
+    def delta_retry_under_each(self, code):
         # `each` makes the retry itself, so the caller sees no error.
         errors = [None, None]
         code = f"days = [day]\ndef fetch_orders(day): return orders\n{code}"
         adding = 'write_deltalake(URI, polars.concat([polars.read_delta(URI), rows]), mode="overwrite")'
         naive = "import polars\n" + changed(code, r"write_deltalake\((.*?),.*", adding.replace("URI", r"\1"))
-        expect(self.delta_ids_after_a_lost_answer(naive, "naive-days", errors), [1, 2, 2], "an item that adds rows")
-        expect(self.delta_ids_after_a_lost_answer(code, "days", errors), [1, 2], "an item that replaces its rows")
+        expect(self.delta_ids_after_a_retry(naive, "naive-days", errors), [1, 2, 2], "an item that adds rows")
+        expect(self.delta_ids_after_a_retry(code, "days", errors), [1, 2], "an item that replaces its rows")
 
     def delta_ids_after_a_late_commit(self, code, table):
         """Adds the row 2 of a new day to a table with the row 1. A retry commits before the first attempt does."""

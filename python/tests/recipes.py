@@ -19,6 +19,7 @@ import tempfile
 import urllib.request
 import uuid
 from concurrent.futures import ProcessPoolExecutor
+from datetime import datetime, timezone
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
@@ -39,15 +40,14 @@ for name in ["tools/once.md", "tools/each.md"]:
 SCENES = {
     "Delta": [
         (Scenes.delta_late_write, 0),
-        (Scenes.delta_late_write_after_an_append, 0),
-        (Scenes.delta_overwrites_of_an_empty_table, 0),
-        (Scenes.delta_lost_answer, 0),
+        (Scenes.delta_retry, 0),
         (Scenes.delta_creators, 1),
+        (Scenes.delta_appends_that_add_a_column, 1),
         (Scenes.delta_commit_that_times_out, 1),
-        (Scenes.delta_lost_answer_under_once, 2),
+        (Scenes.delta_retry_under_once, 2),
         (Scenes.delta_late_commit_under_once, 2),
         (Scenes.delta_mark_after_a_restore, 2),
-        (Scenes.delta_lost_answer_under_each, 3),
+        (Scenes.delta_retry_under_each, 3),
         (Scenes.delta_late_commit_under_each, 3),
     ],
     "Iceberg": [(Scenes.iceberg_lost_answer_of_glue, 0), (Scenes.iceberg_late_commit, 0)],
@@ -261,16 +261,21 @@ def airflow(title, code, lake, share):
 
 
 def airflow_commands(lake, file):
-    """Runs docs/recipes/airflow_dag.py without a logical date, as after a click on Trigger."""
+    """Runs docs/recipes/airflow_dag.py without a logical date, as after a click on Trigger, and for an earlier day."""
     command = file.with_name("leaselock")
     command.write_text(f'#!/bin/sh\necho "$*" >>"{file.parent}/commands"\n')
     command.chmod(0o755)
     os.environ["PATH"] = f"{file.parent}:{os.environ['PATH']}"
     file.write_text((DOCS / "recipes/airflow_dag.py").read_text())
     dag = runpy.run_path(str(file))["nightly"]
-    assert dag.test(logical_date=None).state == "success"
-    commands = (file.parent / "commands").read_text()
-    assert re.search(r" --once close/(\d{4}-\d\d-\d\d) -- .* close-the-day \1\n", commands), commands
+
+    def day_closed(logical_date):
+        assert dag.test(logical_date=logical_date).state == "success"
+        commands = (file.parent / "commands").read_text()
+        return re.findall(r" --once close/(\d{4}-\d\d-\d\d) -- close-the-day \1\n", commands)[-1]
+
+    assert day_closed(None) > "2026-01-02"
+    assert day_closed(datetime(2026, 1, 2, tzinfo=timezone.utc)) == "2026-01-02"
 
 
 def main(titles):

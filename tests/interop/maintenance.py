@@ -310,10 +310,12 @@ def run_job(name, job, locking):
         orders.may_still_write = lambda _: False
     function = "append" if locking == "all shared" else FORMATS[name].functions[job]
     try:
-        has_run = getattr(orders, function)(work)
-        print("skipped" if has_run is False else "done")
+        getattr(orders, function)(work)
+        print("done")
     except leaselock.Lost:
         print("lost")
+    except RuntimeError as error:
+        print(error)
 
 
 class Scene:
@@ -414,8 +416,8 @@ def beside_a_frozen_writer(name, folder):
     with Scene(name, "recipe", folder) as scene:
         scene.paused.send_signal(signal.SIGSTOP)
         # The second attempt is the one that `guard.previous` would let through.
-        scene.expect(scene.start_other(), "skipped")
-        scene.expect(scene.start_other(), "skipped")
+        scene.expect(scene.start_other(), "not cleaning up")
+        scene.expect(scene.start_other(), "not cleaning up")
         scene.resume("lost")
         scene.expect_table("whole", "beside a frozen writer")
 
