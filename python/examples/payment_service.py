@@ -71,9 +71,9 @@ async def charge(guard: leaselock.Run, key: str, payment: Payment) -> Receipt:
         # The key is the same in every attempt, and `guard.token` is not.
         headers={"Idempotency-Key": guard.key},
     )
-    # 408 is a timeout, 409 an earlier attempt that is under way, and 429 a busy
-    # provider. If we reported these as refusals, the client would pay under a new key.
-    if answer.is_client_error and answer.status_code not in (408, 409, 429):
+    # Only 402 says that nothing was charged. After a 401 or a 409, an earlier attempt
+    # may have paid, and a client that heard of a refusal would pay under a new key.
+    if answer.status_code == 402:
         # An exception records no success, so the client can try another card.
         raise HTTPException(402, f"the provider refused the payment: {answer.text}")
     return Receipt.model_validate(answer.raise_for_status().json())

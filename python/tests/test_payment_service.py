@@ -229,6 +229,19 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
         assert survivor.pay(user) == receipt
 
 
+def test_only_a_declined_payment_is_reported_as_refused(start, provider):
+    [service] = start(1, ttl=30)
+
+    def answer_after(status):
+        provider.accident = lambda key: status
+        return service.post(f"user-{status}").status_code
+
+    # An earlier attempt may have paid, and these answers say nothing about that.
+    for status in 400, 401, 403, 404, 408, 429, 500:
+        assert answer_after(status) == 503
+    assert answer_after(402) == 402
+
+
 def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider, network):
     [old] = start(1, ttl=SHORT_TTL)
 
