@@ -21,8 +21,8 @@ async fn main() -> leaselock::Result<()> {
     let guard = match attempt {
         Ok(guard) => guard,
         Err(error) if error.kind() == ErrorKind::Busy => {
-            println!("skipped: {error}");
-            return Ok(());
+            eprintln!("no report: {error}");
+            std::process::exit(1);
         }
         Err(error) => return Err(error),
     };
