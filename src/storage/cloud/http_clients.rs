@@ -63,6 +63,10 @@ impl HttpClients {
         // rustls needs a provider of cryptography for the process. This fails if the program has
         // chosen one already, which then stays.
         #[cfg(feature = "ring")]
+        #[allow(
+            deprecated,
+            reason = "it lacks post-quantum algorithms, but the program has chosen it"
+        )]
         let _ = rustls::crypto::ring::default_provider().install_default();
 
         let builder = ClientBuilder::new().redirect(redirect::Policy::none());
@@ -76,7 +80,7 @@ impl HttpClients {
     /// connection: no such variable is set, or `NO_PROXY` lists the host.
     pub(super) fn proxy_for(&self, uri: &Uri) -> Option<String> {
         let proxy = self.proxy(uri.scheme_str() == Some("https"))?;
-        let matcher = Matcher::builder().all(proxy).no(self.proxy_excludes()).build();
+        let matcher = Matcher::builder().all(proxy).no(self.proxy_excludes()).build_lossy();
         matcher.intercept(uri)?.uri().authority().map(ToString::to_string)
     }
 
@@ -161,7 +165,7 @@ fn client_error(error: reqwest::Error) -> object_store::Error {
 
 /// The client ignores a variable with any other value.
 fn is_proxy_address(text: &str) -> bool {
-    let matcher = Matcher::builder().all(text).build();
+    let matcher = Matcher::builder().all(text).build_lossy();
     matcher.intercept(&Uri::from_static("http://example.invalid/")).is_some()
 }
 
