@@ -188,8 +188,13 @@ fn storage_does_not_decide_who_holds_a_lock() {
 
 #[test]
 fn only_records_know_their_json() {
-    // The claim to check a store is JSON of its own. The providers describe logins in theirs.
-    let allowed = ["src/storage/check/claim.rs", "src/storage/cloud/credentials/"];
+    // The claim to check a store is JSON of its own. The providers describe logins in theirs, and a
+    // diagnosis is a report.
+    let allowed = [
+        "src/storage/check/claim.rs",
+        "src/storage/check/diagnosis.rs",
+        "src/storage/cloud/credentials/",
+    ];
     let tests = ["src/storage/vectors.rs"];
     assert_eq!(offenders("src", &["serde_json"], &[&allowed[..], &tests].concat()), [""; 0]);
     let allowed = ["src/record/", "src/inspect.rs"];

@@ -81,9 +81,27 @@ impl Serialize for Diagnosis {
         let mut fields = serializer.serialize_struct("Diagnosis", 3)?;
         fields.serialize_field("fit", &self.is_fit())?;
         fields.serialize_field("features", &self.features)?;
-        fields.serialize_field("findings", &self.findings)?;
+        let findings: Vec<_> = self.findings.iter().map(to_json).collect();
+        fields.serialize_field("findings", &findings)?;
         fields.end()
     }
+}
+
+/// A finding as JSON. Its error comes without the hint, which the report gives once, as a remedy.
+fn to_json(finding: &Finding) -> serde_json::Value {
+    let mut json = serde_json::json!(finding);
+    json["error"] = finding.error.as_ref().map(Error::message).into();
+    json
+}
+
+/// The check quotes an error as it is displayed, so we take its hint out again.
+fn without_hints(mut steps: Steps) -> Steps {
+    for finding in &mut steps.findings {
+        if let Some(error) = &finding.error {
+            finding.seen = finding.seen.replace(&error.to_string(), error.message());
+        }
+    }
+    steps
 }
 
 /// The largest body in bytes that we download. The check writes only a few words.
@@ -108,7 +126,10 @@ pub(in crate::storage) async fn run(
         let now = transport.clock().now();
         let took = now.boot.since(began.boot).max(now.wall.since(began.wall));
         if diagnosis.is_fit() || took < leftovers::MIN_AGE / 2 {
-            return (diagnosis, subject.server.into_inner().map(|server| server.origin));
+            return (
+                without_hints(diagnosis),
+                subject.server.into_inner().map(|server| server.origin),
+            );
         }
     }
 }
@@ -130,6 +151,7 @@ pub(in crate::storage) async fn run_together(
 ) -> Diagnosis {
     let subject = CheckedStore::new(transport);
     let steps = Check::new(&subject, transport.scratch_folder()).run_together(name, timeout).await;
+    let steps = without_hints(steps);
     let locks = Support::new(Feature::PlainLocks, features::problem_of_check(&steps));
     Diagnosis::new(steps, vec![locks])
 }

@@ -80,5 +80,9 @@ async fn local_file_system_is_refused_with_the_remedy() {
 
     let error = store.lock("a").acquire().await.expect_err("cannot update conditionally");
     assert_eq!(error.kind(), ErrorKind::UnfitStore);
-    assert!(error.to_string().contains("file://"), "{error}");
+    assert_eq!(format!("{error:#}").matches("file:///var").count(), 1, "{error:#}");
+
+    let report = serde_json::json!(store.diagnose().await.expect("ends"));
+    assert!(report["features"].to_string().contains("file:///var"), "{report}");
+    assert!(!report["findings"].to_string().contains("file:///var"), "{report}");
 }
