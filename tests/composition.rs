@@ -127,11 +127,26 @@ async fn failed_batch_leaves_the_key_around_it_open_for_a_repair() {
 
     let error = load("b").await.expect_err("an item has failed");
     assert_eq!(error.kind(), ErrorKind::GaveUp);
-    assert_eq!(error.to_string(), r#"an item has failed: "b" after 1 attempt: bad input"#);
+    assert!(format!("{error:#}").ends_with(r#""b" after 1 attempt: bad input"#), "{error:#}");
     assert_eq!(error.find::<Report>().expect("is the cause").done, 1);
 
     let report = load("none").await.expect("is repaired").into_value();
     assert_eq!((report.done, report.ran_here), (2, 1));
+}
+
+#[tokio::test]
+async fn report_has_the_text_of_an_error_whichever_worker_has_got_it() {
+    let store = leaselock::open("memory:///").await.expect("opens");
+    let (each, files) = (store.each("files").max_attempts(1), ["a", "b", "c", "d"]);
+    let fail = async |file: &str, _: &_| Err(format!("cannot parse {file}"));
+    let error = each.run_concurrently(files, 4, fail).await.expect_err("all have failed");
+
+    let failures = &error.find::<Report>().expect("is the cause").failures;
+    assert_eq!(failures.len(), 4);
+    assert!(
+        failures.iter().all(|it| it.reason == format!("cannot parse {}", it.item)),
+        "{failures:?}"
+    );
 }
 
 #[tokio::test]

@@ -235,7 +235,8 @@ impl Each {
         items: impl IntoIterator<Item = impl Into<String>>,
         work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
     ) -> Result<Report> {
-        work_through(self.start(items)?, work).await?.into_result()
+        // A worker takes some kilobytes, which the box keeps out of the caller's future.
+        conclude(vec![Box::pin(work_through(self.start(items)?, work)).await?])
     }
 
     /// As [`run`](Self::run), but works on up to `concurrency` items at a time, all in the caller's task.
@@ -268,8 +269,7 @@ impl Each {
         for batch in self.start_many(items, concurrency)? {
             workers.push(work_through(batch, work.clone()));
         }
-        let reports = join_all(workers).await.into_iter().collect::<Result<Vec<_>>>()?;
-        reports.into_iter().reduce(Report::merge).unwrap_or_default().into_result()
+        conclude(join_all(workers).await.into_iter().collect::<Result<_>>()?)
     }
 
     /// Makes a worker for work that is not a closure. It sends no request. An item is any text that
@@ -426,6 +426,9 @@ impl Each {
     }
 }
 
+/// The texts of the errors that the work has returned here, by the item and the number of its attempt.
+type OwnErrors = HashMap<(String, u32), String>;
+
 /// Keeps the errors of the work apart from ours, also if the work uses this library itself.
 enum AttemptError {
     Work(String),
@@ -451,8 +454,7 @@ async fn call_once<T>(
 async fn work_through<E: fmt::Display>(
     mut batch: Batch,
     work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
-) -> Result<Report> {
-    // For each item, the number and the error of the last attempt that has failed here.
+) -> Result<(Report, OwnErrors)> {
     let mut own_errors = HashMap::new();
 
     while let Some(Claim { item, key, run }) = batch.next().await? {
@@ -461,14 +463,14 @@ async fn work_through<E: fmt::Display>(
         let attempted = async |guard: &LockGuard| {
             call_once(work, &item, guard).await.map_err(|error| {
                 guard.mark_failed_with::<E>();
-                AttemptError::Work(error.to_string())
+                AttemptError::Work(format!("{error:#}"))
             })
         };
         match run.with(attempted).await {
             Ok(_) => {}
             Err(AttemptError::Work(error)) => {
                 tracing::warn!(key, attempt, %error, "the work of an item has failed");
-                own_errors.insert(item, (attempt, error));
+                own_errors.insert((item, attempt), error);
             }
             // The batch finds out what has become of the item.
             Err(AttemptError::Library(error)) if error.kind() == ErrorKind::Lost => {
@@ -478,15 +480,22 @@ async fn work_through<E: fmt::Display>(
         }
     }
 
-    let mut report = batch.report();
+    Ok((batch.report(), own_errors))
+}
+
+/// The result of a call whose `workers` have all ended.
+fn conclude(workers: Vec<(Report, OwnErrors)>) -> Result<Report> {
+    let (reports, own_errors): (Vec<_>, Vec<_>) = workers.into_iter().unzip();
+    let mut report = reports.into_iter().reduce(Report::merge).unwrap_or_default();
+
+    // The store has only the type of an error. Its text is with the worker that has made the attempt.
+    let mut texts: OwnErrors = own_errors.into_iter().flatten().collect();
     for failure in &mut report.failures {
-        if let Some((attempt, text)) = own_errors.remove(&failure.item)
-            && attempt == failure.attempts
-        {
+        if let Some(text) = texts.remove(&(failure.item.clone(), failure.attempts)) {
             failure.reason = text;
         }
     }
-    Ok(report)
+    report.into_result()
 }
 
 fn invalid_options(message: &str) -> Error {

@@ -75,7 +75,7 @@ impl Report {
         if self.is_halted {
             message += "; no further item has begun, because of max_failures";
         }
-        Err(Error::new(ErrorKind::GaveUp, message).caused_by(self))
+        Err(Error::new(ErrorKind::GaveUp, format!("{self}; {message}")).caused_by(self))
     }
 
     /// Whether every item is done.
