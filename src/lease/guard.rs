@@ -367,7 +367,7 @@ impl LockGuard {
     ///
     /// The last mark counts. Everyone who can read the store can read the reason, which is cut
     /// after 1,024 bytes. A lease that is lost says `expired` or `broken` instead, and one that is
-    /// [detached](Self::detach) forgets its mark.
+    /// [detached](Self::detach) forgets its mark. Work of `once` that returns `Ok` is done all the same.
     pub fn mark_failed(&self, reason: impl Into<String>) {
         self.state.mark(Explanation::failed(reason));
     }

@@ -478,8 +478,8 @@ impl Capabilities {
 
     /// Reads the cache, and takes in whether it has a proof. `None` if the read fails.
     async fn read_cache(&self, transport: &Transport, timeout: Duration) -> Option<Entry> {
-        // Only a proof that was in the cache before this read can have been lifted. Any other is
-        // missing because it has not got there.
+        // Only a proof that was in the cache before this read can have been lifted. One that we
+        // have not saved yet is missing there too, and must not be forgotten for that.
         let saved = match &self.knowledge.lock().proof {
             Some(KnownProof::Saved(proof)) => Some(proof.clone()),
             Some(KnownProof::Unsaved(_)) | None => None,
