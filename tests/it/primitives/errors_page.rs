@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leaselock::once::Once;
+use leaselock::once::{Once, Outcome};
 use leaselock::{ErrorKind, Store};
 use leaselock_test_support::bucket::Line;
 use leaselock_test_support::world::World;
@@ -77,8 +77,10 @@ async fn unrecorded_success_differs_from_an_unconfirmed_write_within_the_work() 
     assert!(matches!(result, Err(PayError::DoneButNotRecorded(_))), "{result:?}");
 
     connection.set_line(Line::Up);
-    let again = pay(&payment(&store), async || panic!("it is paid twice")).await;
-    assert_eq!(again.expect("is recorded now"), "receipt");
+    let (payment, twice) = (payment(&store), async |_: &_| panic!("it is paid twice"));
+    let again: leaselock::Result<Outcome<String>> =
+        world.clock.within(Duration::from_secs(600), payment.run(twice)).await;
+    assert_eq!(again.expect("is recorded now"), Outcome::AlreadyDone("receipt".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
