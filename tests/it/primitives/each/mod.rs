@@ -11,6 +11,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::join_all;
 use leaselock::clock::Clock as _;
 use leaselock::each::{BatchInfo, Each, Report};
@@ -609,26 +610,23 @@ async fn cancelled_calls_of_next_lose_no_item() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_start_hands_out_no_lost_lease() {
-    // The outage begins in every part of the claims.
-    for half_trips in 0..40 {
-        let fleet = Fleet::new();
-        let process = fleet.process().await;
-        let each = process.store.each("job").max_attempts(3);
-        let mut batch = each.ttl(SECOND * 2).start(files(1)).expect("is valid");
-        let outage = async {
-            fleet.world.clock.pass(ROUND_TRIP / 2 * half_trips).await;
-            process.connection.set_line(Line::Down);
-            fleet.world.clock.pass(SECOND * 2).await;
-            process.connection.set_line(Line::Up);
-        };
-        let working = async {
-            while let Some(claim) = batch.next().await.expect("outlasts the outage") {
-                assert!(claim.run.guard().is_held(), "after {half_trips} half trips");
-                let _ = claim.run.fail("no").await;
-            }
-        };
-        fleet.run(async { tokio::join!(working, outage) }).await;
+    let fleet = Fleet::new();
+    let process = fleet.process().await;
+    let mut batch = process.store.each("job").start(["a"]).expect("is valid");
+    let mut next = Box::pin(batch.next());
+
+    // The lease is granted in the background, while the worker's task does not get to run.
+    let key = fleet.process().await.store.once("job/a");
+    while key.inspect().await.expect("reads").state != LockState::Held {
+        assert!((&mut next).now_or_never().is_none(), "it has not waited for the store");
+        fleet.world.clock.pass(SECOND).await;
     }
+    process.connection.set_line(Line::Down);
+    fleet.world.clock.pass(60 * SECOND).await;
+    process.connection.set_line(Line::Up);
+
+    let claim = fleet.run(next).await.expect("the store works").expect("is still open");
+    assert!(claim.run.guard().is_held());
 }
 
 #[tokio::test(start_paused = true)]

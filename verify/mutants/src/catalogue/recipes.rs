@@ -48,6 +48,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "false",
         )],
     },
+    Mutant {
+        name: "lost-item-handed-out",
+        mistake: "a worker begins an item whose lease was lost during a slow start",
+        caught_by: Rust("it", "primitives::each::slow_start_hands_out_no_lost_lease"),
+        edits: &[replace("src/recipes/each/batch.rs", "!run.guard().is_held()", "false")],
+    },
     // Undoes 99f67c7c.
     Mutant {
         name: "campaign-ends-in-outage",
