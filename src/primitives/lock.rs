@@ -207,6 +207,7 @@ impl Lock {
     ///
     /// Resume a lease in one process only: a second one also gets a guard. The first reports its
     /// [loss](crate::LossReason::Cloned) at its next renewal, and until then both hold the lock.
+    /// Nor resume an id that you have only read from the record: its own process may still remove that lease.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
