@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use leaselock::clock::WallTime;
-use leaselock::each::BatchInfo;
+use leaselock::each::{BatchInfo, Failure};
 
 use super::Checker;
 use crate::clock::Time;
@@ -141,7 +141,8 @@ impl Checker {
         let gone_wrong = info.failures.iter().chain(&info.interrupted);
         let mut found: Vec<_> = gone_wrong.map(|it| (&it.item, it.attempts)).collect();
         found.sort();
-        if found != expected {
+        let is_sorted = |list: &[Failure]| list.is_sorted_by_key(|failure| &failure.item);
+        if found != expected || !is_sorted(&info.failures) || !is_sorted(&info.interrupted) {
             self.violate(now, PROMISE, || format!("{expected:?} have failed: {info:?}"));
         }
     }
