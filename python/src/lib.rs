@@ -37,7 +37,9 @@ mod state;
 use pyo3::prelude::*;
 
 /// The native part of `leaselock`.
-#[pymodule]
+// Several mutexes are only free at a fork because nobody locks them without the GIL. By default, PyO3
+// would tell a free-threaded Python that it can leave the GIL off.
+#[pymodule(gil_used = true)]
 mod _leaselock {
     use pyo3::prelude::*;
 
