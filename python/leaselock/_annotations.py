@@ -41,6 +41,12 @@ def refuse_unstorable(work: Callable[..., Any]) -> None:
 def _function_of(work: Any) -> Any:
     """The function whose annotation describes the result of `work`, or None."""
     import functools
+    import types
+
+    # The usual work is a plain function, and the import of inspect would double the time of a first call.
+    if isinstance(work, types.FunctionType) and not hasattr(work, "__wrapped__"):
+        return work
+
     import inspect
 
     if isinstance(work, functools.partial):
@@ -51,8 +57,6 @@ def _function_of(work: Any) -> Any:
         # A decorator copies the annotations even if it converts the result. Only that of a lock is known not to.
         is_lock = inspect.isfunction(work) and work.__globals__.get("__name__") == "leaselock._decorators"
         return _function_of(work.__wrapped__) if is_lock else None
-    if inspect.isfunction(work):
-        return work
     call = inspect.getattr_static(type(work), "__call__", None)
     return _function_of(call) if inspect.isfunction(call) else None
 

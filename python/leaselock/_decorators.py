@@ -105,6 +105,10 @@ def refuse_unfinished(result: T) -> T:
     This happens if another decorator hides that a function is `async` or has a `yield`. The body
     would run without the lock, or `Once` would record it as done although it never ran.
     """
+    # Most results are plain data, and the import of inspect would double the time of a first call.
+    if result is None or isinstance(result, (str, int, float, list, dict)):
+        return result
+
     import inspect
 
     # A generator expression is only a lazy result. The body of the function that made it has run.

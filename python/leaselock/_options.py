@@ -8,12 +8,9 @@ can refuse it, and then puts the user's own spelling back into that error.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from urllib.parse import quote
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Iterator
+    from typing import Any, Iterator, Mapping
 
 #: Our name for each name of s3fs, gcsfs, adlfs and PyIceberg, after ICEBERG_PREFIXES are removed.
 #: polars, deltalake and obstore already use the names of object_store.
@@ -120,6 +117,8 @@ def from_obstore(store: Any) -> tuple[str, dict[str, Any], Any]:
 
     We recognise it by the name of its class, so that we need not depend on obstore.
     """
+    from urllib.parse import quote
+
     kind = type(store).__name__
     config = dict(getattr(store, "config", None) or {})
     location = {

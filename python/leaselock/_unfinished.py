@@ -139,10 +139,11 @@ def _is_thread_future(value: Any) -> bool:
 
 def _is_pending(value: Any) -> bool:
     """Whether it is still running, is a future that has not succeeded, or runs code only on demand."""
-    import inspect
-
     if value is None or isinstance(value, (str, int, float, list, dict)):
         return False
+
+    import inspect
+
     if _is_thread_future(value) or hasattr(type(value), "_asyncio_future_blocking"):
         return not value.done() or value.cancelled() or value.exception() is not None
     if inspect.isgenerator(value):
