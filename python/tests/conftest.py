@@ -47,6 +47,7 @@ if sys.platform == "win32":
         "test_numpy.py",
         "test_payment_service.py",
         "test_pickle.py",
+        "test_signals.py",
     ]
 
 # Our log thread would otherwise create this logger at its first warning. pytest 9.2 iterates over all

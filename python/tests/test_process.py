@@ -303,10 +303,10 @@ def assert_exits_while_stuck(code):
         is_stuck = threading.Event()
 
         # The exit clears the modules, so both functions keep `sleep` in a parameter.
-        def stay(*_, sleep=time.sleep):
+        def stay(*_, pause=0.002, sleep=time.sleep):
             is_stuck.set()
             while True:
-                sleep(0.002)
+                sleep(pause)
 
         class Late:
             # This gives the thread time to ask for the GIL after Python has begun to finalise.
@@ -348,6 +348,95 @@ def daemon_stuck_in(call, before="pass"):
 @pytest.mark.parametrize("call", ["lock.acquire()", "asyncio.run(lock.acquire_async())", "guard.on_lost(print)"])
 def test_daemon_thread_in_a_native_method_does_not_crash_the_exit(call):
     assert_exits_while_stuck(daemon_stuck_in(call))
+
+
+def test_daemon_threads_at_the_start_of_every_function_do_not_crash_the_exit():
+    assert_exits_while_stuck("""
+        import itertools, pickle
+
+        def locked(name):
+            with store.lock(name, ttl=60, payload={"a": 1}) as guard:
+                guard.on_lost(print)
+                guard.fence().claim(f"data/{name}").put(bytearray(1))
+                assert store.lock(name).inspect() and not store.lock(name).try_acquire()
+
+        def by_hand(name):
+            lock = store.lock(name)
+            lock.acquire(timeout=60)
+            try:
+                store.lock(name).acquire(timeout=0)
+            except leaselock.Timeout:
+                lock.release()
+
+        async def in_a_task(name):
+            async with store.lock(name):
+                await store.once(f"once/{name}").run_async(asyncio.sleep, 0, 7)
+
+        scenes = [
+            locked,
+            by_hand,
+            lambda name: asyncio.run(in_a_task(name)),
+            lambda name: [store.once(name, fingerprint=[1], encode=str, decode=int).run(lambda: 7) for _ in range(2)],
+            lambda name: store.each(name).run(["a"], lambda item: None),
+            lambda name: store.objects().update(name, lambda old: b"1"),
+            lambda name: next(store.list()),
+        ]
+        names = (f"n{number}" for number in itertools.count())
+        visited = set()
+
+        def stays_somewhere(scene, name):
+            # The thread stays in the first call that this program or the package makes, and that has no thread yet.
+            has_stopped, before = threading.Event(), len(visited)
+
+            def profile(frame, event, _):
+                caller = frame.f_back
+                if event == "call" and caller and caller.f_globals["__name__"].startswith(("__main__", "leaselock")):
+                    call = (caller.f_code, caller.f_lasti, frame.f_code)
+                    if call not in visited:
+                        visited.add(call)
+                        has_stopped.set()
+                        stay(pause=0.1)
+
+            def work():
+                sys.setprofile(profile)
+                scene(name)
+                sys.setprofile(None)
+                has_stopped.set()
+
+            threading.Thread(target=work, daemon=True).start()
+            has_stopped.wait()
+            return len(visited) > before
+
+        for scene in scenes:
+            scene(next(names))  # A thread that stayed in an import would hold up the others.
+            while stays_somewhere(scene, next(names)):
+                pass
+        assert len(visited) > 100, len(visited)
+    """)
+
+
+# Python 3.12 starts no thread in an exit handler.
+@pytest.mark.parametrize(
+    "work",
+    [
+        "store.lock('x').acquire().release()",
+        "store.once('x').run(lambda: True)",
+        "asyncio.run(store.lock('x').acquire_async()).release()",
+        "asyncio.run(store.objects().update_async('x', lambda old: b'1')) == b'1'",
+        "store.lock('x', auto_renew=False).acquire().detach() and store.lock('x', dead_if=bool).acquire().release()",
+    ],
+)
+def test_exit_handler_can_open_the_first_store(work):
+    code = f"""
+        import asyncio, atexit, leaselock
+
+        @atexit.register
+        def work():
+            store = leaselock.open("memory:///")
+            print({work})
+    """
+    done = python(code)
+    assert (done.returncode, done.stdout) == (0, "True\n") and "Traceback" not in done.stderr, done
 
 
 def test_callback_that_never_returns_does_not_crash_the_exit():
@@ -456,13 +545,24 @@ def test_log_messages_reach_python(shared_url):
     assert "leaselock WARNING broke a lease" in output.stdout, output
 
 
-def test_import_is_quick():
-    code = "import time; begin = time.perf_counter(); import leaselock; print(time.perf_counter() - begin)"
+FIRST_PAYMENT = "import leaselock; leaselock.open('memory:///').once('pay/42').run(lambda: {'receipt': [7]})"
+
+
+def test_import_and_first_payment_are_quick():
+    def seconds(code):
+        timed = f"import time; begin = time.process_time(); {code}; print(time.process_time() - begin)"
+        return min(float(python(timed).stdout) for _ in range(5))
+
     # Compared with modules that most programs import.
-    other = "import time; begin = time.perf_counter(); import asyncio, json; print(time.perf_counter() - begin)"
-    ours = min(float(python(code).stdout) for _ in range(5))
-    theirs = min(float(python(other).stdout) for _ in range(5))
+    ours, theirs = seconds(FIRST_PAYMENT), seconds("import asyncio, json")
     assert ours < 2 * theirs, f"{ours * 1000:.1f} ms against {theirs * 1000:.1f} ms"
+
+
+def test_first_payment_imports_no_slow_module():
+    # Without -S, the packages that are installed may have imported any of them.
+    code = f"import sys; sys.path[:] = {sys.path!r}; {FIRST_PAYMENT}; print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-S", "-c", code], capture_output=True, text=True, timeout=PATIENCE, check=True)
+    assert not {"asyncio", "datetime", "inspect", "logging", "typing", "urllib.parse"} & set(done.stdout.split())
 
 
 @unix_only

@@ -1,0 +1,148 @@
+"""Real signals, which arrive at more points than `test_cancel.py` can try, and at other ones in each version of Python."""
+
+import ctypes
+import gc
+import random
+import signal
+import sys
+import traceback
+
+import pytest
+
+import leaselock
+from conftest import eventually
+
+# No lease expires during a test, so only a release can free a lock.
+LONG = 3600
+
+ROUNDS = 1000
+
+# Python 3.9 can raise a signal after the last statement of a block and before it calls `__exit__`, and so
+# leaves even a `threading.Lock` held (https://github.com/python/cpython/issues/74174).
+can_skip_exit = sys.version_info < (3, 10)
+
+
+@pytest.fixture
+def store():
+    store = leaselock.open("memory:///")
+    yield store
+    store.shutdown()
+
+
+@pytest.mark.skipif(can_skip_exit, reason="this version of Python does not call __exit__ then")
+@pytest.mark.parametrize("enter", [lambda lock: lock, lambda lock: lock.acquire()], ids=["lock", "guard"])
+def test_signal_during_the_last_operation_of_a_block_leaves_no_lock(store, enter):
+    send_signal = ctypes.CDLL(None)["raise"]
+    lock = store.lock("x", ttl=LONG)
+    with pytest.raises(KeyboardInterrupt) as raised, enter(lock):
+        # As with `x in a_long_list`, the signal comes during an operation after which Python does not look for one.
+        _ = None in map(send_signal, [signal.SIGINT])
+    eventually("the lock is free", lambda: not lock.locked())
+    assert raised.traceback, "it was alive all the time, with the variables of the interrupted functions"
+
+
+class Round:
+    """One call, during or after which a signal arrives."""
+
+    def __init__(self, store, name):
+        self.store, self.name = store, name
+        self.lock = store.lock(f"{name}/x", ttl=LONG)
+        self.once = store.once(f"{name}/x", ttl=LONG)
+        self.has_worked = self.has_returned = self.has_signal = False
+        # Its traceback keeps the variables of the interrupted functions alive, which must not keep a lease.
+        self.interruption = None
+
+    def work(self, item=None):
+        self.has_worked = True
+        return 7
+
+    def with_lock(self):
+        with self.lock:
+            self.work()
+
+    def acquire(self):
+        self.lock.acquire()
+
+    def run_once(self):
+        assert self.once.run(self.work) == 7
+
+    def run_each(self):
+        assert self.store.each(self.name, ttl=LONG).run(["x"], self.work)["done"] == 1
+
+    def interrupt(self, *_):
+        self.has_signal = True
+        raise KeyboardInterrupt
+
+    def play(self, form, delay):
+        signal.signal(signal.SIGALRM, self.interrupt)
+        try:
+            signal.setitimer(signal.ITIMER_REAL, delay)
+            form(self)
+            self.has_returned = True
+            while not self.has_signal:
+                pass
+        except KeyboardInterrupt as error:
+            self.interruption = error
+
+    def was_interrupted_in_the_package(self):
+        frames = [frame for frame, _ in traceback.walk_tb(self.interruption.__traceback__)]
+        return any(frame.f_globals["__name__"].startswith("leaselock") for frame in frames)
+
+
+def play_rounds(store, form):
+    form(Round(store, "first"))  # Imports happen now, and not while they could be interrupted.
+    rounds = [Round(store, f"round/{number}") for number in range(ROUNDS)]
+    longest_delay = 0.001
+    # Python ignores exceptions in finalisers, which the collector could run at any point.
+    gc.disable()
+    try:
+        for one in rounds:
+            one.play(form, random.uniform(1e-6, longest_delay))
+            # However fast the machine is, about one call in six ends before its signal.
+            longest_delay *= 0.9 if one.has_returned else 1.02
+    finally:
+        gc.enable()
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+
+    assert [one.name for one in rounds if not one.interruption] == [], "these calls have swallowed their signals"
+    assert ROUNDS / 2 < sum(not one.has_returned for one in rounds) < ROUNDS, "the signals did not cover the call"
+    return rounds
+
+
+def assert_all_are_released(rounds):
+    # The window of Python 3.9 takes about one round in 1,000. It also has one at the end of each `try`.
+    allowed = ROUNDS / 100 if can_skip_exit else 0
+    held = list(rounds)
+
+    def are_released():
+        held[:] = [one for one in held if one.lock.inspect()["state"] == "held"]
+        return len(held) <= allowed
+
+    try:
+        eventually("all locks are free", are_released)
+    except AssertionError as error:
+        raise AssertionError(f"{len(held)} locks stay held, one of them after the exception above") from (
+            held[0].interruption or error
+        )
+
+
+def test_signal_at_any_moment_of_a_block_leaves_no_lock(store):
+    rounds = play_rounds(store, Round.with_lock)
+    assert_all_are_released(rounds)
+    assert all(one.has_worked for one in rounds if one.has_returned)
+
+
+def test_acquisition_that_raises_a_signal_leaves_no_lock(store):
+    rounds = play_rounds(store, Round.acquire)
+    assert all(one.lock.is_held for one in rounds if one.has_returned)
+    # After `acquire` has returned, the lock is the program's, even if its next instruction is interrupted.
+    assert_all_are_released([one for one in rounds if one.was_interrupted_in_the_package()])
+
+
+@pytest.mark.parametrize("form", [Round.run_once, Round.run_each])
+def test_signal_at_any_moment_of_work_leaves_no_run_and_no_false_success(store, form):
+    rounds = play_rounds(store, form)
+    assert_all_are_released(rounds)
+    done = {one for one in rounds if one.once.inspect()["state"] == "done"}
+    assert [one.name for one in rounds if one.has_returned and one not in done] == []
+    assert [one.name for one in done if not one.has_worked] == []
