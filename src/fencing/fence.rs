@@ -9,6 +9,7 @@
 // types within them would use up the compiler's limit on recursion, as `tests/composition.rs` shows.
 
 use std::fmt;
+use std::future::ready;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -171,7 +172,7 @@ impl Fence {
     /// Dropping the future does not stop a write that has begun.
     pub async fn put_fenced(&self, path: impl Into<Path>, bytes: impl Into<Bytes>) -> Result<()> {
         let content = bytes.into();
-        let change = |_: Option<&Bytes>| Some(content.clone());
+        let change = |_: Option<&Bytes>| ready(Some(content.clone()));
         self.objects
             .replace(path.into(), self.token(), &self.attributes, change)
             .boxed()

@@ -6,6 +6,7 @@
 //! marked as empty, which readers must treat as absent.
 
 use std::fmt;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -133,10 +134,10 @@ impl Objects {
     ) -> Result<Option<Bytes>, E> {
         let mut failure = None;
         let change = |old: Option<&Bytes>| match change(old) {
-            Ok(new) => new.map(Into::into),
+            Ok(new) => ready(new.map(Into::into)),
             Err(error) => {
                 failure = Some(error);
-                None
+                ready(None)
             }
         };
         let written = self.replace(path.into(), NO_TOKEN, &Attributes::new(), change).await;
@@ -144,6 +145,17 @@ impl Objects {
             Some(error) => Err(error),
             None => Ok(written?),
         }
+    }
+
+    /// As [`update`](Self::update), for a package whose user computes the new content on another
+    /// thread. The update waits for the future that `change` returns.
+    #[doc(hidden)]
+    pub async fn update_async<F: Future<Output = Option<Bytes>>>(
+        &self,
+        path: impl Into<Path>,
+        change: impl FnMut(Option<&Bytes>) -> F,
+    ) -> Result<Option<Bytes>> {
+        self.replace(path.into(), NO_TOKEN, &Attributes::new(), change).await
     }
 
     /// Writes an object that must not exist yet, such as an immutable data file under a unique
@@ -170,12 +182,12 @@ impl Objects {
 
     /// Replaces the object's content with what `change` makes of it, and starts over after each
     /// conflict. Only a new object gets these `attributes`.
-    pub(super) async fn replace(
+    pub(super) async fn replace<F: Future<Output = Option<Bytes>>>(
         &self,
         path: Path,
         token: FencingToken,
         attributes: &Attributes,
-        mut change: impl FnMut(Option<&Bytes>) -> Option<Bytes>,
+        mut change: impl FnMut(Option<&Bytes>) -> F,
     ) -> Result<Option<Bytes>> {
         let mut requests = self.begin_write(&path).await?;
         let mut current = requests.read().await?;
@@ -193,7 +205,7 @@ impl Objects {
                 Some(object) if !is_empty(metadata) => Some(&object.content),
                 _ => None,
             };
-            let Some(content) = change(old_content) else { return Ok(None) };
+            let Some(content) = change(old_content).await else { return Ok(None) };
             let new = NewObject {
                 content: content.clone(),
                 attributes: current
