@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the package. LEASELOCK_EXTENSION is the native part (default: a new build), and LEASELOCK_COMMAND the command.
+# Tests the package. LEASELOCK_EXTENSION is the native core (default: a new build), and LEASELOCK_COMMAND the command.
 # Uses the stores in the variables of localstack/env.sh.
 #
 #   python/check.sh [--install]                runs the quick tests, and checks the types

@@ -34,43 +34,63 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # The import of typing would take longer than all others.
     from typing import Any, Callable, Mapping, Optional, Union
 
-    from ._leaselock import ObjectStore
+    from ._each import Each as Each
+    from ._election import Election as Election
+    from ._guard import Guard as Guard
+    from ._lock import Lock as Lock
+    from ._names import escape as escape
+    from ._objects import Claimed as Claimed, Fence as Fence, Objects as Objects
+    from ._once import Once as Once
+    from ._run import Period as Period, Run as Run, ScheduledRun as ScheduledRun
+    from ._types import ObjectStore
 
 from . import _leaselock
 
-# Temporal's sandbox, reloaders and test runners import a package again. The native classes exist
+# Temporal's sandbox, reloaders and test runners import a package again. The native core exists
 # only once in a process, so a later import gets the modules of the first. Otherwise there would be
 # two classes `Timeout`, and an `except` clause would miss one of them.
 _is_first_import = "modules" not in _leaselock.first_import
 sys.modules.update(_leaselock.first_import.get("modules", {}))
 
-from . import _asyncio, _decorators, _methods, _overview  # noqa: F401 (they add methods to the native classes)
-from ._each import Each as Each
-from ._leaselock import (
-    Claimed as Claimed,
-    Election as Election,
-    Fence as Fence,
-    Guard as Guard,
-    Lock as Lock,
-    Objects as Objects,
-    Period as Period,
-    Polling as Polling,
-    PruneProgress as PruneProgress,
-    Quorum as Quorum,
-    Run as Run,
-    ScheduledRun as ScheduledRun,
-    Store as Store,
-    __version__ as __version__,
-)
-from ._names import escape as escape
-from ._once import Once as Once
+from . import _exit, _help, _storage_options, errors
+from ._lease_options import Polling as Polling
+from ._leaselock import __version__ as __version__
+from ._store import PruneProgress as PruneProgress, Quorum as Quorum, Store as Store
 from .errors import *  # noqa: F403
 
 if not TYPE_CHECKING:  # Type checkers take the names from the imports.
+    #: The module of each name that is imported only when the program needs it. `_store.py` says why.
+    _MODULES = {
+        "Claimed": "_objects",
+        "Each": "_each",
+        "Election": "_election",
+        "Fence": "_objects",
+        "Guard": "_guard",
+        "Lock": "_lock",
+        "Objects": "_objects",
+        "Once": "_once",
+        "Period": "_run",
+        "Run": "_run",
+        "ScheduledRun": "_run",
+        "escape": "_names",
+    }
     __all__ = [name for name, value in list(globals().items()) if isinstance(value, type) and name[0] != "_"]
-    __all__ += ["__version__", "escape", "log_level", "open"]
+    __all__ += [name for name in _MODULES if name not in __all__] + ["__version__", "log_level", "open"]
+    __all__.sort()
+
+    def __getattr__(name):
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from importlib import import_module
+
+        globals()[name] = getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
+        return globals()[name]
+
+    def __dir__():
+        return sorted({*globals(), *_MODULES})
 
 
+@_help.without_annotations
 def open(  # noqa: A001 (leaselock.open)
     url: Union[str, ObjectStore],
     *,
@@ -116,13 +136,10 @@ def open(  # noqa: A001 (leaselock.open)
     Raises `InvalidUrl`, `InvalidOptions` or `MissingCredentials`. If the store
     is a directory, it can also raise `StoreAbsent` or `PermissionDenied`.
     """
-    from ._options import from_obstore, normalised, with_given_names
-    from .errors import InvalidUrl
-
     given = {**(storage_options or {}), **options}
     if not isinstance(url, str):
         # What the caller passes here wins over the settings of the obstore object.
-        url, obstore_options, obstore_provider = from_obstore(url)
+        url, obstore_options, obstore_provider = _storage_options.from_obstore(url)
         given = {**obstore_options, **given}
         credential_provider = credential_provider or obstore_provider
     if create:
@@ -132,12 +149,13 @@ def open(  # noqa: A001 (leaselock.open)
         raise TypeError(f"credential_provider must be a function that returns credentials, not {kind}")
 
     try:
-        return _leaselock.open(url, normalised(url, given), prefix, check, credential_provider)
-    except InvalidUrl as error:
-        error.args = (with_given_names(str(error), url, given),)
+        return Store((url, _storage_options.normalised(url, given), prefix, check, credential_provider), None)
+    except errors.InvalidUrl as error:
+        error.args = (_storage_options.with_given_names(str(error), url, given),)
         raise
 
 
+@_help.without_annotations
 def log_level(level: int) -> None:
     """Set which of the library's messages go to the logger `leaselock`.
 
@@ -145,35 +163,12 @@ def log_level(level: int) -> None:
     gevent or eventlet has patched `threading`, the library writes its messages
     to stderr instead of the logger.
     """
-    _leaselock.log_to_python(max(0, min(level, 50)))
+    _leaselock.set_log_level(max(0, min(level, 50)))
 
-
-class _Exit:
-    """Releases all locks after the last exit handler.
-
-    An ordinary handler would be too early. `atexit` calls its handlers in reverse order, so those
-    that were registered before our import would run without their locks. But it drops the handlers
-    only when all have run, and the interpreter still works then. So we release in `__del__`.
-    """
-
-    has_begun = False
-
-    def __call__(self) -> None:
-        self.has_begun = True
-
-    def __del__(self) -> None:
-        # The handlers can also be dropped without an exit, by `atexit._clear()`. The program goes
-        # on then, and still needs its locks.
-        if self.has_begun:
-            _leaselock.shut_down_at_exit()
-
-
-# help() would show them as quoted texts.
-open.__annotations__ = log_level.__annotations__ = {}
 
 # A later import must not register the hooks again, or reset the level that the program has chosen.
 if _is_first_import:
-    atexit.register(_Exit())
+    atexit.register(_exit.ExitHandler())
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=_leaselock.after_fork_in_child)
     log_level(30)  # logging.WARNING, without the time that importing logging takes.

@@ -55,7 +55,7 @@ def _function_of(work: Any) -> Any:
         return _function_of(work.__func__)
     if hasattr(work, "__wrapped__"):
         # A decorator copies the annotations even if it converts the result. Only that of a lock is known not to.
-        is_lock = inspect.isfunction(work) and work.__globals__.get("__name__") == "leaselock._decorators"
+        is_lock = inspect.isfunction(work) and work.__globals__.get("__name__") == "leaselock._lock"
         return _function_of(work.__wrapped__) if is_lock else None
     call = inspect.getattr_static(type(work), "__call__", None)
     return _function_of(call) if inspect.isfunction(call) else None

@@ -1,14 +1,20 @@
 """Calls the program's `credential_provider`, and brings its answer into one form.
 
 The function may have been written for boto3, polars or obstore, each of which has its own form. The
-native part calls `fetch` on a thread of its own.
+library decides when it needs new credentials, and the function is then called on a thread of its own.
 """
 
 from __future__ import annotations
 
+from . import _threads
+from ._arguments import to_json, to_text
+from ._marks import describe
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    from ._leaselock import Question
 
 #: Our name for each name that a function may return, as `_short_name` spells it.
 NAMES = {
@@ -25,8 +31,23 @@ NAMES = {
 }
 
 
-def fetch(provider: Any) -> tuple[dict[str, str], float | None]:
-    """Call `provider`, and return its keys and tokens by our names, and their expiry in seconds since 1970."""
+def listen_for_credentials(provider: Any) -> tuple[str, int]:
+    """Return an id of `provider`, and the number of a listener that calls it. Stores with one id share their credentials."""
+    from types import MethodType
+
+    def answer(question: Question) -> None:
+        try:
+            question.reply(True, to_json(_fetch(provider)))
+        except BaseException as error:
+            question.reply(False, describe(error))
+
+    # Python makes a new method object each time that it evaluates `session.get_credentials`.
+    parts = (provider.__self__, provider.__func__) if isinstance(provider, MethodType) else (provider,)
+    return str([id(part) for part in parts]), _threads.add_answerer(answer)
+
+
+def _fetch(provider: Any) -> tuple[dict[str, Any], float | None]:
+    """Call `provider`, and return a `Secret` of `src/handles/credentials.rs`, and its expiry in seconds since 1970."""
     from urllib.parse import quote, urlencode
 
     given, expires = _call(provider)
@@ -43,7 +64,16 @@ def fetch(provider: Any) -> tuple[dict[str, str], float | None]:
     if signature:
         values["sas_token"] = signature if isinstance(signature, str) else urlencode(signature, quote_via=quote)
     expiry = _timestamp(values.pop("expires"))
-    return values, expiry
+    if expiry is not None and not 0 <= expiry < float("inf"):
+        raise ValueError(f"the credential provider returned the expiry {expiry:g}: expected seconds since 1970, or None")
+
+    texts = {name: to_text(value) for name, value in values.items()}
+    if "access_key_id" in texts and "secret_access_key" in texts:
+        return {"aws_keys": [texts["access_key_id"], texts["secret_access_key"], texts.get("token")]}, expiry
+    for name in ("sas_token", "account_key", "token"):
+        if name in texts:
+            return {name: texts[name]}, expiry
+    raise ValueError("the credential provider returned neither keys nor a token")
 
 
 def check_picklable(provider: Any) -> None:
@@ -56,7 +86,8 @@ def check_picklable(provider: Any) -> None:
     import sys
     from traceback import walk_stack
 
-    modules = [frame.f_globals for frame, _ in walk_stack(sys._getframe())][1:]
+    # The first two frames are this function and `Store.__reduce__`.
+    modules = [frame.f_globals for frame, _ in walk_stack(sys._getframe())][2:]
     # The module `copy` asks an object the same question as a pickler, but pickles nothing.
     if modules and modules[0].get("__name__") == "copy":
         return

@@ -1,14 +1,12 @@
-"""The lock as a decorator, and what it shares with the decorator of `Once`.
+"""What `Lock` and `Once` share as decorators.
 
 A decorator holds a lease while the function is called. That protects the function's body only if
 the body runs during the call, which is not so for a generator, or for a coroutine that nobody
-awaits. We refuse those, both when we decorate and when we see the result.
+awaits. We refuse those when we decorate, and `_unfinished.py` does when it sees the result.
 """
 
 from __future__ import annotations
 
-from . import _leaselock
-from ._attach import method_of
 from ._names import Template
 
 TYPE_CHECKING = False
@@ -17,8 +15,9 @@ if TYPE_CHECKING:
 
     from typing_extensions import ParamSpec
 
+    from ._leased import Leased
+
     P = ParamSpec("P")
-    T = TypeVar("T")
     T_co = TypeVar("T_co", covariant=True)
 
     class TakesGuardFirst(Protocol[P, T_co]):
@@ -68,7 +67,7 @@ class Decorated:
         bound.apply_defaults()
         return bound.args, bound.kwargs
 
-    def bind(self, guard: _leaselock.Leased, arguments: Any, named: Any) -> Callable[[], Any]:
+    def bind(self, guard: Leased, arguments: Any, named: Any) -> Callable[[], Any]:
         """The function with the caller's arguments, and with `guard` if it takes one."""
         import functools
         import inspect
@@ -97,63 +96,3 @@ def refuse_generator(work: Callable[..., Any]) -> None:
 
     if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
         raise TypeError("a generator runs after its call, without the lease: use a with block in it")
-
-
-def refuse_unfinished(result: T) -> T:
-    """Return the result of work, unless it is a coroutine or generator whose body has yet to run.
-
-    This happens if another decorator hides that a function is `async` or has a `yield`. The body
-    would run without the lock, or `Once` would record it as done although it never ran.
-    """
-    # Most results are plain data, and the import of inspect would double the time of a first call.
-    if result is None or isinstance(result, (str, int, float, list, dict)):
-        return result
-
-    import inspect
-
-    # A generator expression is only a lazy result. The body of the function that made it has run.
-    is_generator = (
-        inspect.isgenerator(result)
-        and result.gi_code.co_name != "<genexpr>"
-        and inspect.getgeneratorstate(result) == inspect.GEN_CREATED
-    )
-    if is_generator or inspect.isasyncgen(result):
-        raise TypeError("the work returned a generator, which would run after the lease: use a with block in it")
-    if inspect.iscoroutine(result):
-        result.close()  # Otherwise Python also warns that it was never awaited.
-        raise TypeError(
-            "the work returned a coroutine, which would run after the lease: "
-            "decorate the async function directly, or use the asyncio form"
-        )
-    return result
-
-
-@method_of(_leaselock.Lock, "__call__")
-def locked(self: _leaselock.Lock, work: Callable[..., Any]) -> Callable[..., Any]:
-    """Decorate a function or a coroutine function: it runs under the lock.
-
-    `{user}` in the name of the lock is the argument `user` of the call,
-    with the rules of `Once.__call__`. If `work` has an argument `guard`, it
-    gets the `Guard` there, and the decorated function does not have that
-    argument. If the lease is lost, a coroutine is cancelled, and a function
-    raises `Lost` at its end.
-    """
-    decorated = Decorated(work)
-    templates = [decorated.template(name) for name in self._names()]
-
-    def lock_for(arguments: Any, named: Any) -> _leaselock.Lock:
-        if not any(template.has_fields for template in templates):
-            return self
-        values = decorated.values(arguments, named)
-        return self._renamed([template.fill(values) for template in templates])
-
-    def under_lock(*arguments: Any, **named: Any) -> Any:
-        with lock_for(arguments, named) as guard:
-            return refuse_unfinished(decorated.bind(guard, arguments, named)())
-
-    async def under_lock_async(*arguments: Any, **named: Any) -> Any:
-        async with lock_for(arguments, named) as guard:
-            return await guard.run_async(decorated.bind(guard, arguments, named)())
-
-    wrapper: Callable[..., Any] = decorated.wrap(under_lock_async if decorated.is_async else under_lock)
-    return wrapper

@@ -1,4 +1,4 @@
-"""`Store.each` and its class `Each`: a list of items that several workers share.
+"""The class `Each` of `Store.each`: a list of items that several workers share.
 
 The library chooses the items, counts the attempts and knows when the batch is over. This module only
 calls the program's work for each `Run` that it gets, by the rules of `_once.py`.
@@ -6,49 +6,34 @@ calls the program's work for each `Run` that it gets, by the rules of `_once.py`
 
 from __future__ import annotations
 
-from ._attach import method_of
+from . import _held
+from ._arguments import to_name
+from ._calls import checked, from_json, wait, wait_async
 from ._decorators import Decorated, refuse_generator
-from ._leaselock import Caller, NativeEach, Store
+from ._help import without_annotations
+from ._lease_options import EACH_OPTIONS, Options
+from ._leaselock import BatchHandle, EachHandle, hold_during, quoted
 from ._names import check_key, escape, has_fixed_form
-from ._once import ENCLOSING_RUNS, Once
-from ._reload import keep_first_classes
+from ._once import Once
+from ._reload import keep_first_namespace
+from ._run import Run
 from ._unfinished import refuse_pending
 from .errors import InvalidName, InvalidOptions, ItemsFailed, Lost, ResultMissing
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Awaitable, Callable, Iterable
+    from typing import Any, Awaitable, Callable, Coroutine, Iterable, Optional
 
-    from ._leaselock import BatchReport, NativeBatch, Run
+    from ._base_store import BaseStore
+    from ._leaselock import Call, LeaseHandle, RunHandle
+    from ._types import BatchInfo, BatchReport
 
 #: How many failures the message of `ItemsFailed` names. Its report has all.
 NAMED_FAILURES = 10
 
 
-@method_of(Store)
-def each(self: Store, prefix: str, **options: Any) -> Each:
-    """Returns an `Each`, with which any number of workers share a list of
-    items: `store.each("import/2026-12-29").run(files, load)`. Each item
-    runs as a `Once`, whose key is `prefix`, a slash and the escaped item.
-
-    - max_attempts: give an item up after this many attempts of all workers
-      together, crashes included. Later calls leave it alone too, unless
-      they have a higher limit or you `forget` its key. A worker whose
-      attempts fail leaves the last one to others. Without a limit, a failed
-      item is tried by each call whose items succeed, and then waits for a
-      later call.
-    - max_failures: begin no further item once this many attempts of one
-      call have gone wrong. The call then raises `ItemsFailed`.
-    - `Store.once` and `Store.lock` explain the other options. `trust_key`
-      concerns only the prefix, because items may have any words.
-    """
-    for name in ("items", "work", "concurrency", "wait"):
-        if name in options:
-            raise TypeError(f"{name} belongs to run, as in store.each(prefix).run(items, work, concurrency=4)")
-    return Each(self, prefix, **options)
-
-
-class Each(NativeEach):
+@without_annotations
+class Each:
     """A list of items that any number of workers share. `Store.each` makes it.
 
     Every worker calls `run` with the same items. It runs those that nobody else
@@ -56,14 +41,27 @@ class Each(NativeEach):
     over the items of workers that have died.
     """
 
-    def __init__(self, store: Store, prefix: str, **options: Any) -> None:
+    def __init__(self, store: BaseStore, prefix: str, **options: Any) -> None:
         self._store = store
-        self._options = options
+        self._prefix = to_name(prefix)
+        self._options = Options(options, EACH_OPTIONS)
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        import functools
+    @property
+    def prefix(self) -> str:
+        """What the keys of the items begin with."""
+        return self._prefix
 
-        return functools.partial(self._store.each, self.prefix, **self._options), ()
+    def inspect(self) -> Optional[BatchInfo]:
+        """Counts the items of the batch, with a read for each key directly below
+        the prefix. Returns a dict with the fields of `leaselock show --json`
+        for a batch, such as "succeeded", "running" and "failures", or None if
+        it has never begun.
+        """
+        return wait(self._handle().inspect())
+
+    def inspect_async(self) -> Coroutine[Any, Any, Optional[BatchInfo]]:
+        """`inspect` as a coroutine."""
+        return wait_async(self._handle().inspect())
 
     def run(self, items: Iterable[Any], work: Callable[..., object], *, concurrency: int = 1, wait: bool = True) -> BatchReport:
         """Call `work(item)` for the items that fall to this worker.
@@ -137,6 +135,18 @@ class Each(NativeEach):
                 raise outcome
         return call.conclude()
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        import functools
+
+        store: Any = self._store
+        return functools.partial(store.each, self._prefix, **self._options.given), ()
+
+    def __repr__(self) -> str:
+        return f"<leaselock.Each {quoted(self._prefix)}>"
+
+    def _handle(self) -> EachHandle:
+        return checked(EachHandle.build(self._store._handle(), self._prefix, *self._options.for_core()))
+
 
 class ItemOnce(Once):
     """The work of one item. Its result must show that the work has finished, and is then dropped."""
@@ -167,7 +177,7 @@ class BatchCall:
 
         items = list(items)
         texts = [text_of(item, number) for number, item in enumerate(items, 1)]
-        self.batches = each._start(texts, concurrency, wait)
+        self.batches = checked(each._handle().start(texts, concurrency, wait))
         self._each = each
         # By the last part of their keys. Of equal items, the first one counts.
         self._items = {escape(text): item for text, item in zip(reversed(texts), reversed(items))}
@@ -181,43 +191,49 @@ class BatchCall:
         else:
             self._decorated.values((None,), {})  # Raises `TypeError` unless it takes one item.
 
-    def work_through(self, batch: NativeBatch) -> None:
+    def work_through(self, batch: BatchHandle) -> None:
         """Run the items that one worker claims."""
+        claim = None
         try:
-            # As in `Once._run`, we call no function between getting the run and its `with` block.
-            while (claimed := batch.next().wait()) is not None:
-                once = None
+            kept_leases = self._kept_leases()
+            while (handle := wait(claim := _next_claim(batch, kept_leases))) is not None:
+                once = ItemOnce(self._each._store, handle.key)
                 try:
-                    with claimed as run:
-                        once = ItemOnce(self._each._store, run.key)
-                        entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (once, run, Caller.current())))
-                        try:
-                            call = self.prepare(run)
-                            run._has_begun = True
-                            once._consumed(call())
-                        finally:
-                            ENCLOSING_RUNS.reset(entered)
-                        run.finish(None)
+                    once._work(Run(handle, self._each._store, self._each._options), self.prepare)
                 except Exception as error:
-                    if once is None or not self.goes_on_after(error, once):
+                    claim.cancel()
+                    if not self.goes_on_after(error, once, handle):
                         raise
         except BaseException:
-            self.interrupt()
+            self._give_up(claim)
             raise
 
-    async def work_through_async(self, batch: NativeBatch) -> None:
+    async def work_through_async(self, batch: BatchHandle) -> None:
         """`work_through` for a coroutine function."""
+        claim = None
         try:
-            while (claimed := await batch.next().start()) is not None:
-                once = ItemOnce(self._each._store, claimed.key)
+            kept_leases = self._kept_leases()
+            while (handle := await wait_async(claim := _next_claim(batch, kept_leases))) is not None:
+                once = ItemOnce(self._each._store, handle.key)
                 try:
-                    await once._work_async(claimed, self.prepare)
+                    await once._work_async(Run(handle, self._each._store, self._each._options), self.prepare)
                 except Exception as error:
-                    if not self.goes_on_after(error, once):
+                    claim.cancel()
+                    if not self.goes_on_after(error, once, handle):
                         raise
         except BaseException:
-            self.interrupt()
+            self._give_up(claim)
             raise
+
+    def _kept_leases(self) -> list[LeaseHandle]:
+        """These let the library notice a batch within work that holds one of its items."""
+        prefix = self._each.prefix
+        return _held.kept_while_waiting([one for one in _held.everything() if any([name.startswith(prefix) for name in one._names])])
+
+    def _give_up(self, claim: Call[Any] | None) -> None:
+        if claim is not None:
+            claim.cancel()
+        self.interrupt()
 
     def interrupt(self) -> None:
         """Let no worker begin another item."""
@@ -231,10 +247,13 @@ class BatchCall:
         item = self._item_of(run.key)
         return self._decorated.bind(run, (item,), {}) if self._decorated else functools.partial(self._work, item)
 
-    def goes_on_after(self, error: Exception, once: ItemOnce) -> bool:
+    def goes_on_after(self, error: Exception, once: ItemOnce, run: RunHandle) -> bool:
         """Take note of an error, and say whether it concerns only this item."""
         import logging
 
+        # The work has not been called, so this is no fault of the item's. It may be a cancellation.
+        if not run.has_begun and not isinstance(error, Lost):
+            return False
         # The store has failed to record a success. Going on would pile up work that is repeated.
         if once.has_work_returned and not isinstance(error, (Lost, ResultMissing)):
             return False
@@ -245,7 +264,7 @@ class BatchCall:
 
     def conclude(self) -> BatchReport:
         """Return the report of a batch that is over, or raise it if items have failed."""
-        report = self._each._report(self.batches)
+        report = from_json(checked(BatchHandle.report(self.batches)))
         report.pop("open_items", None)  # Only the merging of the workers' reports needs them.
         failures = report["failures"]
         lines = [f"{len(failures)} of {report['total']} items of {self._each.prefix!r} have failed:"]
@@ -269,6 +288,12 @@ class BatchCall:
 
     def _item_of(self, key: str) -> Any:
         return self._items[key.rpartition("/")[2]]
+
+
+def _next_claim(batch: BatchHandle, kept_leases: list[LeaseHandle]) -> Call[RunHandle | None]:
+    claim = batch.next()
+    hold_during(claim, kept_leases)
+    return claim
 
 
 def shorten(item: Any) -> Any:
@@ -297,7 +322,4 @@ def text_of(item: Any, number: int) -> str:
     return text
 
 
-for _method in (Each.__init__, Each.run, Each.run_async, Each.__reduce__):
-    _method.__annotations__ = {}  # help() would show them as quoted texts.
-
-keep_first_classes(globals())
+keep_first_namespace(globals())

@@ -10,6 +10,8 @@ identifies them, in every process, and refuses the others before any work runs.
 from __future__ import annotations
 
 from . import _leaselock
+from ._calls import checked
+from ._help import without_annotations
 from .errors import InvalidName
 
 TYPE_CHECKING = False
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
 MEMORY_ADDRESS = r"<.* at 0x[0-9a-fA-F]+.*>"
 
 
+@without_annotations
 def escape(text: Union[str, bytes]) -> str:
     """Escape any text into a valid part of a lock's name or a key.
 
@@ -46,10 +49,12 @@ def escape(text: Union[str, bytes]) -> str:
         text = text.encode("utf-8", "surrogatepass")
     if not isinstance(text, bytes):
         raise TypeError(f"expected str or bytes, not {type(text).__name__}")
-    return _leaselock.escape(text)
+    return checked(_leaselock.escape_bytes(text))
 
 
-escape.__annotations__ = {}  # help() would show them as quoted texts.
+def refuse_missing_value(key: str) -> None:
+    """Raise `InvalidName` if the key has a word such as "None"."""
+    checked(_leaselock.check_key(key))
 
 
 def check_key(key: str) -> None:
@@ -60,10 +65,11 @@ def check_key(key: str) -> None:
     """
     import re
 
-    if re.search(r"\{[A-Za-z_][^{}]*\}", key):
+    # Few keys have these brackets, and compiling a pattern takes longer than a payment.
+    if "{" in key and re.search(r"\{[A-Za-z_][^{}]*\}", key):
         raise InvalidName(f"only a decorator fills in {key!r}, so all callers would share one result: use an f-string")
-    _leaselock.refuse_missing_value(key)
-    if re.search(MEMORY_ADDRESS, key):
+    refuse_missing_value(key)
+    if "<" in key and re.search(MEMORY_ADDRESS, key):
         raise InvalidName(f"the key {key!r} contains the memory address of an object: use the object's id instead")
 
 

@@ -1,120 +1,48 @@
-"""`Store.once`, `Store.once_per` and their class `Once`: work that runs once for each key.
+"""The class `Once` of `Store.once` and `Store.once_per`: work that runs once for each key.
 
-The native base class talks to the store. Its `_claim` returns either the recorded result, or a `Run`
-that holds the lease of the key. This module calls the program's work in between, by three rules:
+A *claim* of the key returns either the recorded result, or a `Run` that holds the lease of the key.
+This module calls the program's work in between, by three rules:
 
 - Work that has returned is recorded as done, even if the caller is cancelled at that moment.
   Otherwise the next caller would, for example, charge a card again.
 - Work that has raised, or may not have finished, is not recorded, and its caller gets an exception.
   Its run ends at once, so that the next caller need not wait for the lease to expire.
-- Only work that was called is an attempt. So we prepare the call first, and then set `_has_begun`
-  of the run, with no point in between at which Python could raise a cancellation.
+- Only work that was called is an attempt. So we prepare the call first, and then set `has_begun`
+  of the run's handle, with no point in between at which Python could raise a cancellation.
 """
 
 from __future__ import annotations
 
-from contextvars import ContextVar
-
+from . import _held
 from ._annotations import refuse_unstorable
-from ._asyncio import Cancellation, await_turn, run_under
-from ._attach import method_of
-from ._decorators import Decorated
-from ._leaselock import Caller, NativeOnce, Store, refuse_missing_value
-from ._names import check_key, fingerprint_json
-from ._reload import keep_first_classes
+from ._arguments import operator_request, to_name
+from ._caller import Caller
+from ._calls import checked, from_json, outcome_of, wait, wait_async
+from ._held import ENCLOSING_RUNS
+from ._help import without_annotations
+from ._lease_options import ONCE_OPTIONS, Options
+from ._leaselock import Failure, OnceHandle, RunHandle, hold_during, quoted
+from ._names import check_key, fingerprint_json, refuse_missing_value
+from ._reload import keep_first_namespace
+from ._results import decode_result
+from ._run import new_run
 from ._unfinished import finished_result, refuse_pending, run_to_end
 from .errors import Deadlock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Awaitable, Callable, Coroutine, TypeVar, overload
+    from typing import Any, Awaitable, Callable, Coroutine, Optional, TypeVar, overload
 
     from typing_extensions import ParamSpec
 
+    from ._base_store import BaseStore
     from ._decorators import TakesGuardFirst
-    from ._leaselock import Call, Run
+    from ._leaselock import Call
+    from ._run import Run
+    from ._types import BreakOutcome
 
     P = ParamSpec("P")
     T = TypeVar("T")
-
-#: The runs whose work has called the current code, each with the thread or task that does the work.
-#: We use them to notice work that calls its own key, and so would wait for itself forever.
-ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, Caller], ...]] = ContextVar("leaselock runs", default=())
-
-
-@method_of(Store)
-def once(self: Store, key: str, **options: Any) -> Once:
-    """Returns a `Once`, which runs some work only once for `key`, even if many
-    processes on many hosts try to run it. The key is a name that you give
-    to that piece of work. For example, `store.once("pay/42").run(pay)`
-    calls `pay` unless it has already succeeded under that key.
-
-    You can also use it as a decorator. With `@store.once("pay/{order}")`, a
-    call with `order=42` has the key "pay/42".
-
-    Commit inside the work, as `Once.run` explains.
-
-    - fingerprint: a value that describes the request, such as the amount of
-      a payment. If the key has already succeeded with a different
-      fingerprint, the call raises `FingerprintMismatch`. You can also pass
-      a function that computes the value from the work's arguments. Values
-      that are equal as JSON match, also between languages.
-    - encode, decode: two functions for results that JSON cannot hold.
-      `encode` turns the result into a JSON value, and `decode` turns that
-      back into a value of the result's class.
-    - trust_key: accept a key with a word such as "None", "null" or
-      "undefined". By default it raises `InvalidName`, because it was
-      probably made from a missing value, so that unrelated calls share it.
-    - retention: for how many seconds after a success the work counts as
-      done. After that time, the next caller runs the work again. With None,
-      the default, the work counts as done forever. An expired result stays
-      in the store until `Store.prune` deletes it.
-    - max_attempts: after this many attempts have failed, crashed or been
-      stopped, a call raises `GaveUp` instead of running the work, until
-      `Once.forget`. With None, the default, there is no limit. Only the
-      count is stored, so a higher limit lets the work run again.
-    - retry_after: the least seconds between the end of a failed attempt and
-      the next one. Until then a call waits, or raises `Timeout`.
-    - record_timeout: if the store fails when the work has returned, its
-      success is tried again for one `ttl` and this many seconds more.
-      The default is 300.
-    - keep_output: if the work raises an exception, store its message, which
-      `leaselock show` then prints on any host. By default only its class is
-      stored, because a message can contain secrets.
-    - `Store.lock` explains the other options.
-    """
-    return Once(self, key, **options)
-
-
-@method_of(Store)
-def once_per(self: Store, key: str, schedule: object, *, zone: object = None, **options: Any) -> Once:
-    """Returns a `Once` whose work succeeds once in each period of `schedule`.
-    A period lasts from one firing time to the next. leaselock starts
-    nothing: let your scheduler call `run`, on as many hosts as you like.
-    Runs never overlap, and each finds its period in `ScheduledRun.period`.
-    If your scheduler makes up for missed runs, use `once` with the time of
-    the run in the key, because all those calls would fall into one period.
-
-    A call up to 30 seconds before a firing time, and within a tenth of the
-    period, waits for that time beyond its `timeout`. A call that is still
-    waiting when its period ends raises `Timeout`. If the clocks of the host
-    and the store are far apart and name different periods, the call raises
-    `UnfitStore`.
-
-    A result that cannot be stored is no error here, whatever the work's
-    annotation says. Its caller gets it, and later calls of that period get
-    None, which the types of `Once` do not show. A warning is logged if that
-    result is a function, or if `encode` has failed.
-
-    - schedule: a cron expression such as "30 1 * * *", a word such as
-      "@daily", or a duration such as "10m" or a `timedelta`.
-    - zone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
-      `ZoneInfo`. Every schedule needs one, unless it has even intervals of
-      at most an hour, as "10m" has.
-    - `Store.once` explains the other options. Attempts count within a
-      period, and there is no `retention`.
-    """
-    return Once(self, key, schedule_as_texts(schedule, zone), **options)
 
 
 class EarlierSuccess(dict):  # type: ignore[type-arg]
@@ -129,7 +57,8 @@ class EarlierSuccess(dict):  # type: ignore[type-arg]
     __exit__ = __aenter__ = __aexit__ = __enter__
 
 
-class Once(NativeOnce):
+@without_annotations
+class Once:
     """Work that runs once per key. `Store.once` and `Store.once_per` make it.
 
     Pass your function to `run`, or decorate the function with this object. The
@@ -137,18 +66,88 @@ class Once(NativeOnce):
     the same key get that result without running the work.
     """
 
-    def __init__(self, store: Store, key: str, schedule: tuple[str, str | None] | None = None, /, **options: Any) -> None:
+    def __init__(self, store: BaseStore, key: str, schedule: tuple[str, str | None] | None = None, /, **options: Any) -> None:
         self._store = store
+        self._key = to_name(key)
         # The arguments `schedule` and `zone` of `Store.once_per`.
         self._schedule = schedule
-        self._options = options
+        self._options = Options(options, ONCE_OPTIONS)
+        self._fingerprint = self._options.get("fingerprint")
         # Whether the decorator has made the key from a template.
         self._is_filled_in = False
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        import functools
+        # With only one of the two, results would not come back equal. The program would find that out
+        # only after its work has run.
+        if (self._options.get("encode") is None) != (self._options.get("decode") is None):
+            raise TypeError("pass both encode and decode, so that later callers get the same result")
 
-        return functools.partial(Once, self._store, self.key, self._schedule, **self._options), ()
+    @property
+    def key(self) -> str:
+        """The key of the work."""
+        return self._key
+
+    def inspect(self) -> dict[str, Any]:
+        """Reads from the store whether the work is running or done, and the
+        history of its runs. Returns a dict with the same fields that the
+        command `leaselock show --json` prints.
+        """
+        return wait(self._handle().inspect())
+
+    def inspect_async(self) -> Coroutine[Any, Any, dict[str, Any]]:
+        """`inspect` as a coroutine."""
+        return wait_async(self._handle().inspect())
+
+    def break_lease(
+        self,
+        *,
+        expect: Optional[int] = None,
+        force: bool = False,
+        now: bool = False,
+        reason: Optional[str] = None,
+        by: Optional[str] = None,
+    ) -> BreakOutcome:
+        """Lets another caller run the work when the current run hangs. A run holds
+        a lock on its key, and this method takes that lock away. The parameters
+        are those of `Lock.break_lease`. This method never erases a success. If
+        the run has already finished, the method raises `NotHeld`.
+        """
+        return wait(self._handle().break_lease(operator_request("holder", expect, force, reason, by), now))
+
+    def break_lease_async(
+        self,
+        *,
+        expect: Optional[int] = None,
+        force: bool = False,
+        now: bool = False,
+        reason: Optional[str] = None,
+        by: Optional[str] = None,
+    ) -> Coroutine[Any, Any, BreakOutcome]:
+        """`break_lease` as a coroutine."""
+        return wait_async(self._handle().break_lease(operator_request("holder", expect, force, reason, by), now))
+
+    def forget(
+        self, *, expect: Optional[int] = None, force: bool = False, reason: Optional[str] = None, by: Optional[str] = None
+    ) -> dict[str, Any]:
+        """Erases the recorded success, so that the next caller runs the work
+        again. As `expect`, pass the fencing token of the run that succeeded,
+        which `inspect` shows. Or pass `force=True` to erase that of any run.
+        `reason` and `by` tell the key's history why you do this and who you
+        are.
+
+        If the key has failed instead, this resets its count of attempts, and
+        `expect` is the token of its last failure.
+
+        Returns what was erased: the fields of `inspect()["done"]` for a
+        success, and the number of failed `attempts`. Raises `NotHeld` if there
+        is neither, or if the work is running.
+        """
+        return wait(self._handle().forget(operator_request("result", expect, force, reason, by)))
+
+    def forget_async(
+        self, *, expect: Optional[int] = None, force: bool = False, reason: Optional[str] = None, by: Optional[str] = None
+    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        """`forget` as a coroutine."""
+        return wait_async(self._handle().forget(operator_request("result", expect, force, reason, by)))
 
     def run(self, work: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
         """Call `work` with the arguments, unless it has already succeeded.
@@ -234,22 +233,23 @@ class Once(NativeOnce):
         Raises `Timeout`, `FingerprintMismatch`, `GaveUp`, `ResultMissing` and
         `Deadlock` as `run` does.
         """
-        started: Any = self._start().wait()
-        # We call no function for a run, so that no cancellation can come before the program has it.
-        if started.__class__ is dict:
-            return EarlierSuccess(started)
-        run: Run = started
-        run._has_begun = True
-        return run
+        claim = self._claim()
+        try:
+            return self._hand_out(outcome_of(claim))
+        except BaseException:
+            claim.cancel()
+            raise
 
     async def start_async(self) -> Run | dict[str, Any]:
         """`start` as a coroutine."""
-        started: Any = await await_turn(self, self._start())
-        if started.__class__ is dict:
-            return EarlierSuccess(started)
-        run: Run = started
-        run._has_begun = True
-        return run
+        from ._asyncio import await_turn
+
+        claim = self._claim()
+        try:
+            return self._hand_out(await await_turn(claim, [self._store], [self._key]))
+        except BaseException:
+            claim.cancel()
+            raise
 
     if TYPE_CHECKING:
 
@@ -277,10 +277,12 @@ class Once(NativeOnce):
         """
         import warnings
 
+        from ._decorators import Decorated
+
         decorated = Decorated(work)
         self._check_result_type(work)
         template = decorated.template(self.key)
-        fingerprint = self._options.get("fingerprint")
+        fingerprint = self._fingerprint
         # A fixed value would be the same for every call, and so could never tell two apart.
         if fingerprint is not None and not callable(fingerprint):
             raise TypeError(
@@ -313,26 +315,64 @@ class Once(NativeOnce):
         wrapper: Callable[..., T] = decorated.wrap(once_async if decorated.is_async else once)
         return wrapper
 
-    def _for_call(self, key: str, arguments: Any, named: Any) -> Once:
-        """A `Once` for one call, with this key and the fingerprint of these arguments."""
-        options = dict(self._options)
-        if callable(options.get("fingerprint")):
-            request = options["fingerprint"](*arguments, **named)
-            # As an option, None would mean "no fingerprint", and match every request.
-            options["fingerprint"] = "null" if request is None else request
-        return Once(self._store, key, self._schedule, **options)
+    def __reduce__(self) -> tuple[Any, ...]:
+        import functools
 
-    def _start(self) -> Call:
+        return functools.partial(Once, self._store, self._key, self._schedule, **self._options.given), ()
+
+    def __repr__(self) -> str:
+        return f"<leaselock.Once {quoted(self._key)}>"
+
+    def _for_call(self, key: str, arguments: Any, named: Any) -> Once:
+        """A copy for one call, with this key and the fingerprint of these arguments."""
+        once = object.__new__(Once)
+        vars(once).update(vars(self), _key=key)
+        if callable(self._fingerprint):
+            request = self._fingerprint(*arguments, **named)
+            # As an option, None would mean "no fingerprint", and match every request.
+            once._fingerprint = "null" if request is None else request
+        return once
+
+    def _handle(self) -> OnceHandle:
+        """It is built anew for each call, so that this object works in a forked child."""
+        return checked(OnceHandle.build(self._store._handle(), self._key, self._schedule, *self._options.for_core()))
+
+    def _claim(self) -> Call[Any]:
         """Check the key and the fingerprint, and return the call that claims the work."""
         # The decorator has checked the values themselves, which is more exact. It allows an escaped
         # user name "None", for example.
         if not (self._is_filled_in or self._options.get("trust_key")):
-            check_key(self.key)
+            check_key(self._key)
 
-        request = self._options.get("fingerprint")
+        request, timeout = self._fingerprint, self._options.get("timeout")
         if request is None or isinstance(request, bytes):
-            return self._claim(request)
-        return self._claim(fingerprint_json(request))
+            claim = self._handle().claim(timeout, request, None)
+        else:
+            claim = self._handle().claim(timeout, None, fingerprint_json(request))
+        hold_during(claim, _held.kept_while_waiting(_held.holders_of([self._key])))
+        return claim
+
+    def _started(self, outcome: RunHandle | tuple[str, str | Failure] | Failure) -> Run | dict[str, Any]:
+        """What a claim has brought: a run, or a dict about the run that has succeeded."""
+        if not isinstance(outcome, tuple):
+            return new_run(checked(outcome), self._store, self._options)
+        description, result = outcome
+        success: dict[str, Any] = from_json(description)
+        # The result of a scheduled job may be missing. It is None then, and does not pass through `decode`.
+        if self._schedule is None or not isinstance(result, Failure):
+            success["result"] = decode_result(checked(result), self._options)
+        return success
+
+    def _hand_out(self, outcome: Any) -> Run | dict[str, Any]:
+        started = self._started(outcome)
+        if isinstance(started, dict):
+            return EarlierSuccess(started)
+        started._handle.has_begun = True
+        return started
+
+    def _is_same_work(self, other: Once) -> bool:
+        """Whether both have the same key on the same store, so that one would wait for the other."""
+        return self._key == other._key and self._store._has_same_records(other._store)
 
     def _check_result_type(self, work: Callable[..., Any]) -> None:
         # A scheduled job succeeds even if its result cannot be stored.
@@ -341,17 +381,17 @@ class Once(NativeOnce):
 
     def _check_for_self_wait(self) -> None:
         """Raise `Deadlock`, or warn, if the call comes from the work of this same key."""
-        import warnings
-
         for once, run, worker in ENCLOSING_RUNS.get():
             # A task inherits the variable, and can outlive the run. That run is in nobody's way.
             if not (self._is_same_work(once) and run.is_held):
                 continue
-            if worker == Caller.current():
+            if worker.id == Caller().id:
                 raise Deadlock(
                     f"the work of {self.key!r} calls that key again, and would wait for itself: "
                     "remove one of the two, or give the inner one another name"
                 )
+
+            import warnings
 
             # The work has started this task or thread. We cannot know whether it also waits for it.
             message = f"a task that the work of {self.key!r} has started waits for that key, and so perhaps for itself"
@@ -363,36 +403,46 @@ class Once(NativeOnce):
 
     def _run(self, prepare: Callable[[Run], Callable[[], T]]) -> T:
         self._check_for_self_wait()
+        claim = self._claim()
+        try:
+            started = self._started(outcome_of(claim))
+            result: T = started["result"] if isinstance(started, dict) else self._work(started, prepare)
+            return result
+        except BaseException:
+            claim.cancel()
+            raise
 
-        # Between the wait and the `with` block we call no function, not even `isinstance`. Python
-        # raises the exception that cancels a thread after a call, and its traceback would keep the
-        # run alive with nobody to end it.
-        started: Any = self._start().wait()
-        if started.__class__ is dict:
-            recorded: T = started["result"]
-            return recorded
+    async def _run_async(self, prepare: Callable[[Run], Callable[[], Awaitable[T]]]) -> T:
+        from ._asyncio import await_turn
 
-        with started as run:
-            entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
+        self._check_for_self_wait()
+        claim = self._claim()
+        try:
+            started = self._started(await await_turn(claim, [self._store], [self._key]))
+            result: T = started["result"] if isinstance(started, dict) else await self._work_async(started, prepare)
+            return result
+        except BaseException:
+            claim.cancel()
+            raise
+
+    def _work(self, run: Run, prepare: Callable[[Run], Callable[[], T]]) -> T:
+        """Call the work that `prepare` returns under `run`, and end that in any case."""
+        outer_runs = ENCLOSING_RUNS.get()
+        with run:
             try:
+                ENCLOSING_RUNS.set((*outer_runs, (self, run, Caller())))
                 work = prepare(run)
-                run._has_begun = True
+                run._handle.has_begun = True
                 result: T = refuse_pending(self._consumed(work()))
             finally:
-                ENCLOSING_RUNS.reset(entered)
+                ENCLOSING_RUNS.set(outer_runs)
             run.finish(result)
         return result
 
-    async def _run_async(self, prepare: Callable[[Run], Callable[[], Awaitable[T]]]) -> T:
-        self._check_for_self_wait()
-        started = await await_turn(self, self._start())
-        if isinstance(started, dict):
-            recorded: T = started["result"]
-            return recorded
-        return await self._work_async(started, prepare)
-
     async def _work_async(self, run: Run, prepare: Callable[[Run], Callable[[], Awaitable[T]]]) -> T:
-        """Await the work that `prepare` returns under `run`, and end that in any case."""
+        """`_work` for a coroutine function."""
+        from ._asyncio import Cancellation, run_under
+
         # The result goes here, and is not returned, because `run_async` can raise after the work
         # has returned. We still need the result then.
         results: list[T] = []
@@ -400,19 +450,19 @@ class Once(NativeOnce):
 
         async def working() -> None:
             # This is a task of its own, so the variable ends with it.
-            ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller.current())))
+            ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller())))
             work = prepare(run)
-            run._has_begun = True
+            run._handle.has_begun = True
             results.append(await finished_result(work(), cancellation, self._consumed))
 
         try:
-            await run_under(run, working(), cancellation)
-        except GeneratorExit:  # The event loop has ended. The dropped run releases its lease.
+            await run_under(run, working(), cancellation, may_outlive_release=False)
+        except GeneratorExit:  # The event loop has ended. Our caller cancels the claim, which ends the run.
             raise
         except BaseException as error:
             if not results:
                 run._note_exception(error)
-                await run._exit_block(raised=True).start()
+                await wait_async(run._exit_block(raised=True))
                 raise
 
             # The work has finished although this task was cancelled or its lease has ended. It must
@@ -444,7 +494,4 @@ def schedule_as_texts(schedule: object, zone: object) -> tuple[str, str | None]:
     return schedule, zone
 
 
-for _method in (Once.__init__, Once.run, Once.run_async, Once.start, Once.start_async, Once.__call__, Once.__reduce__):
-    _method.__annotations__ = {}  # help() would show them as quoted texts.
-
-keep_first_classes(globals())
+keep_first_namespace(globals())

@@ -1,46 +1,14 @@
-"""`Store.status`, and its result."""
+"""The result of `Store.status`."""
 
 from __future__ import annotations
 
-from ._attach import method_of
-from ._leaselock import Store
-from ._reload import keep_first_classes
+from ._reload import keep_first_namespace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Literal, overload
 
-    from ._leaselock import Seconds
-    from .status import Verdict
-
-
-@method_of(Store)
-def status(self: Store, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None) -> Overview:
-    """How all jobs of `Store.once_per` are doing, or only those in `names`,
-    which may be prefixes such as "etl/". The result is false if one of them
-    needs attention, or if there are none:
-
-        overview = store.status()
-        if not overview:
-            alert([job["name"] for job in overview["jobs"] if not job["ok"]])
-
-    It is a dict with "ok" and "jobs". Each job has the fields of
-    `leaselock status --json`, such as "health" and "why". Their types are
-    in `leaselock.status`.
-
-    `grace` is how long after its time a job may start or end: by default an
-    hour, or half a period. With `succeeded_within`, only the age of a named
-    job's last success decides. A job without a schedule needs it.
-    """
-    return Overview(self._status(names, grace, succeeded_within).wait())
-
-
-@method_of(Store)
-async def status_async(
-    self: Store, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None
-) -> Overview:
-    """`status` as a coroutine."""
-    return Overview(await self._status(names, grace, succeeded_within).start())
+    from ._status_types import Verdict
 
 
 class Overview(dict[str, "Any"]):
@@ -59,4 +27,4 @@ class Overview(dict[str, "Any"]):
         return self["ok"]
 
 
-keep_first_classes(globals())
+keep_first_namespace(globals())

@@ -1,8 +1,8 @@
-"""Keeps the classes of a module the same when `importlib.reload` runs it again.
+"""Keeps the classes and tables of a module the same when `importlib.reload` runs it again.
 
-A reload makes new classes, but the program and our other modules still have the old ones. An
-`except` clause or `isinstance` would then miss the objects of the new ones. So the first classes
-are kept in `first_import`, a dict of the native part that no import can replace.
+A reload makes new ones, but the program and our other modules still have the old ones. An `except`
+clause would then miss the new exceptions, and a new table would know of no lock that is held. So the
+first ones are kept in `first_import`, a dict of the native core that no import can replace.
 """
 
 from __future__ import annotations
@@ -10,12 +10,11 @@ from __future__ import annotations
 from ._leaselock import first_import
 
 
-def keep_first_classes(namespace: dict[str, object]) -> None:
-    """Replace the classes that a module defines by those of its first run.
+def keep_first_namespace(namespace: dict[str, object]) -> None:
+    """Replace all that a module defines by what its first run has defined.
 
-    Call it at the end of the module, with `globals()`.
+    Call it with `globals()`, at the end of each module that has a table, or a class
+    that the program can name.
     """
-    module = namespace["__name__"]
-    for name, value in list(namespace.items()):
-        if isinstance(value, type) and value.__module__ == module:
-            namespace[name] = first_import.setdefault(f"{module}.{name}", value)
+    own = {name: value for name, value in namespace.items() if not name.startswith("__")}
+    namespace.update(first_import.setdefault(str(namespace["__name__"]), own))

@@ -2,7 +2,7 @@
 
 A program that works with object storage already has its settings in the form of s3fs, deltalake,
 polars, PyIceberg or obstore. This module turns the common ones into the names of the Rust library
-object_store, with text as values. It passes on a name that it does not know, so that the native part
+object_store, with text as values. It passes on a name that it does not know, so that the native core
 can refuse it, and then puts the user's own spelling back into that error.
 """
 
@@ -60,7 +60,7 @@ IGNORED = (
 
 
 def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
-    """The options with the names and texts that the native part knows."""
+    """The options with the names and texts that the native core knows."""
     options = {ours: text for _, ours, text in _renamed(url, given)}
 
     # s3fs and PyIceberg use an http:// endpoint without asking for permission. Their settings
@@ -68,11 +68,11 @@ def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
     has_endpoint = not url.startswith(("file:", "memory:"))
     if has_endpoint and any(name in S3FS_NAMES or name.startswith(ICEBERG_PREFIXES) for name in given):
         options.setdefault("allow_http", "true")
-    return options
+    return dict(sorted(options.items()))
 
 
 def with_given_names(message: str, url: str, given: Mapping[str, object]) -> str:
-    """The `message` of the native part, with the options named as the user has written them."""
+    """The `message` of the native core, with the options named as the user has written them."""
     import re
 
     written = {ours: theirs for theirs, ours, _ in _renamed(url, given)}

@@ -1,4 +1,4 @@
-"""Decides whether the work of a `Once` has finished when its function returns.
+"""Decides whether the work under a lock or a key has finished when its function returns.
 
 A function can return before its work is done: it hands back a future or a generator, or it catches
 a cancellation and gives up. To record that as a success would skip the work for ever. So we wait
@@ -7,7 +7,7 @@ for the rest where we can, and raise an exception where we cannot.
 
 from __future__ import annotations
 
-from ._decorators import refuse_unfinished
+from ._greenlets import get_if_imported
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,6 +17,35 @@ if TYPE_CHECKING:
     from ._asyncio import Cancellation
 
     T = TypeVar("T")
+
+
+def refuse_unfinished(result: T) -> T:
+    """Return the result of work, unless it is a coroutine or generator whose body has yet to run.
+
+    This happens if another decorator hides that a function is `async` or has a `yield`. The body
+    would run without the lock, or `Once` would record it as done although it never ran.
+    """
+    # Most results are plain data, and the import of inspect would double the time of a first call.
+    if result is None or isinstance(result, (str, int, float, list, dict)):
+        return result
+
+    import inspect
+
+    # A generator expression is only a lazy result. The body of the function that made it has run.
+    is_generator = (
+        inspect.isgenerator(result)
+        and result.gi_code.co_name != "<genexpr>"
+        and inspect.getgeneratorstate(result) == inspect.GEN_CREATED
+    )
+    if is_generator or inspect.isasyncgen(result):
+        raise TypeError("the work returned a generator, which would run after the lease: use a with block in it")
+    if inspect.iscoroutine(result):
+        result.close()  # Otherwise Python also warns that it was never awaited.
+        raise TypeError(
+            "the work returned a coroutine, which would run after the lease: "
+            "decorate the async function directly, or use the asyncio form"
+        )
+    return result
 
 
 def refuse_pending(result: T) -> T:
@@ -127,10 +156,7 @@ def _parts_of(result: Any) -> list[Any]:
 
 
 def _is_instance(value: Any, module: str, name: str) -> bool:
-    import sys
-
-    # A program that has not imported the module has no such object.
-    return isinstance(value, getattr(sys.modules.get(module), name, ()))
+    return isinstance(value, get_if_imported(module, name) or ())
 
 
 def _is_thread_future(value: Any) -> bool:

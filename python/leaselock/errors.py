@@ -12,7 +12,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ._leaselock import BatchReport
+    from ._types import BatchReport
 
 
 class LeaselockError(Exception):
@@ -227,4 +227,4 @@ class ShutDown(LeaselockError):
 
 
 # This must stay below the last class.
-_reload.keep_first_classes(globals())
+_reload.keep_first_namespace(globals())

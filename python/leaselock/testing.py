@@ -20,7 +20,11 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from ._leaselock import Guard, NativeFakeStore, Store
+from ._arguments import to_seconds
+from ._calls import checked, wait
+from ._guard import Guard
+from ._leaselock import FakeHandle
+from ._store import Store
 
 __all__ = ["FakeStore"]
 
@@ -56,8 +60,9 @@ class FakeStore:
     """
 
     def __init__(self, *, skip_waits: bool = True) -> None:
-        self._native = NativeFakeStore(skip_waits)
-        self._store, self._other_process = self._native.stores()
+        self._handle, own, other = checked(FakeHandle.build(skip_waits))
+        self._store = Store((own.url, {}, None, False, None), own)
+        self._other_process = Store((other.url, {}, None, False, None), other)
         # A guard that nobody refers to would release its lock.
         self._busy: list[Guard] = []
 
@@ -110,7 +115,7 @@ class FakeStore:
         Raises `NotHeld` if your code holds no such lock, so that a test with
         a mistyped name fails.
         """
-        self._native.lose_lease(name)
+        wait(self._handle.lose_lease(name))
 
     def start_outage(self) -> None:
         """Make every request of `store` fail, until `end_outage`.
@@ -124,7 +129,7 @@ class FakeStore:
         is lost. The last tenth is a safety margin, so that your code learns of
         the loss before another process can take the lock.
         """
-        self._native.start_outage()
+        checked(self._handle.start_outage())
 
     def end_outage(self) -> None:
         """Let requests succeed again.
@@ -133,7 +138,7 @@ class FakeStore:
         next tries to renew the lease. To trigger that renewal, call `advance`
         with a few seconds.
         """
-        self._native.end_outage()
+        checked(self._handle.end_outage())
 
     def advance(self, seconds: float | timedelta) -> None:
         """Let time pass for the store and its leases, without waiting for it.
@@ -146,7 +151,7 @@ class FakeStore:
         While a lock is held, each skipped second costs a little real time, so
         release your locks before you skip days.
         """
-        self._native.advance(seconds)
+        wait(self._handle.advance(to_seconds(seconds)))
 
     def close(self) -> None:
         """Release all locks and end all waits. The store is unusable then."""

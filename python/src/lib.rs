@@ -1,83 +1,77 @@
-//! The native part of the Python package `leaselock`.
+//! The native core of the Python package `leaselock`.
 //!
-//! This crate uses only the library's public interface, and decides nothing about locks. Its job is
-//! to keep the library's guarantees in a Python process, where four things get in the way:
+//! The package's classes are written in Python, in `python/leaselock`. This crate gives them
+//! *handles* for the library's objects, and decides nothing about locks. It keeps three rules:
 //!
-//! - **The GIL.** A program can keep Python's global interpreter lock for minutes, for example in
-//!   one call of pandas. If a renewal needed the GIL, the lease would expire. So no thread of the
-//!   library ever waits for it. Whatever the library has for Python goes through the threads of
-//!   `interpreter/threads.rs`.
-//! - **Forks.** A forked child has copies of all objects, but none of the library's threads. It
-//!   must neither use nor release the leases of its parent (`interpreter/forks.rs`).
-//! - **Greenlets.** Under gevent and eventlet, many tasks share one thread. A wait that blocked the
-//!   thread would also block the holder for which it waits (`interpreter/greenlets.rs`).
-//! - **Cancellation.** Ctrl-C, or another thread, can raise an exception wherever Python code runs.
-//!   That exception must reach the program, and must not leave a lock held that nobody will release
-//!   (`calls/wait.rs`, and `leaselock/_methods.py`).
+//! - **It runs no Python code, and keeps no Python object.** An exiting interpreter ends other threads
+//!   in the middle of Python code, which crashes the process if Rust frames are below that code. So
+//!   Python passes only exact numbers, texts, bytes and lists, and an error of the library is a value
+//!   that Python turns into an exception. `with_statement.rs` is the one exception.
+//! - **It starts no thread that takes the GIL.** A program can keep the GIL for minutes, for example in
+//!   one call of pandas, and a lease whose renewal needed it would expire. Whatever the library has for
+//!   Python waits in the two queues of `calls/queue.rs`.
+//! - **A forked child neither uses nor drops a value of its parent,** as `forks.rs` explains.
 //!
-//! Each folder uses only those below it in this list:
-//!
-//! | folder | role |
-//! | --- | --- |
-//! | `classes` | the classes that Python sees |
-//! | `state` | the library's stores and guards behind those classes |
-//! | `calls` | runs a future of the library for a thread, a greenlet or an asyncio task |
-//! | `convert` | arguments, results and exceptions |
-//! | `interpreter` | the GIL, forks, greenlets, threads, logging, and the callbacks into our Python files |
-//!
-//! The crate has no unit tests, because they could not link without an interpreter. Its tests are
-//! in `python/tests`.
+//! `leaselock/_leaselock.pyi` has the types of all that Python sees. The crate has no unit tests,
+//! because they could not link without an interpreter. Its tests are in `python/tests`.
 
 mod calls;
-mod classes;
-mod convert;
-mod interpreter;
-mod state;
+mod failure;
+mod forks;
+mod handles;
+mod imports;
+mod names;
+mod values;
+mod with_statement;
 
 use pyo3::prelude::*;
 
-/// The native part of `leaselock`.
-// Several mutexes are only free at a fork because nobody locks them without the GIL. By default, PyO3
-// would tell a free-threaded Python that it can leave the GIL off.
+/// The native core of `leaselock`.
+// The package's tables have no locks, and count on the GIL. By default, PyO3 would tell a
+// free-threaded Python that it can leave the GIL off.
 #[pymodule(gil_used = true)]
 mod _leaselock {
     use pyo3::prelude::*;
 
-    use crate::interpreter::imports;
     #[pymodule_export]
     use crate::{
-        calls::{call::Call, items::Items},
-        classes::{
-            declarations::{Quorum, Store},
-            each::{NativeBatch, NativeEach},
-            election::Election,
-            fence::{Claimed, Fence},
-            guard::Guard,
-            leased::Leased,
-            lock::Lock,
-            objects::Objects,
-            once::NativeOnce,
-            period::Period,
-            prune::PruneProgress,
-            run::{Run, ScheduledRun},
-            store::{open, shut_down_at_exit},
-            testing::NativeFakeStore,
+        calls::{
+            call::Call,
+            close_queues,
+            events::{Question, next_event},
+            log::{log_warning, next_log_line, set_log_level},
+            open_queues,
         },
-        convert::{
-            names::{escape, refuse_missing_value},
-            polling::Polling,
+        failure::Failure,
+        forks::{after_fork_in_child, process_number},
+        handles::{
+            each::{BatchHandle, EachHandle},
+            fence::{ClaimedHandle, FenceHandle},
+            guard::GuardHandle,
+            items::ItemsHandle,
+            lease::{LeaseHandle, begin_exit, hold_during},
+            lock::LockHandle,
+            objects::{ObjectsHandle, PausedUpdate},
+            once::OnceHandle,
+            options::{OptionsHandle, polling_bounds},
+            prune::ProgressHandle,
+            run::RunHandle,
+            store::StoreHandle,
+            testing::FakeHandle,
+            thread::ThreadHandle,
         },
-        interpreter::{
-            caller::{Acquirer, Caller},
-            forks::after_fork_in_child,
-            log::log_to_python,
-        },
+        names::{check_key, escape_bytes},
+        values::quoted,
     };
+    use crate::{imports, with_statement};
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         imports::ensure_one_interpreter()?;
+        with_statement::add_methods(module)?;
         module.add("first_import", imports::first_import(module.py()))?;
+        module.add("MAX_OWNER_BYTES", leaselock::inspect::Owner::MAX_LABEL)?;
+        module.add("MAX_TOKEN", leaselock::FencingToken::MAX.get())?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))
     }
 }

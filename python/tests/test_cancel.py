@@ -209,6 +209,61 @@ def test_exception_during_an_acquisition_does_not_hide_the_failure_before_it():
     assert unused > 0 and error is None, "not every point after the grant was tried"
 
 
+@pytest.mark.parametrize("form", ["block", "lock", "guard"])
+def test_exception_in_a_release_ends_no_other_hold(form):
+    store = leaselock.open("memory:///")
+
+    kept = 0
+    for point in range(MAX_POINTS):
+        semaphore = store.semaphore(f"point/{point}", 2, ttl=LONG)
+        with semaphore as outer:
+            inner = semaphore.__enter__() if form == "block" else semaphore.acquire()
+            releases = {"block": lambda: semaphore.__exit__(None, None, None), "lock": semaphore.release, "guard": inner.release}
+            error = run_cancelled_at(point, releases[form])
+            outer.check()
+            if inner.is_held:
+                kept += 1
+                inner.release()
+        if error is None:
+            break
+    # Only at its first instruction can a Python function do nothing about an exception.
+    assert kept == (0 if form == "block" else 1)
+    assert point > 0 and error is None, "not every point was tried"
+
+
+def test_exception_at_any_point_of_a_listing_loses_no_item():
+    store = leaselock.open("memory:///")
+    for name in "ab":
+        store.lock(name).acquire().release()
+
+    for point in range(MAX_POINTS):
+        names = store.names()
+        if run_cancelled_at(point, names.__next__) is None:
+            break
+        assert list(names) == ["a", "b"], f"point {point}"
+    assert 0 < point < MAX_POINTS - 1, "not every point was tried"
+
+
+@pytest.mark.parametrize("is_granted_first", [True, False])
+def test_grant_for_a_closed_loop_is_released(store, is_granted_first):
+    holder, loop = store.lock("x", ttl=LONG).acquire(), asyncio.new_event_loop()
+    # The program keeps the task, so nothing closes its coroutine.
+    task = loop.create_task(store.lock("x", ttl=LONG, owner="task").acquire_async())
+    loop.run_until_complete(asyncio.sleep(0))
+    if not is_granted_first:
+        loop.close()
+    holder.release()
+
+    def holds(where):
+        return [hold for hold in store.lock("x").inspect()[where] if hold["owner"]["label"] == "task"]
+
+    if is_granted_first:
+        eventually("the task has the lock", lambda: holds("holders"))
+        loop.close()
+    eventually("its hold has ended", lambda: holds("history"))
+    assert not task.done()
+
+
 def test_exception_at_any_point_of_once_leaves_no_run():
     store = leaselock.open("memory:///")
     store.once("first").run(lambda: None)

@@ -1,10 +1,15 @@
-"""A second import of the package, as Temporal's sandbox, reloaders and test runners do it."""
+"""How the package's files import each other, and a second import, as by Temporal's sandbox or a reloader."""
 
+import ast
+import graphlib
+import inspect
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
+import leaselock
 from conftest import PATIENCE
 
 PROGRAM = """
@@ -64,3 +69,23 @@ def test_second_import_changes_nothing(again):
     program = PROGRAM.format(again=AGAIN[again], patience=PATIENCE / 2)
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 0, done.stderr
+
+
+def test_files_import_each_other_without_a_circle():
+    """Imports that only type checkers make count too, because a reader follows them."""
+    imports = {}
+    for file in [*Path(leaselock.__file__).parent.glob("*.py"), *Path(leaselock.__file__).parent.glob("*.pyi")]:
+        statements = [node for node in ast.walk(ast.parse(file.read_text("utf-8"))) if isinstance(node, ast.ImportFrom) and node.level]
+        imports[file.stem] = {node.module or name.name for node in statements for name in node.names}
+    assert "_lock" in imports["_store"]
+    graphlib.TopologicalSorter(imports).prepare()
+
+
+def test_public_methods_are_defined_in_their_classes():
+    """An editor's "go to definition" then leads to the code and its docstring."""
+    for kind in [leaselock.Store, leaselock.Lock, leaselock.Guard, leaselock.Run, leaselock.Once, leaselock.Each]:
+        for name, member in vars(kind).items():
+            if not name.startswith("_"):
+                function = getattr(member, "fget", member)
+                assert function.__qualname__ == f"{kind.__name__}.{name}"
+                assert function.__doc__.splitlines()[0] in inspect.getsource(function)

@@ -182,7 +182,7 @@ def test_cancelled_acquisition_does_not_hide_the_failure_before_it(store, monkey
         in_block(store.lock("x"), KeyError())
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         # This comes after the lock has been acquired, and before the program gets its guard.
-        patch.setattr(leaselock.Lock, "_keep", cancelled)
+        patch.setattr(leaselock.Guard, "_deliver_to", cancelled)
         store.lock("x").acquire()
     assert next_holder_sees(store.lock("x")) == ("failed", "KeyError")
 

@@ -1,6 +1,7 @@
 """Stores and locks in other processes, as joblib, Dask and Ray send them."""
 
 import pickle
+import pickletools
 import threading
 from copy import copy as shallow_copy, deepcopy
 from datetime import timedelta
@@ -45,6 +46,13 @@ def test_stores_and_what_they_make_can_be_pickled(store, tmp_path):
     copy(store.objects()).put_new("data/x", b"1")
     assert store.objects().read("data/x") == b"1"
     assert copy(store.once("o", ttl=7)).run(lambda: 7) == store.once("o").run(lambda: 8) == 7
+
+
+def test_pickles_name_no_private_file_of_a_class(store):
+    """A pickle may wait in a queue of jobs while the package is upgraded."""
+    lock = leaselock.Quorum([store]).lock("x", polling=leaselock.Polling.fast())
+    names = {argument for code, argument, _ in pickletools.genops(pickle.dumps(lock, 0)) if code.name == "GLOBAL"}
+    assert {name for name in names if "leaselock" in name} == {"leaselock._leaselock open", "leaselock Quorum", "leaselock Polling"}
 
 
 def test_guard_refuses_to_be_pickled(store):

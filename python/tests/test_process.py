@@ -320,34 +320,27 @@ def assert_exits_while_stuck(code):
     assert (output.returncode, output.stderr) == (3, "")
 
 
-def daemon_stuck_in(call, before="pass"):
-    """Code for a thread that stays in the first Python function that `call` reaches through native code."""
-    return f"""
-        lock = store.lock("x")
-        guard = store.lock("y").acquire()
-        is_in_native_code = False
+@pytest.mark.parametrize(
+    "call",
+    [
+        "store.lock('x', ttl=Staying())",
+        "store.semaphore('x', Staying())",
+        "store.lock_all(Staying())",
+        "reference = weakref.ref(store.lock('x'), stay)",
+    ],
+)
+def test_daemon_thread_in_an_argument_or_a_finaliser_does_not_crash_the_exit(call):
+    assert_exits_while_stuck(f"""
+        import weakref
 
-        # Python tells a profiler of each call and return, with the prefix "c_" for native functions.
-        def stay_in_first_call_from_native_code(frame, event, function):
-            global is_in_native_code
-            if event.startswith("c_") and type(function.__self__).__module__ == "leaselock":
-                is_in_native_code = event == "c_call"
-            elif event == "call" and is_in_native_code:
-                stay()
+        class Staying:
+            __float__ = __index__ = __len__ = __getitem__ = stay
 
         def work():
-            {before}
-            sys.setprofile(stay_in_first_call_from_native_code)
             {call}
 
         threading.Thread(target=work, daemon=True).start()
-    """
-
-
-# `on_lost` stands for the methods that call Python code, but do not wait.
-@pytest.mark.parametrize("call", ["lock.acquire()", "asyncio.run(lock.acquire_async())", "guard.on_lost(print)"])
-def test_daemon_thread_in_a_native_method_does_not_crash_the_exit(call):
-    assert_exits_while_stuck(daemon_stuck_in(call))
+    """)
 
 
 def test_daemon_threads_at_the_start_of_every_function_do_not_crash_the_exit():
@@ -443,46 +436,6 @@ def test_callback_that_never_returns_does_not_crash_the_exit():
     assert_exits_while_stuck('threading.Thread(target=store.objects().update, args=("x", stay), daemon=True).start()')
 
 
-@pytest.fixture
-def c_library(tmp_path):
-    """An expression that loads a C library, which can make a `longjmp`, and join a thread at the exit."""
-    if sys.platform != "linux":
-        pytest.skip("only on Linux does the package watch how threads end")
-    source = """
-        #include <pthread.h>
-        #include <setjmp.h>
-        #include <stdlib.h>
-
-        void jump(void) { jmp_buf target; if (!setjmp(target)) longjmp(target, 1); }
-
-        static pthread_t worker;
-        static void join(void) { pthread_join(worker, NULL); }
-        void start_and_join_at_exit(void *(*work)(void *)) { pthread_create(&worker, NULL, work, NULL); atexit(join); }
-    """
-    path = str(tmp_path / "library.so")
-    subprocess.run(["cc", "-shared", "-fPIC", "-pthread", "-xc", "-", "-o", path], input=source, text=True, check=True)
-    return f"ctypes.CDLL({path!r})"
-
-
-def test_daemon_thread_does_not_crash_the_exit_after_a_longjmp(c_library):
-    # The first call registers the package's cleanup handler, and the jump makes glibc forget it.
-    assert_exits_while_stuck(daemon_stuck_in("lock.acquire()", before=f"lock.locked(); {c_library}.jump()"))
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="newer versions of Python may let this thread hang")
-def test_thread_that_has_left_native_code_does_not_delay_the_exit(c_library):
-    began = time.monotonic()
-    assert_exits_while_stuck(f"""
-        @ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_void_p)
-        def work(_):
-            store.lock("x").locked()  # This registers the package's cleanup handler.
-            stay()
-
-        {c_library}.start_and_join_at_exit(work)
-    """)
-    assert time.monotonic() - began < 60, "the handler has waited for its PROCESS_EXIT_TIMEOUT"
-
-
 @unix_only
 def test_unresponsive_store_does_not_block_the_exit(tmp_path):
     code = """
@@ -543,6 +496,22 @@ def test_log_messages_reach_python(shared_url):
     output = python(code, shared_url, str(PATIENCE / 2))
     assert "leaselock INFO acquired" in output.stdout, output
     assert "leaselock WARNING broke a lease" in output.stdout, output
+
+
+def test_log_does_not_make_its_thread_the_main_one():
+    # Without -S, the packages that are installed may have imported `threading`.
+    code = f"""
+        import sys, time
+        sys.path[:] = {sys.path!r}
+        import leaselock
+        leaselock.open("memory:///").lock("x").acquire()  # Dropping it logs a warning.
+        while not hasattr(sys.modules.get("logging"), "getLogger"):
+            time.sleep(0.01)
+        import threading
+        print(threading.current_thread() is threading.main_thread())
+    """
+    command = [sys.executable, "-S", "-c", textwrap.dedent(code)]
+    assert subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE).stdout == "True\n"
 
 
 FIRST_PAYMENT = "import leaselock; leaselock.open('memory:///').once('pay/42').run(lambda: {'receipt': [7]})"

@@ -1,8 +1,7 @@
 #!/usr/bin/env python3
 """Generates docs/reference/python.md from the docstrings of the leaselock that Python imports.
 
-The docstrings of the native classes exist only in the built package, and their signatures with types only
-in its stub file. So this takes the former from the objects, and the latter from the sources.
+The package removes its annotations at runtime, so this takes the signatures from the sources.
 """
 
 import argparse
@@ -31,15 +30,23 @@ asyncio, whose name ends in `_async`. The twin takes the same arguments, and doe
 #: The classes that most readers look for. The others follow in alphabetical order.
 FIRST = ["Store", "Lock", "Guard", "Once"]
 
+#: The classes that a program calls itself. It gets the objects of all others from a method.
+CONSTRUCTED = ["FakeStore", "Polling", "PruneProgress", "Quorum"]
+
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
+def statements_in(scope):
+    """The statements of a module or a class, with those that only type checkers read."""
+    for node in scope.body:
+        yield from node.body if isinstance(node, ast.If) else [node]
+
+
 def read_definitions():
-    """Returns the package's classes and functions by name. Those of a Python file win over the stub's."""
-    folder = Path(leaselock.__file__).parent
+    """Returns the package's classes and functions by name."""
     definitions = {}
-    for file in [*folder.glob("*.pyi"), *sorted(folder.rglob("*.py"))]:
-        for node in ast.parse(file.read_text()).body:
+    for file in sorted(Path(leaselock.__file__).parent.glob("*.py")):
+        for node in statements_in(ast.parse(file.read_text())):
             if isinstance(node, (ast.ClassDef, *FUNCTIONS)):
                 definitions[node.name] = node
     return definitions
@@ -89,9 +96,10 @@ def signature(title, function):
         if home:
             parts.append("**options")
         arguments = arguments.replace(unpacked[0], ", ".join(parts))
-    is_constructor = function.name in ("__new__", "__init__")
-    result = f" -> {ast.unparse(function.returns)}" if function.returns and not is_constructor else ""
-    prefix = "async " if isinstance(function, ast.AsyncFunctionDef) else ""
+    result = "" if function.name == "__init__" else f" -> {ast.unparse(function.returns)}"
+    # To its caller, a function that returns a coroutine is the same as an `async def`.
+    result, coroutines = re.subn(r"Coroutine\[Any, Any, (.*)\]$", r"\1", result)
+    prefix = "async " if coroutines or isinstance(function, ast.AsyncFunctionDef) else ""
     options = f", with the options of {link_to(home)}" if home else ""
     return f"`{prefix}{name}({arguments}){result}`{options}"
 
@@ -105,13 +113,6 @@ def prose(thing):
     return "\n\n".join(paragraphs)
 
 
-def with_defaults_of(earlier, overload):
-    """Of several overloads, the last has the most general types, but only an earlier one may have all defaults."""
-    if earlier and len(earlier.args.defaults) > len(overload.args.defaults):
-        overload.args.defaults = earlier.args.defaults
-    return overload
-
-
 def members_of(definition):
     """The public methods and properties of a class, with those of bases that have no section of their own."""
     members = {}
@@ -120,7 +121,7 @@ def members_of(definition):
             members.update(members_of(base))
     for node in definition.body:
         if isinstance(node, FUNCTIONS) and not node.name.startswith("_"):
-            members[node.name] = with_defaults_of(members.get(node.name), node)
+            members[node.name] = node
     return members
 
 
@@ -156,7 +157,7 @@ def class_sections(kind):
     name, definition = kind.__name__, DEFINITIONS[kind.__name__]
     yield f"## {name}\n\n{prose(kind)}"
     for node in definition.body:
-        if isinstance(node, FUNCTIONS) and node.name in ("__new__", "__init__"):
+        if isinstance(node, FUNCTIONS) and node.name == "__init__" and name in CONSTRUCTED:
             yield signature(name, node)
     for base in bases_of(definition):
         if base.name in leaselock.__all__:

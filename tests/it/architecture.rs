@@ -108,38 +108,18 @@ fn each_layer_imports_only_lower_layers() {
 
 #[test]
 fn each_layer_of_the_python_binding_imports_only_lower_layers() {
-    let layers = ["classes", "state", "calls", "convert", "interpreter"];
+    let layers = "handles names calls forks failure values imports with_statement";
+    let layers: Vec<_> = layers.split(' ').collect();
     assert_eq!(Imports::read(&root().join("python/src")).upward(&layers), [""; 0]);
 }
 
-/// Rust reaches Python by names in strings, which neither the compiler nor the test above sees.
+/// An exiting interpreter crashes if it ends a thread whose Python code was called from Rust.
 #[test]
-fn only_one_file_of_the_python_binding_names_the_python_files() {
-    let imports = [r#"import("leaselock"#, r#"py, "leaselock"#, r#"py(), "leaselock"#];
-    let mut names = imports.map(str::to_owned).to_vec();
-    for (path, text) in files("python/leaselock", &[".py"]) {
-        let module = path.file_stem().expect("has a name").to_string_lossy();
-        names.push(format!(r#""leaselock.{module}""#));
-
-        // A native base class could also call a private method of its subclass, without an import.
-        let functions = text.split("def ").skip(1).map(word);
-        let private = functions.filter(|name| name.starts_with('_') && !name.ends_with("__"));
-        names.extend(private.map(|name| format!(r#""{name}""#)));
-    }
-
-    let names: Vec<_> = names.iter().map(String::as_str).collect();
-    assert_eq!(offenders("python/src", &names, &["interpreter/callbacks.rs"]), [""; 0]);
-    assert_ne!(offenders("python/src", &names, &[]), [""; 0], "the search finds the callbacks");
-}
-
-/// Our own `import` keeps a thread that calls into the module from crashing the interpreter's exit.
-#[test]
-fn python_binding_imports_modules_in_one_place() {
-    let direct = [".import(", "PyModule::import("];
-    // `caller.rs` imports only `sys._getframe`, which runs no Python code.
-    let allowed = ["interpreter/imports.rs", "interpreter/caller.rs"];
-    assert_eq!(offenders("python/src", &direct, &allowed), [""; 0]);
-    assert_ne!(offenders("python/src", &direct, &[]), [""; 0], "the search finds the imports");
+fn python_binding_calls_no_python_code() {
+    let calls =
+        ["attach(", ".call", ".import(", ".getattr(", ".try_iter(", ".eval(", "_CallMethod("];
+    assert_eq!(offenders("python/src", &calls, &["with_statement.rs"]), [""; 0]);
+    assert_ne!(offenders("python/src", &calls, &[]), [""; 0], "the search finds the exception");
 }
 
 /// The crate's root says what each layer is for. For the model, `locks/mod.rs` does.

@@ -2,7 +2,7 @@
 
 use super::Mutant;
 use crate::check::Check::Python;
-use crate::edit::{replace, skip};
+use crate::edit::replace;
 
 pub(super) const MUTANTS: &[Mutant] = &[
     // Undoes 2c5c9cfe.
@@ -15,7 +15,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "python/leaselock/_asyncio.py",
-            "lost.result() is None and getattr(self, \"_is_given_up\", False)",
+            "lost.result() is None and may_outlive_release and leased._lease.is_given_up",
             "lost.result() in (None, 'the store was shut down')",
         )],
     },
@@ -30,15 +30,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "not entered",
         )],
     },
-    // Undoes eaf17fdc.
     Mutant {
-        name: "exit-zero-is-release",
-        mistake: "work that sys.exit(0) has cut short is recorded as ended in good order",
+        name: "exit-zero-is-failure",
+        mistake: "work that sys.exit(0) has cut short is recorded as failed",
         caught_by: Python("test_outcomes.py", "test_request_to_stop_is_no_failure"),
         edits: &[replace(
-            "python/src/convert/marks.rs",
-            "0 => «Self::Interrupted(name)»",
-            "return None",
+            "python/leaselock/_marks.py",
+            "exception.code is None or exception.code == 0",
+            "False",
         )],
     },
     // Undoes e00a6581.
@@ -49,7 +48,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "test_cancel.py",
             "test_exception_during_an_acquisition_does_not_hide_the_failure_before_it",
         ),
-        edits: &[skip("python/src/state/any_guard.rs", "«guard.release_unused()»;")],
+        edits: &[replace(
+            "python/src/handles/guard.rs",
+            "drop(guard.release_unused())",
+            "drop(guard.release_shared())",
+        )],
     },
     // Undoes db7b8a10.
     Mutant {
@@ -59,7 +62,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "test_cancel.py",
             "test_task_that_is_cancelled_after_its_grant_has_made_no_attempt",
         ),
-        edits: &[replace("python/src/classes/run.rs", "drop(run.release_unused())", "drop(run)")],
+        edits: &[replace("python/src/handles/run.rs", "drop(run.release_unused())", "drop(run)")],
     },
     // Undoes ca3eda88.
     Mutant {
@@ -67,9 +70,57 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a copy of a store in memory has locks of its own, which exclude nobody",
         caught_by: Python("test_pickle.py", "test_store_in_memory_is_not_copied"),
         edits: &[replace(
-            "python/src/classes/store.rs",
-            "url.to_ascii_lowercase().starts_with(\"memory:\")",
-            "false",
+            "python/leaselock/_store.py",
+            "url.lower().startswith(\"memory:\")",
+            "False",
         )],
+    },
+    Mutant {
+        name: "interrupted-exit-keeps-lock",
+        mistake: "a Ctrl-C at the start of __exit__ leaves the lock held",
+        caught_by: Python(
+            "test_signals.py",
+            "test_signal_during_the_last_operation_of_a_block_leaves_no_lock",
+        ),
+        edits: &[replace(
+            "python/leaselock/_guard.py",
+            "self._handle.release(True).cancel()",
+            "None",
+        )],
+    },
+    Mutant {
+        name: "interrupted-exit-ends-two-blocks",
+        mistake: "a Ctrl-C in __exit__ also releases the permit of the block around it",
+        caught_by: Python("test_cancel.py", "test_exception_in_a_release_ends_no_other_hold"),
+        edits: &[replace(
+            "python/leaselock/_lock.py",
+            "self._guards.take_guard_of_block(«notes»)._exit_cut_short",
+            "[]",
+        )],
+    },
+    Mutant {
+        name: "interrupted-claim-keeps-key",
+        mistake: "the traceback of a Ctrl-C keeps a key that was granted just before it",
+        caught_by: Python("test_cancel.py", "test_exception_at_any_point_of_once_leaves_no_run"),
+        edits: &[replace(
+            "python/src/handles/run.rs",
+            "move || «shared.discard()»",
+            "drop(shared)",
+        )],
+    },
+    Mutant {
+        name: "interrupted-reader-loses-item",
+        mistake: "a listing skips the item whose reader was cancelled",
+        caught_by: Python(
+            "test_cancel.py",
+            "test_exception_at_any_point_of_a_listing_loses_no_item",
+        ),
+        edits: &[replace("python/src/handles/items.rs", "drop(return_to.send(item))", "()")],
+    },
+    Mutant {
+        name: "closed-loop-keeps-lock",
+        mistake: "a task whose event loop was closed keeps the lock that it was granted",
+        caught_by: Python("test_cancel.py", "test_grant_for_a_closed_loop_is_released"),
+        edits: &[replace("python/leaselock/_calls.py", "lambda _: «call.cancel()»", "None")],
     },
 ];

@@ -1,0 +1,258 @@
+"""The keyword arguments of locks, keys and batches, such as `ttl=30`.
+
+Every kind of lock takes the same ones, and the library refuses those that do not apply to it. An option
+that is absent or None keeps its default, so the defaults and the valid ranges exist only in the library.
+`Store.lock`, `Store.once` and `Store.each` have the docstrings.
+"""
+
+from __future__ import annotations
+
+import operator
+import os
+import sys
+
+from . import _leaselock, _threads
+from ._arguments import MAX_COUNT, is_bool, pickled_call, to_bool, to_count, to_json, to_seconds, to_text, to_timeout, wrong_type
+from ._calls import from_json
+from ._greenlets import get_if_imported
+from ._help import public
+from ._reload import keep_first_namespace
+from .errors import InvalidOptions
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Awaitable, Callable, Mapping, Optional, TypedDict, Union
+
+    from ._types import Seconds
+
+    class LeaseOptions(TypedDict, total=False):
+        ttl: Optional[Seconds]
+        renew_every: Optional[Seconds]
+        auto_renew: bool
+        max_hold: Optional[Seconds]
+        owner: Optional[str]
+        note: Optional[str]
+        payload: Any
+        fair: bool
+        store_clock: bool
+        local_handoff: bool
+        polling: Optional[Polling]
+        dead_if: Optional[Callable[[dict[str, Any]], Union[bool, Awaitable[bool]]]]
+
+    class LockOptions(LeaseOptions, total=False):
+        timeout: Optional[Seconds]
+
+    class OnceOptions(LockOptions, total=False):
+        retention: Optional[Seconds]
+        max_attempts: Optional[int]
+        retry_after: Optional[Seconds]
+        record_timeout: Optional[Seconds]
+        fingerprint: Any
+        trust_key: bool
+        keep_output: bool
+        encode: Optional[Callable[[Any], Any]]
+        decode: Optional[Callable[[Any], Any]]
+
+    class EachOptions(LeaseOptions, total=False):
+        max_attempts: Optional[int]
+        max_failures: Optional[int]
+        retry_after: Optional[Seconds]
+        retention: Optional[Seconds]
+        record_timeout: Optional[Seconds]
+        trust_key: bool
+        keep_output: bool
+
+
+#: How long a coroutine of the option `dead_if` may run, in seconds.
+DEAD_IF_TIMEOUT = 30
+
+
+@public
+class Polling:
+    """How often a process that waits for a busy lock polls it, which means
+    reading it from the store. Pass this as the option `polling` of a lock.
+
+    - shortest, longest: the limits of the pause between two polls, by
+      default 0.005 and 5 seconds. The pauses are short when a wait begins,
+      and get longer while the lock stays busy.
+
+    The first waiter in a lock's queue polls at least twice a second, unless
+    `shortest` forbids that or `longest` is above 5 seconds. Every waiter in
+    the queue polls at least three times per TTL, and every 20 seconds.
+    """
+
+    __slots__ = ("__weakref__", "_bounds")
+
+    def __init__(self, *, shortest: Optional[Seconds] = None, longest: Optional[Seconds] = None) -> None:
+        usual_shortest, usual_longest = _leaselock.polling_bounds(False)
+        self._bounds = (
+            usual_shortest if shortest is None else round(to_seconds(shortest), 6),
+            usual_longest if longest is None else round(to_seconds(longest), 6),
+        )
+
+    @classmethod
+    def fast(cls) -> Polling:
+        """For locks that are held for milliseconds. A waiter notices a release
+        within about 3 ms, at the cost of about 200 reads a second.
+        """
+        shortest, longest = _leaselock.polling_bounds(True)
+        return cls(shortest=shortest, longest=longest)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        shortest, longest = self._bounds
+        return pickled_call(Polling, named={"shortest": shortest, "longest": longest})
+
+    def __repr__(self) -> str:
+        shortest, longest = [f"{seconds:f}".rstrip("0").rstrip(".") for seconds in self._bounds]
+        return f"leaselock.Polling(shortest={shortest}, longest={longest})"
+
+
+def _to_bounds(polling: object) -> tuple[float, float]:
+    if not isinstance(polling, Polling):
+        raise wrong_type(polling, "Polling")
+    return polling._bounds
+
+
+def _to_function(value: object) -> object:
+    if not callable(value):
+        raise TypeError("expected a function")
+    return value
+
+
+def _to_limit(name: str, value: Any) -> int:
+    """A number of attempts."""
+    # A bool is a number to Python, so `max_attempts=True` would silently mean one.
+    if isinstance(value, bool):
+        raise TypeError(f"{name} is a number, not a bool")
+    limit = int(operator.index(value))
+    if not 1 <= limit <= MAX_COUNT:
+        raise InvalidOptions(f"{name} must be 1 to {MAX_COUNT}, or None, not {limit}")
+    return limit
+
+
+#: The options of every kind of lock, each with the function that checks and converts its value.
+COMMON_OPTIONS: dict[str, Callable[[Any], object]] = {
+    "ttl": to_seconds,
+    "renew_every": to_seconds,
+    "auto_renew": to_bool,
+    "max_hold": to_seconds,
+    "owner": to_text,
+    "note": to_text,
+    "payload": to_json,
+    "fair": to_bool,
+    "store_clock": to_bool,
+    "local_handoff": to_bool,
+    "polling": _to_bounds,
+    "dead_if": _to_function,
+}
+ATTEMPT_OPTIONS: dict[str, Callable[[Any], object]] = {
+    "retention": to_seconds,
+    "max_attempts": lambda value: _to_limit("max_attempts", value),
+    "retry_after": to_seconds,
+    "trust_key": to_bool,
+    "record_timeout": to_seconds,
+    "keep_output": to_bool,
+}
+LOCK_OPTIONS = {**COMMON_OPTIONS, "timeout": to_timeout}
+SEMAPHORE_OPTIONS = {**LOCK_OPTIONS, "permits": to_count}
+ONCE_OPTIONS = {**LOCK_OPTIONS, "fingerprint": lambda value: value, "encode": _to_function, "decode": _to_function, **ATTEMPT_OPTIONS}
+EACH_OPTIONS = {**COMMON_OPTIONS, "max_failures": lambda value: _to_limit("max_failures", value), **ATTEMPT_OPTIONS}
+
+#: The options that our Python code uses. All others are attributes of `OptionsHandle` in `src/handles/options.rs`.
+PYTHON_OPTIONS = {"timeout", "dead_if", "fingerprint", "encode", "decode", "trust_key", "keep_output"}
+
+#: The default of the option `owner`, once it is known.
+DEFAULT_OWNER: list[str] = []
+
+
+class Options:
+    """Keyword arguments that have been checked. They are used much later, when the program could not be told."""
+
+    def __init__(self, given: Mapping[str, Any], accepted: Mapping[str, Callable[[Any], object]]) -> None:
+        #: The arguments as they were given, for pickles.
+        self.given = dict(given)
+        self._converted: dict[str, Any] = {}
+        self._handle = _leaselock.OptionsHandle()
+
+        for name, value in given.items():
+            # Python does not check the names in `**options`, so a misspelt one would be ignored.
+            if name not in accepted:
+                raise TypeError(f"unknown option {_leaselock.quoted(name)}: expected one of {', '.join(accepted)}")
+            if value is None:
+                continue
+            try:
+                self._converted[name] = accepted[name](value)
+                if name not in PYTHON_OPTIONS:
+                    setattr(self._handle, name, self._converted[name])
+            except Exception as error:
+                if sys.version_info >= (3, 11):
+                    error.add_note(f'while processing "{name}"')
+                raise
+
+    def get(self, name: str) -> Any:
+        """The converted value of an option, or None."""
+        return self._converted.get(name)
+
+    def for_core(self) -> tuple[_leaselock.OptionsHandle, int | None]:
+        """The options for one call, and the number of the listener that answers for `dead_if`.
+
+        Call this on the thread that acquires, because a `dead_if` that is a coroutine function will run in
+        the event loop that is running now. It may use connections that belong to that loop.
+        """
+        if "owner" not in self._converted:
+            self._handle.owner = _default_owner()
+        dead_if = self._converted.get("dead_if")
+        if dead_if is None:
+            return self._handle, None
+
+        get_loop = get_if_imported("asyncio", "_get_running_loop")
+        loop = get_loop and get_loop()
+        return self._handle, _threads.add_answerer(lambda question: _answer_whether_dead(question, dead_if, loop))
+
+
+def _answer_whether_dead(question: _leaselock.Question, dead_if: Callable[[Any], Any], loop: Any) -> None:
+    """Ask `dead_if`. "Dead" ends the holder's lease at once, so a wrong "dead" gives the lock two holders.
+
+    Only True therefore counts. Any other value, or an exception, means "alive".
+    """
+
+    def ask() -> None:
+        answer = dead_if(from_json(question.subject))
+        if hasattr(answer, "__await__"):
+            import asyncio
+
+            limited = asyncio.wait_for(answer, DEAD_IF_TIMEOUT)
+            # The second limit is for a loop that is blocked, and so never starts the first.
+            answer = asyncio.run_coroutine_threadsafe(limited, loop).result(2 * DEAD_IF_TIMEOUT) if loop else asyncio.run(limited)
+        if is_bool(answer) and answer:
+            question.reply(True, "true")
+
+    _threads.call_unraisably(ask)
+    question.reply(True, "false")  # Only the first reply counts.
+
+
+def _default_owner() -> str:
+    """The user and the program, such as `ana:report.py`, by which an operator knows a holder.
+
+    The arguments stay out of the store, because they may contain secrets.
+    """
+    if not DEFAULT_OWNER:
+        users = [os.environ[name] for name in ("USER", "LOGNAME", "USERNAME") if os.environ.get(name)]
+        owner = ":".join([*users[:1], _name_of_program()])
+        DEFAULT_OWNER.append(owner.encode(errors="replace")[: _leaselock.MAX_OWNER_BYTES].decode(errors="ignore"))
+    return DEFAULT_OWNER[0]
+
+
+def _name_of_program() -> str:
+    # An embedded interpreter may have no `argv`, and a program may have put anything there.
+    arguments = getattr(sys, "argv", None)
+    first = arguments[0] if isinstance(arguments, (list, tuple)) and arguments else ""
+    folder, name = os.path.split(os.path.normpath(first if isinstance(first, (str, os.PathLike)) else ""))
+    # `python -m package` runs this file of the package's folder.
+    if name == "__main__.py":
+        name = os.path.basename(folder)
+    # Without a file, it is empty or an option such as `-c`.
+    return "python" if name in ("", ".", "..") or name.startswith("-") else name
+
+
+keep_first_namespace(globals())

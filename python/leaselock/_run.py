@@ -1,0 +1,306 @@
+"""The class `Run`: one attempt at work that runs once.
+
+A run holds the lease of its key, and ends in one of three ways. `finish` records a success, after which the work
+never runs again. `fail` and `abandon` only release the lease, and so does dropping the run. Work that has
+returned has had its effects, such as a payment. So once `finish` is called, neither a result that cannot be
+stored nor a cancellation may keep the success out of the record.
+"""
+
+from __future__ import annotations
+
+from . import _exit, _held
+from ._arguments import to_text
+from ._caller import Place
+from ._calls import exception_for, from_json, outcome_of, outcome_of_async, wait, wait_async
+from ._help import public
+from ._leased import Leased
+from ._leaselock import quoted
+from ._marks import describe, mark_for, message_of
+from ._reload import keep_first_namespace
+from ._results import encode_result, is_about_result, warn_of_mistake
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from datetime import datetime
+    from typing import Any, Coroutine, Optional
+
+    from ._base_store import BaseStore
+    from ._lease_options import Options
+    from ._leaselock import Call, Failure, RunHandle
+    from ._objects import Fence, Objects
+
+
+@public
+class Period:
+    """The time from one firing of a schedule to the next. You get it from
+    `Run.period`. As text, it is its start in RFC 3339.
+    """
+
+    __slots__ = ("_end", "_start")
+
+    def __init__(self, start: str, end: str) -> None:
+        self._start = start
+        self._end = end
+
+    @property
+    def start(self) -> datetime:
+        """The firing time with which the period begins, as a `datetime` with the
+        offset that the schedule's zone has then.
+        """
+        from datetime import datetime
+
+        return datetime.fromisoformat(self._start)
+
+    @property
+    def end(self) -> datetime:
+        """The next firing time, which is no longer part of the period."""
+        from datetime import datetime
+
+        return datetime.fromisoformat(self._end)
+
+    def __str__(self) -> str:
+        return self._start
+
+    def __repr__(self) -> str:
+        return f"<leaselock.Period {self._start} to {self._end}>"
+
+
+@public
+class Run(Leased):
+    """One attempt at a piece of work that should run only once. You get a
+    `Run` from `Once.start`. Do the work, and then call `finish` or `fail`.
+    If you discard the `Run` instead, the next caller runs the work again.
+    """
+
+    __slots__ = ("_handle", "_options", "_output")
+
+    def __init__(self, handle: RunHandle, store: BaseStore, options: Options) -> None:
+        super().__init__(handle.lease, store, [handle.key])
+        self._handle = handle
+        self._options = options
+        #: With `keep_output`, the message of the exception that has ended the work.
+        self._output: str | None = None
+
+    @property
+    def period(self) -> Optional[Period]:
+        """The `Period` for which the work runs, if it comes from `Store.once_per`.
+        Otherwise None.
+        """
+        return None
+
+    @property
+    def missed_periods(self) -> int:
+        """How many periods in a row have had no success just before this one.
+        It is 0 without a schedule.
+        """
+        return self._handle.missed_periods
+
+    @property
+    def key(self) -> str:
+        """The key of the work, which is the same in every attempt. Pass it as the
+        idempotency key to a service that recognises repeated requests, such as
+        a payment provider.
+        """
+        return self._handle.key
+
+    @property
+    def name(self) -> str:
+        """The same as `key`, so that code that expects a `Guard` also works with a
+        run.
+        """
+        return self._handle.key
+
+    @property
+    def token(self) -> int:
+        """The fencing token of the run: a number that is larger for each new
+        attempt at this key. Use it as you would use `Guard.token`.
+        """
+        return self._handle.token
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt: 1, plus the attempts that have gone wrong
+        since the key's last success or `Once.forget`.
+        """
+        return self._handle.attempt
+
+    @property
+    def previous(self) -> Optional[dict[str, Any]]:
+        """How the run before this one has ended, as `Guard.previous` tells it.
+        None for the first run.
+        """
+        previous: Optional[dict[str, Any]] = from_json(self._handle.previous)
+        return previous
+
+    def fence(
+        self,
+        objects: Optional[Objects] = None,
+        *,
+        headers: Optional[dict[str, str]] = None,
+        metadata: Optional[dict[str, str]] = None,
+    ) -> Fence:
+        """Returns a `Fence`, through which you write objects so that an earlier
+        attempt cannot overwrite them. It has the parameters of `Guard.fence`.
+        """
+        from ._objects import Fence, destination_of_fence
+
+        self.check()
+        return Fence(self._handle.fence(destination_of_fence(self._store, objects, headers, metadata)))
+
+    def finish(self, result: Any) -> None:
+        """Records that the work is done, and stores `result` for later callers.
+
+        Raises:
+        - `ResultMissing`: the success was recorded, but `result` could not be
+          stored with it. A `ScheduledRun` does not raise this.
+        - `Lost`: this run lost its lease, and another run has taken its place.
+        - `Unconfirmed`: the store has not confirmed the success within
+          `record_timeout`. Call `Once.start` again to record it.
+
+        Each of these exceptions has the value that you passed in its attribute
+        `result`.
+        """
+        encoding_error = self._record(result)
+        self._conclude(outcome_of(self._handle.recorded()), result, encoding_error)
+
+    def finish_async(self, result: Any) -> Coroutine[Any, Any, None]:
+        """`finish` as a coroutine."""
+        # This does not wait for the `await`, before which the task could be cancelled.
+        encoding_error = self._record(result)
+
+        async def finish() -> None:
+            self._conclude(await outcome_of_async(self._handle.recorded()), result, encoding_error)
+
+        return finish()
+
+    def fail(self, reason: str) -> None:
+        """Ends the run as failed, so that the work can run again at once. The
+        key's history shows `reason`. If the run has already ended, this does
+        nothing.
+        """
+        wait(self._end(to_text(reason)))
+
+    def fail_async(self, reason: str) -> Coroutine[Any, Any, None]:
+        """`fail` as a coroutine."""
+        return wait_async(self._end(to_text(reason)))
+
+    def abandon(self) -> None:
+        """Ends the run without recording a success or a failure. The work can run
+        again at once. If the run has already ended, this does nothing.
+        """
+        wait(self._end(None))
+
+    def abandon_async(self) -> Coroutine[Any, Any, None]:
+        """`abandon` as a coroutine."""
+        return wait_async(self._end(None))
+
+    def __repr__(self) -> str:
+        return f"<leaselock.Run {quoted(self.key)} token {self.token}>"
+
+    def _record(self, result: Any) -> BaseException | None:
+        """Begin to record the success.
+
+        An exception of the encoding is only returned, even Ctrl-C. The work is done, so we record the success
+        all the same, with the reason why its result is missing.
+        """
+        if self._lease.is_given_up:
+            raise exception_for(self._lease.not_held())
+        if not self._store._is_fake:
+            _exit.RECORDINGS[self._handle] = None
+        try:
+            if self._handle.finish(True, encode_result(result, self._options)):
+                return None
+        except BaseException as error:
+            self._handle.finish(False, f"{describe(error)} (encode= and decode= store other types)")
+            return error
+        raise exception_for(self._lease.not_held())  # Another thread has ended the run meanwhile.
+
+    def _conclude(self, failure: Failure | None, result: Any, encoding_error: BaseException | None) -> None:
+        """Tell the caller what has come of `_record`."""
+        _exit.RECORDINGS.pop(self._handle, None)
+        _exit.sweep_recordings()
+
+        # `KeyboardInterrupt` and `SystemExit` only had to wait until the success was recorded. Wrapped in one
+        # of our exceptions, they would no longer stop the program. And if the result has been stored, the
+        # exception came after the encoding, and is a cancellation too.
+        if encoding_error is not None and (failure is None or not isinstance(encoding_error, Exception)):
+            raise encoding_error
+        if failure is None:
+            return
+
+        is_result_missing = failure.kind == "result_missing"
+        # A scheduled job succeeds without its result.
+        if is_result_missing and self.period is not None:
+            if encoding_error is None:
+                return
+            if is_about_result(encoding_error, self._options):
+                warn_of_mistake(self.key, result, encoding_error, self._options)
+                return
+
+        # The exception carries the result, which may be the only copy of something like a receipt.
+        exception = exception_for(failure)
+        exception.result, exception.has_result = result, True
+        # Other errors, such as `Lost`, have nothing to do with the encoding.
+        if is_result_missing and encoding_error is not None:
+            raise exception from encoding_error
+        raise exception
+
+    def _end(self, failure: str | None, quietly: bool = False) -> Call[None]:
+        """Begin to release the lease without a success."""
+        call = self._handle.end(failure, self._output, quietly)
+        call.wait(0.0)
+        return call
+
+    def _enter_block(self) -> None:
+        # The package's own blocks begin before the work, and are in `ENCLOSING_RUNS`.
+        if self._handle.has_begun:
+            _held.add(self, Place(), is_in_block=True)
+
+    def _note_exception(self, exception: object) -> None:
+        if exception is None:
+            return
+        self._handle.mark(*mark_for(exception))
+        # Without a message there is nothing to keep, since the history names the class.
+        if self._options.get("keep_output") and self._output is None and (message := message_of(exception)):
+            self._output = f"{type(exception).__name__}: {message}"
+
+    def _exit_block(self, raised: bool) -> Call[None]:
+        # The run ends first, because the program may turn the warning into an exception.
+        is_unfinished = not self._lease.is_given_up
+        call = self._end(None, quietly=raised)
+        if self._is_in_block:
+            _held.remove(self)
+        if is_unfinished and not raised:
+            import warnings
+
+            message = (
+                f"the block has not recorded a success of {quoted(self.key)}, so the work will run again: "
+                "call finish(result) in it, or abandon() if that is what you want"
+            )
+            warnings.warn(message, RuntimeWarning, stacklevel=3)
+        return call
+
+    def _abandon(self) -> None:
+        self._exit_block(raised=True)
+
+
+@public
+class ScheduledRun(Run):
+    """The `Run` that the work of `Store.once_per` gets. Declare your `guard`
+    with this type, so that type checkers know that it has a period.
+    """
+
+    __slots__ = ()
+
+    @property
+    def period(self) -> Period:
+        """The `Period` for which the work runs."""
+        assert self._handle.period is not None
+        return Period(*self._handle.period)
+
+
+def new_run(handle: RunHandle, store: BaseStore, options: Options) -> Run:
+    return (Run if handle.period is None else ScheduledRun)(handle, store, options)
+
+
+keep_first_namespace(globals())

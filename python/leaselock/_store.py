@@ -1,0 +1,545 @@
+"""The classes `Store` and `Quorum`, which make all other objects.
+
+Most methods only check their options, and send no request. `leaselock.open` is in `__init__.py`.
+
+A method imports the module of its tool when it is called. Importing all of them would add half to the time
+of a cold start, and most programs use one or two.
+"""
+
+from __future__ import annotations
+
+from . import _leaselock
+from ._arguments import pickled_call, to_count, to_list, to_name, to_optional_seconds, to_text, wrong_type
+from ._base_store import BaseStore
+from ._calls import checked, from_json, wait, wait_async
+from ._help import public
+from ._lease_options import LOCK_OPTIONS, SEMAPHORE_OPTIONS, Options
+from ._reload import keep_first_namespace
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import builtins
+    from datetime import timedelta, tzinfo
+    from typing import Any, Callable, Coroutine, Literal, Optional, Sequence, Union
+
+    from typing_extensions import Unpack
+
+    from ._each import Each
+    from ._election import Election
+    from ._items import Items
+    from ._lease_options import EachOptions, LockOptions, OnceOptions
+    from ._leaselock import Call, Failure, ItemsHandle
+    from ._lock import Lock
+    from ._objects import Objects
+    from ._once import Once
+    from ._overview import Overview
+    from ._types import PruneReport, Seconds
+
+
+@public
+class Store(BaseStore):
+    """A store of locks: a prefix in a bucket, or a directory. It works in
+    threads, in asyncio and in forked children.
+    """
+
+    __slots__ = ()
+
+    @property
+    def url(self) -> str:
+        """The URL, without credentials and options."""
+        return self._handle().url
+
+    def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
+        """The lock `name`, such as "payments/42". This sends no request: use the
+        result in a `with` block, or call its `acquire`. Times are seconds or
+        timedeltas.
+
+        Every other kind of lock takes the same options. If one of them cannot
+        work there, such as `payload` for a reader, the acquisition raises
+        `InvalidOptions` and says why.
+
+        - ttl: the lease's time to live, which is how long it lasts without a
+          renewal: 1 to 86,400 s, and 30 s by default. If the holder crashes,
+          others must wait about this long.
+        - timeout: how long to wait for a busy lock before `Timeout` is raised.
+          None or -1 waits forever.
+        - renew_every: how often the lease is renewed; by default a third of
+          `ttl`.
+        - auto_renew: renew in the background. With False, you must call
+          `Guard.renew` in time yourself.
+        - owner, note: who holds the lock and why, for people who look at it.
+          The default owner is your user name and that of the program.
+        - dead_if: a function or coroutine function that is called while you
+          wait, to ask whether the lock's holder is dead. Its argument describes
+          the holder, like a dict in `Lock.inspect()["holders"]`. If it returns
+          True, that holder's lease ends at once.
+        - max_hold: the longest time for which you can hold the lock. After that
+          time you lose the lease, so a job that hangs does not block others
+          forever.
+        - payload: a JSON value that others can read with `Lock.inspect`.
+        - fair: join the lock's queue as soon as another process is in your way,
+          so that waiters get the lock in the order of their arrival. Otherwise
+          you first only poll, and join the queue when you notice other waiters
+          or have waited for half of the `ttl`.
+        - local_handoff: if another thread or task of this process is waiting, a
+          release passes the lock straight to it, without a request to the
+          store.
+        - polling: a `Polling`, which says how often a waiter looks at the lock.
+        - store_clock: how a waiter decides that the holder's lease has expired.
+          With True, the default, the waiter takes the lock at once if both the
+          store's clock and its own host's clock say so. With False, the waiter
+          trusts neither clock, and first watches the lock for a whole `ttl` to
+          see that nobody renews the lease.
+        """
+        return _new_lock(self.lock, "lock", [self], [to_name(name)], Options(options, LOCK_OPTIONS))
+
+    # This spells the options out for `help()`. A test compares it with those that are accepted.
+    lock.__text_signature__ = (  # type: ignore[attr-defined]
+        "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, note=None, max_hold=None, payload=None, "
+        "fair=False, auto_renew=True, store_clock=True, local_handoff=True, polling=None, dead_if=None)"
+    )
+
+    def read_lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
+        """The read-write lock `name`, to be held as a reader. Many readers can
+        hold it at the same time, but not while a writer (`write_lock`) holds
+        it. `Store.lock` explains the options.
+        """
+        return _new_lock(self.read_lock, "read_lock", [self], [to_name(name)], Options(options, LOCK_OPTIONS))
+
+    def write_lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
+        """The read-write lock `name`, to be held as the writer. While you hold it,
+        no other writer and no reader (`read_lock`) can get it. `Store.lock`
+        explains the options.
+        """
+        return _new_lock(self.write_lock, "write_lock", [self], [to_name(name)], Options(options, LOCK_OPTIONS))
+
+    def semaphore(self, name: str, limit: int, *, permits: int = 1, **options: Unpack[LockOptions]) -> Lock:
+        """A lock that several processes can hold at a time. It has `limit` permits
+        in all, and the argument `permits` says how many of them you take. For
+        example, with a limit of 4 and one permit each, at most four jobs run
+        together. All processes that use this name must pass the same limit,
+        or one that it had before a `Lock.resize`.
+        `Store.lock` explains the other options.
+        """
+        parsed = Options({"permits": permits, **options}, SEMAPHORE_OPTIONS)
+        return _new_lock(self.semaphore, "semaphore", [self], [to_name(name)], parsed, to_count(limit))
+
+    def lock_all(self, names: Sequence[str], **options: Unpack[LockOptions]) -> Lock:
+        """One `Lock` that stands for all of `names`: you get all of them or none.
+        leaselock waits for them in a fixed order, so two callers cannot
+        deadlock, even if they list the names in different orders.
+        """
+        texts = [to_text(name) for name in to_list(names)]
+        return _new_lock(self.lock_all, "lock_all", [self], texts, Options(options, LOCK_OPTIONS))
+
+    def election(self, name: str, **options: Unpack[LockOptions]) -> Election:
+        """The `Election` called `name`, which chooses one leader among the
+        processes that take part. `Store.lock` explains the options.
+        """
+        from ._election import Election
+        from ._lock_spec import LockSpec
+
+        return Election(LockSpec("election", [self], [to_name(name)], Options(options, LOCK_OPTIONS)), self.election)
+
+    def once(self, key: str, **options: Unpack[OnceOptions]) -> Once:
+        """Returns a `Once`, which runs some work only once for `key`, even if many
+        processes on many hosts try to run it. The key is a name that you give
+        to that piece of work. For example, `store.once("pay/42").run(pay)`
+        calls `pay` unless it has already succeeded under that key.
+
+        You can also use it as a decorator. With `@store.once("pay/{order}")`, a
+        call with `order=42` has the key "pay/42".
+
+        Commit inside the work, as `Once.run` explains.
+
+        - fingerprint: a value that describes the request, such as the amount of
+          a payment. If the key has already succeeded with a different
+          fingerprint, the call raises `FingerprintMismatch`. You can also pass
+          a function that computes the value from the work's arguments. Values
+          that are equal as JSON match, also between languages.
+        - encode, decode: two functions for results that JSON cannot hold.
+          `encode` turns the result into a JSON value, and `decode` turns that
+          back into a value of the result's class.
+        - trust_key: accept a key with a word such as "None", "null" or
+          "undefined". By default it raises `InvalidName`, because it was
+          probably made from a missing value, so that unrelated calls share it.
+        - retention: for how many seconds after a success the work counts as
+          done. After that time, the next caller runs the work again. With None,
+          the default, the work counts as done forever. An expired result stays
+          in the store until `Store.prune` deletes it.
+        - max_attempts: after this many attempts have failed, crashed or been
+          stopped, a call raises `GaveUp` instead of running the work, until
+          `Once.forget`. With None, the default, there is no limit. Only the
+          count is stored, so a higher limit lets the work run again.
+        - retry_after: the least seconds between the end of a failed attempt and
+          the next one. Until then a call waits, or raises `Timeout`.
+        - record_timeout: if the store fails when the work has returned, its
+          success is tried again for one `ttl` and this many seconds more.
+          The default is 300.
+        - keep_output: if the work raises an exception, store its message, which
+          `leaselock show` then prints on any host. By default only its class is
+          stored, because a message can contain secrets.
+        - `Store.lock` explains the other options.
+        """
+        from ._once import Once
+
+        return Once(self, key, **options)
+
+    def once_per(
+        self,
+        key: str,
+        schedule: Union[str, timedelta],
+        *,
+        zone: Union[str, tzinfo, None] = None,
+        **options: Unpack[OnceOptions],
+    ) -> Once:
+        """Returns a `Once` whose work succeeds once in each period of `schedule`.
+        A period lasts from one firing time to the next. leaselock starts
+        nothing: let your scheduler call `run`, on as many hosts as you like.
+        Runs never overlap, and each finds its period in `ScheduledRun.period`.
+        If your scheduler makes up for missed runs, use `once` with the time of
+        the run in the key, because all those calls would fall into one period.
+
+        A call up to 30 seconds before a firing time, and within a tenth of the
+        period, waits for that time beyond its `timeout`. A call that is still
+        waiting when its period ends raises `Timeout`. If the clocks of the host
+        and the store are far apart and name different periods, the call raises
+        `UnfitStore`.
+
+        A result that cannot be stored is no error here, whatever the work's
+        annotation says. Its caller gets it, and later calls of that period get
+        None, which the types of `Once` do not show. A warning is logged if that
+        result is a function, or if `encode` has failed.
+
+        - schedule: a cron expression such as "30 1 * * *", a word such as
+          "@daily", or a duration such as "10m" or a `timedelta`.
+        - zone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
+          `ZoneInfo`. Every schedule needs one, unless it has even intervals of
+          at most an hour, as "10m" has.
+        - `Store.once` explains the other options. Attempts count within a
+          period, and there is no `retention`.
+        """
+        from ._once import Once, schedule_as_texts
+
+        once = Once(self, key, schedule_as_texts(schedule, zone), **options)
+        once._handle()  # A wrong schedule should raise here, and not at the first run.
+        return once
+
+    def each(self, prefix: str, **options: Unpack[EachOptions]) -> Each:
+        """Returns an `Each`, with which any number of workers share a list of
+        items: `store.each("import/2026-12-29").run(files, load)`. Each item
+        runs as a `Once`, whose key is `prefix`, a slash and the escaped item.
+
+        - max_attempts: give an item up after this many attempts of all workers
+          together, crashes included. Later calls leave it alone too, unless
+          they have a higher limit or you `forget` its key. A worker whose
+          attempts fail leaves the last one to others. Without a limit, a failed
+          item is tried by each call whose items succeed, and then waits for a
+          later call.
+        - max_failures: begin no further item once this many attempts of one
+          call have gone wrong. The call then raises `ItemsFailed`.
+        - `Store.once` and `Store.lock` explain the other options. `trust_key`
+          concerns only the prefix, because items may have any words.
+        """
+        from ._each import Each
+
+        for name in ("items", "work", "concurrency", "wait"):
+            if name in options:
+                raise TypeError(f"{name} belongs to run, as in store.each(prefix).run(items, work, concurrency=4)")
+        return Each(self, prefix, **options)
+
+    def names(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[str]:
+        """Iterates over the names of all locks and keys that start with `prefix`,
+        in a `for` or `async for` loop. Unlike `list`, it does not read the
+        state of each, so one request yields about 1,000 names. `since` works as
+        in `list`.
+        """
+        return _new_items(self._handle().names(prefix, to_optional_seconds(since)))
+
+    def list(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[dict[str, Any]]:
+        """Iterates over all locks and keys whose name starts with `prefix`, in a
+        `for` or `async for` loop. Each item is a dict as `Lock.inspect` returns
+        it.
+
+        Each lock costs a request. With `since`, a number of seconds or a
+        `timedelta`, only the locks that were acquired, renewed or released
+        within that time are read and returned. That can leave out a lock that
+        has been held for longer, for example by one of many readers.
+        """
+        return _new_items(self._handle().list(prefix, to_optional_seconds(since), only_keys=False))
+
+    def list_once(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[dict[str, Any]]:
+        """As `list`, but leaves out all that is not a key of `Store.once`. Each
+        lock still costs a request, because only its record tells what it is.
+        """
+        return _new_items(self._handle().list(prefix, to_optional_seconds(since), only_keys=True))
+
+    def status(self, *names: str, grace: Optional[Seconds] = None, succeeded_within: Optional[Seconds] = None) -> Overview:
+        """How all jobs of `Store.once_per` are doing, or only those in `names`,
+        which may be prefixes such as "etl/". The result is false if one of them
+        needs attention, or if there are none:
+
+            overview = store.status()
+            if not overview:
+                alert([job["name"] for job in overview["jobs"] if not job["ok"]])
+
+        It is a dict with "ok" and "jobs". Each job has the fields of
+        `leaselock status --json`, such as "health" and "why". Their types are
+        in `leaselock.status`.
+
+        `grace` is how long after its time a job may start or end: by default an
+        hour, or half a period. With `succeeded_within`, only the age of a named
+        job's last success decides. A job without a schedule needs it.
+        """
+        from ._overview import Overview
+
+        return Overview(wait(self._status(names, grace, succeeded_within)))
+
+    async def status_async(
+        self, *names: str, grace: Optional[Seconds] = None, succeeded_within: Optional[Seconds] = None
+    ) -> Overview:
+        """`status` as a coroutine."""
+        from ._overview import Overview
+
+        return Overview(await wait_async(self._status(names, grace, succeeded_within)))
+
+    def retire(self, name: str) -> None:
+        """Takes a scheduled job off the list of `Store.status`, until
+        it runs again. Raises `NotHeld` if it is not on that list.
+        """
+        wait(self._handle().retire(name))
+
+    def retire_async(self, name: str) -> Coroutine[Any, Any, None]:
+        """`retire` as a coroutine."""
+        return wait_async(self._handle().retire(name))
+
+    def history(self, prefix: str = "", *, since: Optional[Seconds] = None) -> dict[str, Any]:
+        """What has run and what has failed within `since`, a number of seconds or
+        a `timedelta`, under all locks and keys that start with `prefix`.
+
+        Returns a dict with the fields of `leaselock history --since --json`:
+        the lists "ended" and "current" have the holds. A lock remembers 16,
+        among them its last failure and its last success, and "incomplete"
+        names the locks for which that does not reach back far enough. The
+        successes of a batch are folded into one entry of "batches".
+        """
+        return wait(self._handle().history(prefix, to_optional_seconds(since)))
+
+    def history_async(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Coroutine[Any, Any, dict[str, Any]]:
+        """`history` as a coroutine."""
+        return wait_async(self._handle().history(prefix, to_optional_seconds(since)))
+
+    def waiters(self, prefix: str = "") -> builtins.list[dict[str, Any]]:
+        """The locks that start with `prefix` and have waiters in their queues, as
+        a list of dicts like that of `Lock.inspect`, sorted by name.
+
+        A waiter that only polls is not seen. That goes for the callers of a
+        key, the candidates of an election, a quorum, and a plain lock for up to
+        half of its `ttl`. A waiter that was killed may still appear for about a
+        minute.
+        """
+        return wait(self._handle().waiters(prefix))
+
+    def waiters_async(self, prefix: str = "") -> Coroutine[Any, Any, builtins.list[dict[str, Any]]]:
+        """`waiters` as a coroutine."""
+        return wait_async(self._handle().waiters(prefix))
+
+    def objects(self) -> Objects:
+        """Returns `Objects`, with which you read and write your own data files
+        (objects) in this store. That includes those of `Guard.fence`.
+        """
+        from ._objects import Objects
+
+        return Objects(self)
+
+    def prune(
+        self,
+        prefix: str = "",
+        *,
+        older_than: Optional[Seconds] = None,
+        also: Sequence[Literal["payloads", "crashes"]] = (),
+        dry_run: bool = False,
+        progress: Optional[PruneProgress] = None,
+    ) -> PruneReport:
+        """Deletes the locks and the keys of `Store.once` that start with `prefix`
+        and have not been used for a long time. Without a prefix, it also
+        deletes what dead processes have left below `.leaselock/`.
+
+        You can call it while the locks are in use, because an object is only
+        deleted if it has not changed since it was read. A deleted name can be
+        used again, and its fencing tokens go on rising. The result of a key
+        stays until its `retention` is over, and forever if it has none.
+
+        - older_than: for how long a name must have been unused, in seconds or
+          as a timedelta: at least an hour, and 30 days by default.
+        - also: a list of what else to delete. "payloads" are locks with a
+          payload. "crashes" are locks and keys whose last holder crashed,
+          failed or was stopped. The next holder then does not learn of that,
+          and a key that was given up runs again.
+        - dry_run: only count what would be deleted.
+        - progress: a `PruneProgress`, which shows the counts while the call
+          runs, and after it has raised an exception.
+
+        Returns a dict with the fields of `leaselock prune --json`. "deleted"
+        counts the objects by kind, and "kept" by the reason why they stay.
+        "unknown" counts those about which the store gave no clear answer.
+
+        Ctrl-C or a cancellation ends the call without harm. Call it again to
+        delete the rest.
+
+        Each call begins with a test of the store, which takes up to 15 s. If
+        the store cannot delete safely, as MinIO cannot, the call deletes no
+        lock and no key, and raises `UnfitStore`. It raises that at its end too
+        if the store's dates did not show how old some object is. It raises
+        `PermissionDenied` at the first request that the store denies.
+        """
+        return wait(self._prune(prefix, older_than, also, dry_run, progress))
+
+    def prune_async(
+        self,
+        prefix: str = "",
+        *,
+        older_than: Optional[Seconds] = None,
+        also: Sequence[Literal["payloads", "crashes"]] = (),
+        dry_run: bool = False,
+        progress: Optional[PruneProgress] = None,
+    ) -> Coroutine[Any, Any, PruneReport]:
+        """`prune` as a coroutine."""
+        return wait_async(self._prune(prefix, older_than, also, dry_run, progress))
+
+    def diagnose(self) -> dict[str, Any]:
+        """Tests whether the store is safe for locks. Returns the report as a dict,
+        with the same fields that the command `leaselock doctor --json` prints.
+        """
+        return wait(self._handle().diagnose())
+
+    def diagnose_async(self) -> Coroutine[Any, Any, dict[str, Any]]:
+        """`diagnose` as a coroutine."""
+        return wait_async(self._handle().diagnose())
+
+    def shutdown(self) -> None:
+        """Releases all locks that this process holds through this store, and
+        cancels all waits for locks. The store cannot be used after that. If a
+        `with lock:` block is still running, it raises `Lost` at its end.
+
+        Work under `once` is left alone: it keeps its key, and its success is
+        recorded when it returns.
+        """
+        wait(self._shutdown())
+
+    def shutdown_async(self) -> Coroutine[Any, Any, None]:
+        """`shutdown` as a coroutine."""
+        return wait_async(self._shutdown())
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """The pickle contains the options that were given, with secrets."""
+        url, _, _, _, provider = self._arguments
+        # The copy would open a new, empty store, whose locks exclude nobody in this one.
+        if url.lower().startswith("memory:"):
+            raise TypeError(
+                "a store in memory cannot be pickled or copied, because the copy would have locks of its own: "
+                "open a directory or a bucket instead"
+            )
+        if provider is not None:
+            from ._credentials import check_picklable
+
+            check_picklable(provider)
+        return pickled_call(open_pickled, *self._arguments)
+
+    def __repr__(self) -> str:
+        # The URL that was given may contain credentials. Only the library's is free of them.
+        handle = self._handle_if_open()
+        return "<leaselock.Store>" if handle is None else f"<leaselock.Store {_leaselock.quoted(handle.url)}>"
+
+    def _status(self, names: Sequence[str], grace: object, succeeded_within: object) -> Call[dict[str, Any]]:
+        return self._handle().status(names, to_optional_seconds(grace), to_optional_seconds(succeeded_within))
+
+    def _prune(self, prefix: str, older_than: object, also: object, dry_run: bool, progress: object) -> Call[PruneReport]:
+        words = [to_text(word) for word in to_list(also)]
+        for word in words:
+            if word not in ("payloads", "crashes"):
+                raise ValueError(f"also takes 'payloads' and 'crashes', but not {_leaselock.quoted(word)}")
+        if progress is None:
+            progress = PruneProgress()
+        if not isinstance(progress, PruneProgress):
+            raise wrong_type(progress, "PruneProgress")
+        age = to_optional_seconds(older_than)
+        return progress._handle.prune(self._handle(), prefix, age, "payloads" in words, "crashes" in words, dry_run)
+
+    def _shutdown(self) -> Call[None]:
+        # A forked child that has not used the store holds nothing, so we do not open it for this.
+        handle = self._handle_if_open()
+        return _leaselock.StoreHandle.shutdown([] if handle is None else [handle])
+
+
+@public
+class PruneProgress:
+    """Shows how far a call of `Store.prune` has come. Pass it as the argument
+    `progress`.
+    """
+
+    __slots__ = ("__weakref__", "_handle")
+
+    def __init__(self) -> None:
+        self._handle = _leaselock.ProgressHandle()
+
+    def report(self) -> PruneReport:
+        """The counts so far, as a dict like the one that `Store.prune` returns.
+        Another thread or task can ask for them while the call runs. They stay
+        after the call has raised an exception or was cancelled, but then lack
+        the deletions that were under way.
+        """
+        report: PruneReport = from_json(checked(self._handle.report()))
+        return report
+
+
+@public
+class Quorum:
+    """Keeps each lock in several independent stores, so that the lock still
+    works when one store is down. Pass an odd number of stores, usually
+    three. The lock is yours as long as you hold it in a majority of them.
+    """
+
+    __slots__ = ("__weakref__", "_stores")
+
+    def __init__(self, stores: Sequence[Store]) -> None:
+        self._stores = to_list(stores)
+        for store in self._stores:
+            if not isinstance(store, Store):
+                raise wrong_type(store, "Store")
+
+    def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
+        """The lock `name` on all stores. The options are those of `Store.lock`."""
+        lock = _new_lock(self.lock, "quorum", self._stores, [to_name(name)], Options(options, LOCK_OPTIONS))
+        if not self._stores:
+            raise ValueError("a quorum needs stores")
+        lock._spec.handle()  # A wrong number of stores should raise here, and not at the first acquisition.
+        return lock
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return pickled_call(Quorum, self._stores)
+
+
+def _new_lock(maker: Callable[..., Lock], kind: str, stores: list[BaseStore], names: list[str], options: Options, limit: int = 0) -> Lock:
+    from ._lock import Lock
+    from ._lock_spec import LockSpec
+
+    return Lock(LockSpec(kind, stores, names, options, limit), maker)
+
+
+def _new_items(handle: ItemsHandle | Failure) -> Items[Any]:
+    from ._items import Items
+
+    return Items(handle)
+
+
+def open_pickled(url: str, options: dict[str, str], prefix: str | None, check: bool, provider: Callable[[], Any] | None) -> Store:
+    """A pickled store is a call of this function, so its parameters are part of that format."""
+    return Store((url, options, prefix, check, provider), None)
+
+
+keep_first_namespace(globals())
+
+# So is its name, `leaselock._leaselock.open`, which does not depend on the file that defines it.
+open_pickled.__module__, open_pickled.__qualname__ = _leaselock.__name__, "open"
+vars(_leaselock)["open"] = open_pickled

@@ -1,0 +1,189 @@
+"""The threads that run Python code on behalf of the library.
+
+The library's own threads renew leases, so they must never wait for the GIL. They leave what they have
+for Python in two queues instead, each of which has a *reader*:
+
+- One reader calls the *listeners*. These are our own short functions, which wake a task of asyncio, or
+  take a question such as that for new credentials.
+- The other writes the log.
+
+Each callback of the program, such as `on_lost` or `dead_if`, gets a further thread. It can block for
+any time, or wait for a lock itself, and would otherwise hold up every task of the process.
+
+Python 3.12 starts no thread in an exit handler. Whoever waits for a call then reads the queues.
+"""
+
+from __future__ import annotations
+
+import _thread
+import itertools
+import sys
+import time
+
+from . import _leaselock
+from ._greenlets import are_locks_patched, unpatched
+from ._reload import keep_first_namespace
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable
+
+    from ._leaselock import Call, Question
+
+#: How often the exit looks whether our threads have ended, in seconds.
+EXIT_CHECK_INTERVAL = 0.001
+
+#: The listeners, by the numbers under which the native core knows them. Each gets its questions, and None at its end.
+LISTENERS: dict[int, Callable[[Question | None], object]] = {}
+NUMBERS = itertools.count()
+
+# A forked child inherits the next three tables, but none of the threads. So they name the process.
+
+#: The processes that have started both readers.
+HAS_READERS: set[int] = set()
+#: A token of the thread that reads each queue.
+READERS: dict[tuple[int, object], object] = {}
+#: A token of each thread of ours that has not ended.
+RUNNING: dict[object, int] = {}
+
+
+def start_readers() -> bool:
+    """Start the two readers unless this process has them, and say whether it has them now."""
+    process = _leaselock.process_number()
+    if process not in HAS_READERS:
+        # The thread that first imports this module counts as the main thread, for which the exit waits.
+        # If that were the reader of the log, by way of `logging`, the exit would wait forever.
+        import threading  # noqa: F401
+
+        _leaselock.open_queues()
+        if _start_thread(_read, _serve_event) and _start_thread(_read, _write_log_line):
+            HAS_READERS.add(process)
+    return process in HAS_READERS
+
+
+def read_unless_readers_run() -> None:
+    """Serve what is in the queues now, if no reader could be started."""
+    if _leaselock.process_number() not in HAS_READERS:
+        while _serve_event(False) or _write_log_line(False):
+            pass
+
+
+def stop_readers(timeout: float) -> None:
+    """Let the readers finish the queues. Wait for them and for the callbacks, but at most `timeout` seconds."""
+    read_unless_readers_run()
+    _leaselock.close_queues()
+    process, sleep = _leaselock.process_number(), unpatched(time, "sleep")
+    for _ in range(round(timeout / EXIT_CHECK_INTERVAL)):
+        if process not in RUNNING.values():
+            return
+        sleep(EXIT_CHECK_INTERVAL)
+
+
+def watch(call: Call[Any], when_over: Callable[[Call[Any]], object]) -> None:
+    """Keep `call` alive and run it in the background. `when_over` must not block, and also follows a cancellation."""
+    call.watch(_add_listener(lambda _: when_over(call)))
+
+
+def add_answerer(answer: Callable[[Question], object]) -> int:
+    """Let `answer` reply to questions, each on a new thread. Returns the number to pass to the native core."""
+    return _add_listener(lambda question: None if question is None else call_back(answer, question))
+
+
+def call_back(function: Callable[..., object], *arguments: Any) -> None:
+    """Call the program's code on a new thread, or on this one if no other can start."""
+    if not _start_thread(call_unraisably, function, *arguments):
+        call_unraisably(function, *arguments)
+
+
+def call_unraisably(function: Callable[..., object], *arguments: Any) -> None:
+    """Call `function`. Nobody could catch its exception, so that goes to `sys.unraisablehook`."""
+    try:
+        function(*arguments)
+    except BaseException as error:
+        ExceptionOfCallback(error)
+
+
+class ExceptionOfCallback:
+    """Python has no function that reports an exception to `sys.unraisablehook`, but does so for a finaliser."""
+
+    def __init__(self, error: BaseException) -> None:
+        self._error = error
+
+    def __del__(self) -> None:
+        raise self._error
+
+
+def _add_listener(listener: Callable[[Question | None], object]) -> int:
+    number = next(NUMBERS)
+    LISTENERS[number] = listener
+    return number
+
+
+def _start_thread(function: Callable[..., object], *arguments: Any) -> bool:
+    """Start a real thread, even under gevent. Returns False if the system or the interpreter refuses."""
+    token = object()
+
+    def run() -> None:
+        try:
+            function(*arguments)
+        finally:
+            RUNNING.pop(token, None)
+
+    try:
+        RUNNING[token] = _leaselock.process_number()
+        unpatched(_thread, "start_new_thread")(run, ())
+    except BaseException as error:
+        RUNNING.pop(token, None)
+        if not isinstance(error, RuntimeError):
+            raise
+        return False
+    return True
+
+
+def _read(serve_next: Callable[[bool], bool]) -> None:
+    """The body of a reader."""
+    # Two threads can open their first stores at once. A second reader would mix up the order.
+    token = object()
+    if READERS.setdefault((_leaselock.process_number(), serve_next), token) is not token:
+        return
+    while serve_next(True):
+        pass
+
+
+def _serve_event(wait: bool) -> bool:
+    event = _leaselock.next_event(wait)
+    if event is None:
+        return False
+    number, question = event
+    listener = LISTENERS.pop(number) if question is None else LISTENERS[number]
+    call_unraisably(listener, question)
+    return True
+
+
+def _write_log_line(wait: bool) -> bool:
+    line = _leaselock.next_log_line(wait)
+    if line is None:
+        return False
+    call_unraisably(_log, *line)
+    return True
+
+
+def _log(level: int, text: str) -> None:
+    # `logging` takes locks. If they are patched, a greenlet that wants one while this thread holds it
+    # may never be woken.
+    if are_locks_patched():
+        write_to_stderr(text)
+    else:
+        import logging
+
+        logging.getLogger("leaselock").log(level, "%s", text)
+
+
+def write_to_stderr(text: str) -> None:
+    """Write one line with one system call, which needs no lock, and neither `logging` nor `sys.stderr`."""
+    # gevent and eventlet patch `os`, but not the module behind it.
+    system = sys.modules.get("posix") or sys.modules["nt"]
+    system.write(2, f"leaselock: {text}\n".encode())
+
+
+keep_first_namespace(globals())

@@ -1,0 +1,91 @@
+//! Passes the library's `tracing` events to the thread that writes Python's log.
+//!
+//! An event is often emitted by a thread that renews leases, which must not wait for the GIL. That
+//! thread therefore only formats the text, and puts it into a queue.
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use pyo3::prelude::*;
+use tracing::field::Field;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Level, Metadata, Subscriber};
+
+use crate::calls::queue::Queue;
+
+/// The level and the text of each message.
+pub(super) static LOG: Queue<(u8, String)> = Queue::new();
+
+/// Events below this level of `logging` are not forwarded.
+static MIN_LEVEL: AtomicU8 = AtomicU8::new(python_level(Level::WARN));
+
+/// Forwards the library's messages from `level` on, which is a level of `logging`.
+#[pyfunction]
+pub(crate) fn set_log_level(level: u8) {
+    // Only the first call can install the subscriber. Even that one fails if a program that embeds
+    // Python has its own, which then gets the events.
+    let _ = tracing::subscriber::set_global_default(PythonSubscriber);
+
+    MIN_LEVEL.store(level, Ordering::Relaxed);
+    // `tracing` remembers for each call site whether it was enabled, by the previous level.
+    tracing::callsite::rebuild_interest_cache();
+}
+
+/// Returns `None` as `Queue::pop` does.
+#[pyfunction]
+pub(crate) fn next_log_line(py: Python<'_>, wait: bool) -> Option<(u8, String)> {
+    py.detach(|| LOG.pop(wait))
+}
+
+/// Logs a warning of the package's own Python code, from where `logging` may not be called.
+#[pyfunction]
+pub(crate) fn log_warning(text: &str) {
+    tracing::warn!(target: "leaselock", "{text}");
+}
+
+struct PythonSubscriber;
+
+impl Subscriber for PythonSubscriber {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        // `logging` has no spans, and the events of our dependencies are not ours to report.
+        metadata.is_event()
+            && metadata.target().starts_with("leaselock")
+            && python_level(*metadata.level()) >= MIN_LEVEL.load(Ordering::Relaxed)
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let level = python_level(*event.metadata().level());
+        LOG.push(Some((level, format_event(event))));
+    }
+
+    // No span is ever enabled, so the remaining methods have nothing to do.
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+    fn enter(&self, _: &Id) {}
+    fn exit(&self, _: &Id) {}
+}
+
+/// The message of the event, followed by its other fields as ` name=value`.
+fn format_event(event: &Event<'_>) -> String {
+    let mut text = String::new();
+    event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
+        "message" => text.insert_str(0, &format!("{value:?}")),
+        name => text.push_str(&format!(" {name}={value:?}")),
+    });
+    text
+}
+
+/// The number that `logging` has for a level. It has none for `TRACE`, which goes below `DEBUG`.
+const fn python_level(level: Level) -> u8 {
+    match level {
+        Level::ERROR => 40,
+        Level::WARN => 30,
+        Level::INFO => 20,
+        Level::DEBUG => 10,
+        Level::TRACE => 5,
+    }
+}

@@ -1,0 +1,253 @@
+//! One acquisition of a lock of any kind. Dropping the handle releases the lock in the background.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use futures::future::{BoxFuture, FutureExt, OptionFuture, TryFutureExt, join_all, try_join_all};
+use leaselock::{LockGuard, ReleaseOutcome};
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use crate::calls::call::{Call, Output};
+use crate::calls::queue::lock;
+use crate::failure::{Failure, Outcome, Result};
+use crate::forks::ForkLocal;
+use crate::handles::any_guard::{self, AnyGuard, on_either};
+use crate::handles::fence::{Destination, FenceHandle};
+use crate::handles::lease::LeaseHandle;
+use crate::values::{JsonPayload, to_json};
+
+/// It has copies of what describes the acquisition, because programs also read that after the release.
+#[pyclass(frozen)]
+pub(crate) struct GuardHandle {
+    hold: ForkLocal<Arc<Hold>>,
+    #[pyo3(get)]
+    lease: LeaseHandle,
+    #[pyo3(get)]
+    tokens: BTreeMap<String, u64>,
+    /// That of the first lock.
+    #[pyo3(get)]
+    id: Option<String>,
+    /// As JSON.
+    #[pyo3(get)]
+    previous: String,
+}
+
+struct Hold {
+    /// Empty after `detach`. A release leaves the guard here, because the library remembers the
+    /// outcome for a second call.
+    guard: Mutex<Option<Arc<AnyGuard>>>,
+    lease: LeaseHandle,
+    is_marked: AtomicBool,
+}
+
+impl GuardHandle {
+    /// The output of an acquisition. Undoing it releases the lock as if nobody had held it, so that the
+    /// next holder still learns how the last real one has ended.
+    pub(super) fn output(name: &str, guard: AnyGuard) -> Output {
+        let lease =
+            LeaseHandle::new(format!("the lease of {name}"), on_either!(&guard, |it| it.watch()));
+        let token_of = |guard: &LockGuard| (guard.name().to_owned(), guard.token().get());
+        let tokens = guard.guards().iter().map(token_of).collect();
+        let id = guard.guards().first().map(|guard| guard.id().to_string());
+        let previous = to_json(on_either!(&guard, |it| it.previous()));
+
+        let guard = Mutex::new(Some(Arc::new(guard)));
+        let hold = Arc::new(Hold { guard, lease: lease.clone(), is_marked: false.into() });
+        let shared = Arc::clone(&hold);
+        let handle = Self { hold: ForkLocal::new("the guard", hold), lease, tokens, id, previous };
+        Output::new(handle).undone_by(move || shared.release_unused())
+    }
+
+    /// The library's guard, unless it was detached or belongs to the parent process.
+    fn guard(&self) -> Option<Arc<AnyGuard>> {
+        self.hold.get().ok()?.guard()
+    }
+
+    /// The library's guard, as long as the program may use it.
+    fn held_guard(&self) -> Result<Arc<AnyGuard>> {
+        self.guard().filter(|_| self.lease.is_in_use()).ok_or_else(|| self.lease.not_held())
+    }
+
+    /// A call that runs `operation` on the guard of each lock.
+    fn operation(
+        &self,
+        operation: impl Fn(&LockGuard) -> BoxFuture<'_, leaselock::Result<()>> + Send + 'static,
+    ) -> Call {
+        // A program can make a coroutine and never await it. That must not keep the lock held.
+        let guard = self.held_guard().map(|guard| Arc::downgrade(&guard));
+        let lease = self.lease.clone();
+        Call::none(async move {
+            let (Some(guard), true) = (guard?.upgrade(), lease.is_held()) else {
+                return Err(lease.not_held());
+            };
+            let operations: Vec<_> = guard.guards().iter().map(operation).collect();
+            Ok(try_join_all(operations).await?)
+        })
+    }
+}
+
+#[pymethods]
+impl GuardHandle {
+    #[getter]
+    fn remaining(&self) -> f64 {
+        self.held_guard()
+            .map_or(0.0, |guard| on_either!(&*guard, |it| it.remaining()).as_secs_f64())
+    }
+
+    /// In microseconds since 1970.
+    #[getter]
+    fn wanted_since(&self) -> Option<u128> {
+        let since = self.lease.watch().ok()?.status().wanted_since?;
+        if self.lease.is_given_up() { None } else { Some(microseconds(since)) }
+    }
+
+    /// The result is `wanted_since`, or `None` if the lease ends first.
+    fn wanted(&self) -> Call {
+        let watch = self.lease.watch();
+        let wanted = self.guard().map(|guard| on_either!(&*guard, |it| it.wanted().boxed()));
+        Call::new(async move {
+            let watch = watch?;
+            Ok(tokio::select! {
+                // If both are ready, the end wins. The time would describe a lease that is gone.
+                biased;
+                _ = watch.ended() => None,
+                Some(since) = OptionFuture::from(wanted) => Some(microseconds(since)),
+            })
+        })
+    }
+
+    fn renew(&self) -> Call {
+        self.operation(|guard| guard.renew().boxed())
+    }
+
+    fn confirm(&self) -> Call {
+        self.operation(|guard| guard.confirm().boxed())
+    }
+
+    fn downgrade(&self) -> Call {
+        self.operation(|guard| guard.downgrade().boxed())
+    }
+
+    fn set_payload(&self, payload: JsonPayload) -> Call {
+        let JsonPayload(payload) = payload;
+        self.operation(move |guard| guard.set_payload(payload.clone()).boxed())
+    }
+
+    /// The call lasts as long as the lease.
+    fn confirm_at_each_renewal(&self) -> Call {
+        let confirmations = self
+            .held_guard()
+            .map(|guard| join_all(guard.guards().iter().map(LockGuard::confirm_at_each_renewal)));
+        Call::none(async move { Ok(confirmations?.await) })
+    }
+
+    /// `name` is that of one of the locks.
+    fn fence(&self, name: &str, destination: Destination<'_>) -> Outcome<FenceHandle> {
+        destination.fence(|objects| match &*self.held_guard()? {
+            AnyGuard::Multi(guard) => Ok(guard.fence(name, objects).expect("Python has checked")),
+            single => Ok(single.guards()[0].fence(objects)),
+        })
+    }
+
+    /// With `by_default`, an earlier mark stays, because the program's own reason says more than ours.
+    fn mark(&self, has_failed: bool, reason: &Bound<'_, PyString>, by_default: bool) {
+        if let Ok(hold) = self.hold.get() {
+            hold.mark(has_failed, &reason.to_string_lossy(), by_default);
+        }
+    }
+
+    /// Gives the lease up now. The release begins when the call is waited for, so that operations
+    /// which were started before it go first, or else when the call is cancelled.
+    ///
+    /// The result says whether the store has confirmed it. With `quietly`, it is never a failure.
+    fn release(&self, quietly: bool) -> Call {
+        let (watch, lease) = (self.lease.watch(), self.lease.clone());
+        lease.give_up();
+        let pending = PendingRelease(self.guard());
+
+        let release = async move {
+            watch?;
+            if lease.has_ended_early() {
+                return Err(Failure::released(format!(
+                    "{} has ended while it was in use, by a shutdown of the store: finish the work \
+                     first",
+                    lease.description
+                )));
+            }
+            let outcome = OptionFuture::from(pending.begin()).await.transpose()?;
+            Ok(outcome == Some(ReleaseOutcome::Released))
+        };
+        Call::new(release.map(move |result| if quietly { result.or(Ok(false)) } else { result }))
+    }
+
+    /// Only for the guard of a plain lock. Returns `None` while another call is using the guard.
+    fn detach(&self) -> Outcome<Option<Call>> {
+        Outcome::of(|| {
+            let mut slot = lock(&self.hold.get()?.guard);
+            match slot.take().map(Arc::try_unwrap) {
+                Some(Ok(AnyGuard::Lock(guard))) => {
+                    self.lease.give_up();
+                    Ok(Some(Call::json(guard.detach().err_into())))
+                }
+                Some(Err(shared)) => {
+                    *slot = Some(shared);
+                    Ok(None)
+                }
+                Some(Ok(_)) | None => Err(self.lease.not_held()),
+            }
+        })
+    }
+}
+
+impl Hold {
+    fn guard(&self) -> Option<Arc<AnyGuard>> {
+        lock(&self.guard).clone()
+    }
+
+    fn mark(&self, has_failed: bool, reason: &str, by_default: bool) {
+        if self.is_marked.swap(true, Ordering::Relaxed) && by_default {
+            return;
+        }
+        for guard in self.guard().iter().flat_map(|guard| guard.guards()) {
+            any_guard::mark(guard, has_failed, reason);
+        }
+    }
+
+    fn release_unused(&self) {
+        self.lease.give_up();
+        for guard in self.guard().iter().flat_map(|guard| guard.guards()) {
+            drop(guard.release_unused());
+        }
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        if self.lease.is_in_use() {
+            self.mark(false, "the program dropped the lock while it held it", true);
+        }
+        self.lease.give_up();
+    }
+}
+
+/// A release that the program has asked for. Dropping it begins the release too.
+struct PendingRelease(Option<Arc<AnyGuard>>);
+
+impl PendingRelease {
+    fn begin(&self) -> Option<BoxFuture<'static, leaselock::Result<ReleaseOutcome>>> {
+        Some(on_either!(self.0.as_deref()?, |it| it.release_shared().boxed()))
+    }
+}
+
+impl Drop for PendingRelease {
+    fn drop(&mut self) {
+        drop(self.begin());
+    }
+}
+
+fn microseconds(time: SystemTime) -> u128 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros()
+}

@@ -1,0 +1,160 @@
+//! Observes a lease, without keeping it alive.
+//!
+//! A Python guard or run must still answer `is_held` and `loss` after the library's object has gone.
+//!
+//! The program *gives a lease up* by releasing, detaching or dropping it, which is not the same as its
+//! end:
+//!
+//! | given up | lease | meaning |
+//! | --- | --- | --- |
+//! | no | held | the program holds the lock |
+//! | no | lost | the program has yet to release the guard, which raises `Lost` |
+//! | no | released | *ended early*: a shutdown has released the lock |
+//! | yes | any | the program is done with the lease, or this process is a forked child |
+//!
+//! To the library, an early end is an ordinary release. But the program's `with` block went on without
+//! the lock, so we report it as `Lost`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use leaselock::{Holding, LeasePhase, LeaseWatch};
+use pyo3::prelude::*;
+
+use crate::calls::call::Call;
+use crate::failure::{Failure, Result};
+use crate::forks::ForkLocal;
+
+/// Whether the interpreter is releasing all locks because it exits.
+static IS_EXITING: AtomicBool = AtomicBool::new(false);
+
+/// From now on, a lease that ends early does not count as lost. A callback of `on_lost` often ends
+/// the process with an error, and would do that to a program that has finished in good order.
+#[pyfunction]
+pub(crate) fn begin_exit() {
+    IS_EXITING.store(true, Ordering::SeqCst);
+}
+
+/// Tells the library that the caller keeps `leases` while it waits for `call`.
+#[pyfunction]
+pub(crate) fn hold_during(call: &Call, leases: Vec<LeaseHandle>) {
+    let watches = leases.iter().filter_map(|lease| lease.watch.get().ok());
+    call.make_while(watches.filter(|watch| watch.is_held()).fold(Holding::new(), Holding::lease));
+}
+
+#[pyclass(frozen, from_py_object)]
+#[derive(Clone)]
+pub(crate) struct LeaseHandle {
+    /// What error messages call the lease, such as "the lease of etl/nightly".
+    #[pyo3(get)]
+    pub(super) description: String,
+    /// A forked child must not read this. Its copy would say "held" until the lease expires, even
+    /// after the parent has released it.
+    watch: Arc<ForkLocal<LeaseWatch>>,
+    is_given_up: Arc<AtomicBool>,
+}
+
+impl LeaseHandle {
+    pub(super) fn new(description: String, watch: LeaseWatch) -> Self {
+        let watch = Arc::new(ForkLocal::new("the lease", watch));
+        Self { description, watch, is_given_up: Arc::default() }
+    }
+
+    /// Notes that the program is about to end the lease itself, so that this is not taken for an
+    /// early end. Call it before the library's object is released or dropped.
+    pub(super) fn give_up(&self) {
+        if !self.is_released() {
+            self.is_given_up.store(true, Ordering::SeqCst);
+        }
+    }
+
+    pub(super) fn watch(&self) -> Result<LeaseWatch> {
+        self.watch.get().cloned().map_err(|_| self.not_held())
+    }
+
+    pub(super) fn has_ended_early(&self) -> bool {
+        self.is_released() && !self.is_given_up()
+    }
+
+    /// Returns `None` in a forked child.
+    fn phase(&self) -> Option<LeasePhase> {
+        self.watch.get().ok().map(|watch| watch.status().phase)
+    }
+}
+
+#[pymethods]
+impl LeaseHandle {
+    #[getter]
+    fn is_of_parent(&self) -> bool {
+        self.watch.get().is_err()
+    }
+
+    #[getter]
+    pub(super) fn is_held(&self) -> bool {
+        self.watch.get().is_ok_and(LeaseWatch::is_held)
+    }
+
+    #[getter]
+    fn is_at_risk(&self) -> bool {
+        self.phase() == Some(LeasePhase::AtRisk)
+    }
+
+    /// Whether the lease has ended without being lost, at the program's request or not.
+    #[getter]
+    fn is_released(&self) -> bool {
+        self.phase() == Some(LeasePhase::Released)
+    }
+
+    #[getter]
+    pub(super) fn is_given_up(&self) -> bool {
+        self.is_given_up.load(Ordering::SeqCst) || self.is_of_parent()
+    }
+
+    /// Whether the lease is held, and the program has not begun to release it.
+    #[getter]
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.is_given_up() && self.is_held()
+    }
+
+    /// Why the lease has ended without the program's request: it was lost, or has ended early.
+    #[getter]
+    fn loss(&self) -> Option<String> {
+        if let LeasePhase::Lost(reason) = self.phase()? {
+            return Some(reason.to_string());
+        }
+        let is_unwanted = self.has_ended_early() && !IS_EXITING.load(Ordering::SeqCst);
+        is_unwanted.then(|| "the store was shut down".to_owned())
+    }
+
+    /// The failure of an attempt to use the lease after its end, or in a forked child.
+    pub(super) fn not_held(&self) -> Failure {
+        match self.phase() {
+            Some(LeasePhase::Lost(reason)) => Failure::lost(&reason),
+            // The phase can still be `Held` here, while the program's release is in flight.
+            Some(_) => Failure::released(format!("{} has ended", self.description)),
+            None => Failure::forked(&self.description),
+        }
+    }
+
+    /// Waits for the end of the lease. The result is its `loss`.
+    fn ended(&self) -> Call {
+        let lease = self.clone();
+        Call::json(async move {
+            lease.watch()?.ended().await;
+            Ok(lease.loss())
+        })
+    }
+
+    /// The result is true when the lease is at risk, or false when it has ended.
+    fn at_risk(&self) -> Call {
+        let watch = self.watch();
+        Call::new(async move {
+            let watch = watch?;
+            Ok(tokio::select! {
+                biased;
+                _ = watch.ended() => false,
+                () = watch.at_risk() => watch.is_held(),
+            })
+        })
+    }
+}

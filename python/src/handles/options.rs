@@ -1,0 +1,110 @@
+//! The options of locks, keys and batches.
+//!
+//! An option that is not set keeps its default, so the defaults and the valid ranges exist only in the
+//! library.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use leaselock::once::Forget;
+use leaselock::{Break, FencingToken, LockOptions, PollPolicy};
+use pyo3::prelude::*;
+
+use crate::calls::events::Listener;
+use crate::values::{JsonPayload, Seconds, set_given, to_json};
+
+/// Python sets the options as attributes, under the names that its users know.
+#[pyclass(set_all)]
+#[derive(Default)]
+pub(crate) struct OptionsHandle {
+    ttl: Option<Seconds>,
+    renew_every: Option<Seconds>,
+    auto_renew: Option<bool>,
+    max_hold: Option<Seconds>,
+    owner: Option<String>,
+    note: Option<String>,
+    payload: Option<JsonPayload>,
+    fair: Option<bool>,
+    store_clock: Option<bool>,
+    local_handoff: Option<bool>,
+    /// The shortest and the longest pause.
+    polling: Option<(Seconds, Seconds)>,
+
+    // The library takes these in other ways than by `LockOptions`.
+    pub(super) permits: Option<u32>,
+    pub(super) retention: Option<Seconds>,
+    pub(super) max_attempts: Option<u32>,
+    pub(super) max_failures: Option<u32>,
+    pub(super) retry_after: Option<Seconds>,
+    pub(super) record_timeout: Option<Seconds>,
+}
+
+#[pymethods]
+impl OptionsHandle {
+    #[new]
+    fn new() -> Self {
+        Self::default()
+    }
+}
+
+impl OptionsHandle {
+    /// `dead_if` is the listener that says whether a holder is dead.
+    pub(super) fn for_library(&self, dead_if: Option<u64>) -> LockOptions {
+        let mut options = LockOptions::new();
+        options.ttl = self.ttl.map(Duration::from);
+        options.renew_every = self.renew_every.map(Duration::from);
+        options.auto_renew = self.auto_renew.unwrap_or(options.auto_renew);
+        options.max_hold = self.max_hold.map(Duration::from);
+        options.owner = self.owner.clone();
+        options.note = self.note.clone();
+        options.payload = self.payload.clone().map(|JsonPayload(payload)| payload);
+        options.fair = self.fair.unwrap_or(options.fair);
+        options.store_clock = self.store_clock.unwrap_or(options.store_clock);
+        options.local_handoff = self.local_handoff.unwrap_or(options.local_handoff);
+        if let Some((shortest, longest)) = self.polling {
+            options.polling = PollPolicy::new().shortest(shortest.into()).longest(longest.into());
+        }
+
+        let Some(number) = dead_if else { return options };
+        let listener = Listener(number);
+        // A wrong "dead" gives the lock two holders, so no answer at all means "alive".
+        options.dead_if(move |holder| {
+            listener.ask(to_json(holder)).map(|answer| answer.is_ok_and(|json| json == "true"))
+        })
+    }
+}
+
+/// The shortest and the longest pause of the library's default polling, or of its fast one, in seconds.
+#[pyfunction]
+pub(crate) fn polling_bounds(is_fast: bool) -> (f64, f64) {
+    let (shortest, longest) = if is_fast { PollPolicy::fast() } else { PollPolicy::new() }.bounds();
+    (shortest.as_secs_f64(), longest.as_secs_f64())
+}
+
+/// The arguments of `break_lease` and `forget`, from `operator_request` in `leaselock/_arguments.py`.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct OperatorRequest {
+    /// `None` applies to any token.
+    expect: Option<u64>,
+    reason: Option<String>,
+    by: Option<String>,
+}
+
+impl OperatorRequest {
+    pub(super) fn into_break(self, now: bool) -> Break {
+        let mut request = self.token().map_or_else(Break::force, Break::expecting);
+        set_given!(request: reason(self.reason), by(self.by));
+        if now { request.now() } else { request }
+    }
+
+    pub(super) fn into_forget(self) -> Forget {
+        let mut request = self.token().map_or_else(Forget::force, Forget::expecting);
+        set_given!(request: reason(self.reason), by(self.by));
+        request
+    }
+
+    fn token(&self) -> Option<FencingToken> {
+        self.expect.map(|token| FencingToken::new(token).expect("Python has checked the range"))
+    }
+}

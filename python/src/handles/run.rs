@@ -1,0 +1,184 @@
+//! One attempt at work that runs once.
+//!
+//! A run holds the lease of its key. `finish` records a success, after which the work never runs
+//! again. `end` only releases the lease, and so does dropping the handle.
+//!
+//! A cancellation can come between the store's grant and the work. That must not count as an attempt,
+//! or a key with `max_attempts=1` would be given up although its work never ran. So a run is released
+//! as unused until `has_begun` is set.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use futures::future::{BoxFuture, FutureExt, Shared};
+use leaselock::Store;
+use leaselock::once::Run;
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use crate::calls::call::{Call, Output};
+use crate::calls::queue::lock;
+use crate::failure::Outcome;
+use crate::forks::ForkLocal;
+use crate::handles::any_guard;
+use crate::handles::fence::{Destination, FenceHandle};
+use crate::handles::lease::LeaseHandle;
+use crate::values::to_json;
+
+#[pyclass(frozen)]
+pub(crate) struct RunHandle {
+    state: ForkLocal<Arc<State>>,
+    #[pyo3(get)]
+    lease: LeaseHandle,
+    #[pyo3(get)]
+    key: String,
+    #[pyo3(get)]
+    token: u64,
+    #[pyo3(get)]
+    attempt: u32,
+    /// Its start and its end in RFC 3339.
+    #[pyo3(get)]
+    period: Option<(String, String)>,
+    #[pyo3(get)]
+    missed_periods: u32,
+    /// As JSON.
+    #[pyo3(get)]
+    previous: String,
+}
+
+struct State {
+    /// Empty once the run has ended.
+    run: Mutex<Option<Run>>,
+    has_begun: AtomicBool,
+    /// Set by `finish`. It is shared, because the exit may have to wait for it after its caller.
+    recording: OnceLock<Shared<BoxFuture<'static, leaselock::Result<()>>>>,
+    lease: LeaseHandle,
+    store: Store,
+}
+
+impl RunHandle {
+    /// The output of a claim. Undoing it ends the run, unless that has been done.
+    pub(super) fn output(store: Store, key: String, run: Run) -> Output {
+        let guard = run.guard();
+        let lease = LeaseHandle::new(format!("the run of {key}"), guard.watch());
+        let (token, attempt) = (guard.token().get(), run.attempt());
+        let previous = to_json(guard.previous());
+        let period = guard.period().map(|period| (period.start_text(), period.end_text()));
+        let missed_periods = guard.missed_periods();
+
+        let shared = Arc::new(State {
+            run: Mutex::new(Some(run)),
+            has_begun: false.into(),
+            recording: OnceLock::new(),
+            lease: lease.clone(),
+            store,
+        });
+        let state = ForkLocal::new("the run", Arc::clone(&shared));
+        let handle = Self { state, lease, key, token, attempt, period, missed_periods, previous };
+        Output::new(handle).undone_by(move || shared.discard())
+    }
+
+    /// Applies `read` to the run, unless that has ended or belongs to the parent process.
+    fn read<T>(&self, read: impl FnOnce(&Run) -> T) -> Option<T> {
+        lock(&self.state.get().ok()?.run).as_ref().map(read)
+    }
+}
+
+#[pymethods]
+impl RunHandle {
+    #[getter]
+    fn has_begun(&self) -> bool {
+        self.state.get().is_ok_and(|state| state.has_begun.load(Ordering::SeqCst))
+    }
+
+    // This is an attribute because Python can raise a cancellation after any call, but not after an
+    // assignment.
+    #[setter]
+    fn set_has_begun(&self, has_begun: bool) {
+        if let Ok(state) = self.state.get() {
+            state.has_begun.store(has_begun, Ordering::SeqCst);
+        }
+    }
+
+    fn fence(&self, destination: Destination<'_>) -> Outcome<FenceHandle> {
+        let fence_for = |objects: &_| self.read(|run| run.guard().fence(objects));
+        destination.fence(|objects| fence_for(objects).ok_or_else(|| self.lease.not_held()))
+    }
+
+    fn mark(&self, has_failed: bool, reason: &Bound<'_, PyString>) {
+        let reason = reason.to_string_lossy();
+        self.read(|run| any_guard::mark(run.guard(), has_failed, &reason));
+    }
+
+    /// Begins to record the success, which nothing stops after that. `text` is the result as JSON, or
+    /// without `has_result` the reason why there is none. Returns false if the run had ended.
+    fn finish(&self, has_result: bool, text: &Bound<'_, PyString>) -> bool {
+        let text = text.to_string_lossy().into_owned();
+        let Ok(state) = self.state.get() else { return false };
+        let Some(run) = state.take_run() else { return false };
+
+        let record = async move {
+            let result = if has_result { Ok(text.as_str()) } else { Err(text.clone()) };
+            run.record(result).await.outcome
+        };
+        // The first poll begins the write. Without it, a caller that is cancelled now would drop the
+        // run unrecorded, and the next caller would do the work again.
+        state.recording.get_or_init(|| record.boxed().shared()).clone().now_or_never();
+        true
+    }
+
+    /// Waits for the outcome of `finish`.
+    fn recorded(&self) -> Call {
+        let recording = self.state.get().ok().and_then(|state| state.recording.get().cloned());
+        let recording = recording.ok_or_else(|| self.lease.not_held());
+        Call::none(async move { Ok(recording?.await?) })
+    }
+
+    /// Releases the lease, so that the work can run again. It does nothing if the run has ended. The
+    /// first poll begins the release, and after that nothing stops it.
+    ///
+    /// With a `failure`, the history shows the run as failed for that reason. Otherwise the store keeps
+    /// the `output`. With `quietly`, the result is never a failure.
+    fn end(&self, failure: Option<String>, output: Option<String>, quietly: bool) -> Call {
+        let state = self.state.get().cloned();
+        let key = self.key.clone();
+        Call::none(async move {
+            let Ok(state) = state else { return Ok(()) };
+            let Some(run) = state.take_run() else { return Ok(()) };
+            let ended = match (failure, output) {
+                _ if !state.has_begun.load(Ordering::SeqCst) => run.release_unused().await,
+                (Some(reason), _) => run.fail(reason).await,
+                (None, Some(text)) => state.store.output(&key).abandon_and_keep(run, &text).await,
+                (None, None) => run.abandon().await,
+            };
+            match ended {
+                // After a loss the work can run again too, which is all that the caller wants.
+                Err(error) if !quietly && error.loss_reason().is_none() => Err(error.into()),
+                _ => Ok(()),
+            }
+        })
+    }
+}
+
+impl State {
+    /// Moves the run out in order to end it. Only the first caller gets it.
+    fn take_run(&self) -> Option<Run> {
+        self.lease.give_up();
+        lock(&self.run).take()
+    }
+
+    fn discard(&self) {
+        if let Some(run) = self.take_run()
+            && !self.has_begun.load(Ordering::SeqCst)
+        {
+            // The call starts the release. Its future would only report the outcome.
+            drop(run.release_unused());
+        }
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        self.discard();
+    }
+}

@@ -1,0 +1,134 @@
+//! An open store, and its calls that concern no single lock.
+
+use std::time::Duration;
+
+use futures::future::{join_all, ready};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use leaselock::inspect::Kind;
+use leaselock::{Listing, Store};
+use pyo3::prelude::*;
+
+use crate::calls::call::Call;
+use crate::calls::events::Listener;
+use crate::failure::{Outcome, Result};
+use crate::forks::ForkLocal;
+use crate::handles::credentials;
+use crate::handles::items::ItemsHandle;
+use crate::handles::objects::ObjectsHandle;
+use crate::values::{Pairs, Seconds, set_given};
+
+#[pyclass(frozen)]
+pub(crate) struct StoreHandle {
+    pub(super) store: ForkLocal<Store>,
+    /// It is free of credentials and options.
+    #[pyo3(get)]
+    url: String,
+}
+
+impl StoreHandle {
+    pub(super) fn new(store: Store) -> Self {
+        Self { url: store.url().to_owned(), store: ForkLocal::new("the store", store) }
+    }
+
+    pub(super) fn all(handles: &[PyRef<'_, Self>]) -> Result<Vec<Store>> {
+        handles.iter().map(|handle| handle.store.get().cloned()).collect()
+    }
+
+    fn listing(&self, prefix: &str, since: Option<Seconds>) -> Result<Listing> {
+        let mut listing = self.store.get()?.listing(prefix);
+        set_given!(listing: since(since.map(Duration::from)));
+        Ok(listing)
+    }
+}
+
+#[pymethods]
+impl StoreHandle {
+    /// `provider` has the id of the program's function for credentials, and its listener.
+    #[staticmethod]
+    fn open(
+        url: &str,
+        options: Pairs,
+        prefix: Option<&str>,
+        check: bool,
+        provider: Option<(String, u64)>,
+    ) -> Call {
+        let mut builder = Store::builder(url).options(options).check_preconditions(check);
+        set_given!(builder: prefix(prefix));
+        if let Some((id, listener)) = provider {
+            builder = builder.credentials(credentials::callback_of(id, Listener(listener)));
+        }
+        Call::new(async move { Ok(Self::new(builder.open().await?)) })
+    }
+
+    #[staticmethod]
+    fn shutdown(stores: Vec<PyRef<'_, Self>>) -> Call {
+        let stores = Self::all(&stores);
+        Call::none(async move { Ok(join_all(stores?.iter().map(Store::shutdown)).await) })
+    }
+
+    /// Waits until cancelled acquisitions of this name have undone their writes. All kinds of locks and
+    /// keys with one name have the same record, so a plain lock serves for each.
+    fn flush(&self, name: String) -> Call {
+        Call::none(self.store.run(async move |store| store.lock(&name).flush().map(Ok).await))
+    }
+
+    fn has_same_records(&self, other: &Self) -> bool {
+        let both = self.store.get().ok().zip(other.store.get().ok());
+        both.is_some_and(|(one, other)| one.has_same_records(other))
+    }
+
+    fn names(&self, prefix: &str, since: Option<Seconds>) -> Outcome<ItemsHandle> {
+        Outcome::of(|| {
+            let listed = self.listing(prefix, since)?.names();
+            Ok(ItemsHandle::new(listed.map_ok(|listed| listed.name).boxed()))
+        })
+    }
+
+    fn list(&self, prefix: &str, since: Option<Seconds>, only_keys: bool) -> Outcome<ItemsHandle> {
+        // An unreadable record has no kind, and may be a key.
+        let is_wanted = move |kind| !only_keys || matches!(kind, Some(Kind::Once) | None);
+        Outcome::of(|| {
+            let records = self.listing(prefix, since)?.records();
+            Ok(ItemsHandle::new(records.try_filter(move |it| ready(is_wanted(it.kind))).boxed()))
+        })
+    }
+
+    fn history(&self, prefix: &str, since: Option<Seconds>) -> Call {
+        let listing = self.listing(prefix, since);
+        Call::json(async move { Ok(listing?.history().await?) })
+    }
+
+    fn status(
+        &self,
+        names: Vec<String>,
+        grace: Option<Seconds>,
+        succeeded_within: Option<Seconds>,
+    ) -> Call {
+        Call::json(self.store.run(async move |store| {
+            let mut status = store.status().of(names);
+            set_given!(status: grace(grace.map(Duration::from)));
+            set_given!(status: succeeded_within(succeeded_within.map(Duration::from)));
+            status.read().await
+        }))
+    }
+
+    fn retire(&self, name: String) -> Call {
+        Call::json(self.store.run(async move |store| store.retire(&name).await))
+    }
+
+    fn waiters(&self, prefix: String) -> Call {
+        Call::json(self.store.run(async move |store| store.waiters(&prefix).await))
+    }
+
+    fn diagnose(&self) -> Call {
+        Call::json(self.store.run(async |store| store.diagnose().await))
+    }
+
+    fn resize(&self, name: String, old: u32, new: u32) -> Call {
+        Call::none(self.store.run(async move |it| it.semaphore(&name, old).resize(new).await))
+    }
+
+    fn objects(&self) -> Outcome<ObjectsHandle> {
+        Outcome::of(|| Ok(ObjectsHandle::new(self.store.get()?.objects())))
+    }
+}

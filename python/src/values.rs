@@ -1,0 +1,65 @@
+//! The plain values that cross between Python and the library.
+
+use std::time::Duration;
+
+use leaselock::Payload;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use serde::Serialize;
+
+/// The items of a dict of texts.
+pub(crate) type Pairs = Vec<(String, String)>;
+
+/// A time that `leaselock/_arguments.py` has checked, and passes as a float.
+#[derive(Clone, Copy)]
+pub(crate) struct Seconds(Duration);
+
+impl From<Seconds> for Duration {
+    fn from(Seconds(duration): Seconds) -> Self {
+        duration
+    }
+}
+
+impl<'py> FromPyObject<'_, 'py> for Seconds {
+    type Error = PyErr;
+
+    fn extract(value: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        // We round to microseconds, as `timedelta` does, so that the float 0.1 is exactly 100 ms.
+        let microseconds = (value.extract::<f64>()? * 1e6).round();
+        Ok(Self(Duration::from_micros(microseconds as u64)))
+    }
+}
+
+/// The payload of a lease, which Python passes as JSON text.
+#[derive(Clone)]
+pub(crate) struct JsonPayload(pub(crate) Payload);
+
+impl<'py> FromPyObject<'_, 'py> for JsonPayload {
+    type Error = PyErr;
+
+    fn extract(value: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let payload = Payload::from_json_str(&value.extract::<String>()?);
+        payload.map(Self).map_err(|error| PyValueError::new_err(error.to_string()))
+    }
+}
+
+/// Calls each of these setters of the library's `$builder`, unless its value is `None`.
+macro_rules! set_given {
+    ($builder:ident: $($setter:ident($value:expr)),+) => {$(
+        if let Some(value) = $value {
+            $builder = $builder.$setter(value);
+        }
+    )+};
+}
+pub(crate) use set_given;
+
+/// A report of the library, with the keys that the command prints with `--json`.
+pub(crate) fn to_json(value: impl Serialize) -> String {
+    serde_json::to_string(&value).expect("the library's reports are plain data")
+}
+
+/// A name in quotes, as the library's own messages have it.
+#[pyfunction]
+pub(crate) fn quoted(name: &str) -> String {
+    format!("{name:?}")
+}
