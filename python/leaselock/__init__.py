@@ -52,7 +52,7 @@ from . import _leaselock
 _is_first_import = "modules" not in _leaselock.first_import
 sys.modules.update(_leaselock.first_import.get("modules", {}))
 
-from . import _exit, _help, _storage_options, errors
+from . import _exit, _help, _storage_options, _threads, errors
 from ._lease_options import Polling as Polling
 from ._leaselock import __version__ as __version__
 from ._store import PruneProgress as PruneProgress, Quorum as Quorum, Store as Store
@@ -149,7 +149,7 @@ def open(  # noqa: A001 (leaselock.open)
         raise TypeError(f"credential_provider must be a function that returns credentials, not {kind}")
 
     try:
-        return Store((url, _storage_options.normalised(url, given), prefix, check, credential_provider), None)
+        return Store((url, _storage_options.normalised(url, given), prefix, check, credential_provider))
     except errors.InvalidUrl as error:
         error.args = (_storage_options.with_given_names(str(error), url, given),)
         raise
@@ -166,11 +166,19 @@ def log_level(level: int) -> None:
     _leaselock.set_log_level(max(0, min(level, 50)))
 
 
+def _import_all_tools() -> None:
+    """A child would wait forever for an import that another thread of its parent has begun. This waits for it first."""
+    from . import _credentials, _each, _election, _lock_spec, _objects, _overview  # noqa: F401 (they import all the others)
+
+
 # A later import must not register the hooks again, or reset the level that the program has chosen.
 if _is_first_import:
     atexit.register(_exit.ExitHandler())
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=_leaselock.after_fork_in_child)
+        os.register_at_fork(before=_import_all_tools, after_in_child=_leaselock.after_fork_in_child)
+    # For these versions, the first `open` may be too late: https://github.com/python/cpython/issues/113964.
+    if (3, 12) <= sys.version_info < (3, 12, 3):
+        _threads.start_readers()
     log_level(30)  # logging.WARNING, without the time that importing logging takes.
     _leaselock.first_import["modules"] = {
         name: sys.modules[name] for name in list(sys.modules) if name.partition(".")[0] == __name__

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from . import _held
 from ._asyncio import await_turn
-from ._caller import Caller, token_of
+from ._caller import Caller
 from ._calls import checked, outcome_of, wait_at_most
 from ._greenlets import sleep_of_hub
 from ._guard import Guard
@@ -35,8 +35,9 @@ RAISE = "raise"
 
 
 class Acquisition:
-    """The hold belongs to the caller that makes this object, and not to the task that awaits it.
+    """One call of `acquire` or a similar method.
 
+    The hold belongs to the caller that makes this object, and not to the task that awaits it.
     `wait_for`, `gather` and `shield` await a coroutine in a task of their own, which then ends.
     """
 
@@ -110,13 +111,10 @@ class Acquisition:
             self._warn(BLOCKED_LOOP_ADVICE if is_other_task else SELF_WAIT_ADVICE, stacklevel=5)
 
     def _warn_if_task_waits_for_itself(self, waiter: Caller) -> None:
-        import asyncio
-
         # Another task that is still running can release the lock. What remains on this thread is the waiting
         # task, tasks that have finished, and code outside of the event loop.
         holders = self._holders_on_thread_of(waiter)
-        running = {token_of(task) for task in asyncio.all_tasks()} if holders else set()
-        if any([holder.id == waiter.id or holder.task not in running for holder in holders]):
+        if any([holder.id == waiter.id or not holder.is_task or holder.is_finished_task() for holder in holders]):
             self._warn(SELF_WAIT_ADVICE, stacklevel=1)
 
     def _warn(self, advice: str, stacklevel: int) -> None:

@@ -11,6 +11,7 @@ import weakref
 
 from . import _threads
 from ._calls import wait
+from ._help import without_annotations
 from ._leaselock import StoreHandle, process_number
 from ._reload import keep_first_namespace
 
@@ -26,10 +27,14 @@ if TYPE_CHECKING:
 REAL_STORES: set[weakref.ref[BaseStore]] = set()
 
 
+@without_annotations
 class BaseStore:
     __slots__ = ("__weakref__", "_arguments", "_handles", "_is_fake")
 
-    def __init__(self, arguments: OpenArguments, fake: StoreHandle | None, /) -> None:
+    def __init__(self, arguments: OpenArguments, fake: StoreHandle | None = None, /) -> None:
+        """Do not call this: `leaselock.open` makes a store."""
+        if not isinstance(arguments, tuple):
+            raise TypeError("a Store cannot be created directly: call leaselock.open(url)")
         self._arguments = arguments
         self._is_fake = fake is not None
         #: By the number of the process that has opened it.

@@ -38,8 +38,10 @@ class Caller:
         is_green_thread = greenlet is not None and sleep_of_hub() is not None
         inner = greenlet if task is None and not is_green_thread else task
 
-        self.thread: object = token_of(greenlet) if is_green_thread else self._native_thread.number
-        self.task: object = None if inner is None else token_of(inner)
+        self.thread: object = _identity_of(greenlet) if is_green_thread else self._native_thread.number
+        self.task: object = None if inner is None else _identity_of(inner)
+        #: Whether `task` is one of asyncio.
+        self.is_task = task is not None
         #: It is equal for the same caller, and can be the key of a dict.
         self.id = (self.thread, self.task)
 
@@ -87,7 +89,7 @@ class Place:
         return self.generator is not None and self.generator == other.generator
 
 
-def token_of(task_or_greenlet: Any) -> object:
+def _identity_of(task_or_greenlet: Any) -> object:
     """An object that stands for it.
 
     Its address would not do. Python gives that to the next one, which would inherit the holds of a task that has ended.

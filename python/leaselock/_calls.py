@@ -9,7 +9,8 @@ function and after any call. Its traceback keeps the variables of those function
 released merely by being dropped. Hence the rule of this package:
 
 **Whoever makes a call that can grant a lease cancels it after any exception, until the program has that
-lease.** Cancelling undoes the outcome. `tests/test_cancel.py` and `tests/test_signals.py` check this.
+lease.** Cancelling undoes the outcome. `tests/test_cancel.py` and `tests/test_signals.py` check this. Only
+a release cannot be called off: cancelling its call lets it go on in the background.
 
 Functions import asyncio and json themselves, so that programs without them do not pay for those imports.
 """
@@ -69,7 +70,7 @@ async def wait_and_convert(call: Call[T], convert: Callable[[T], R]) -> R:
 def outcome_of(call: Call[Any]) -> Any:
     try:
         wait_at_most(call, FOREVER, sleep_of_hub())
-        return call.result()
+        return call.outcome()
     except BaseException:
         call.cancel()
         raise
@@ -78,7 +79,7 @@ def outcome_of(call: Call[Any]) -> Any:
 async def outcome_of_async(call: Call[Any]) -> Any:
     try:
         await end_of(call)
-        return call.result()
+        return call.outcome()
     except BaseException:
         call.cancel()
         raise
@@ -111,7 +112,7 @@ def from_json(text: str) -> Any:
 
 
 def wait_at_most(call: Call[Any], seconds: float, sleep: Callable[[float], object] | None) -> bool:
-    """Say whether `call` is over within that time. Without the `sleep` of a hub, this blocks the whole thread."""
+    """Say whether `call` is over within about that time. Without the `sleep` of a hub, this blocks the whole thread."""
     began = monotonic()
     while not call.wait(INTERRUPT_CHECK_INTERVAL if sleep is None else 0.0):
         waited = monotonic() - began
@@ -137,19 +138,20 @@ def end_of(call: Call[Any]) -> asyncio.Future[None]:
             unless_completed.clear()
             _set_result(future, None)
 
-        # A loop that is closed drops the function. The task will not go on, and must not keep a lease.
+        # A closed loop drops `complete` without calling it. The task will never go on, and must not keep a
+        # lease, so this weak reference then cancels the call. Calling `complete` destroys the reference first.
         unless_completed = [weakref.ref(complete, lambda _: call.cancel())]
         _call_in_loop(loop, complete)
 
-    def poll() -> None:
-        _threads.read_unless_readers_run()
-        if not future.done():
-            loop.call_later(TASK_POLL_INTERVAL, poll)
-
-    _threads.watch(call, wake)
-    if not _threads.start_readers():
-        loop.call_soon(poll)
+    if not _threads.watch(call, wake):
+        loop.call_soon(_poll_until_done, future)
     return future
+
+
+def _poll_until_done(future: asyncio.Future[None]) -> None:
+    _threads.read_unless_readers_run()
+    if not future.done():
+        future.get_loop().call_later(TASK_POLL_INTERVAL, _poll_until_done, future)
 
 
 async def call_in_thread(function: Callable[[T], R], argument: T) -> R:

@@ -22,9 +22,9 @@ RECORDING_TIMEOUT = 25
 #: would know why. So the exit waits for these, and names those that it has to give up.
 RECORDINGS: dict[_leaselock.RunHandle, None] = {}
 
-#: A cancelled caller leaves its entry behind. After this many successes, we remove those that are settled.
+#: A cancelled caller leaves its entry behind. After this many runs, we remove those that are settled.
 SWEEP_INTERVAL = 256
-SUCCESSES = itertools.count(1)
+FINISHED_RUNS = itertools.count(1)
 
 
 class ExitHandler:
@@ -53,7 +53,7 @@ class ExitHandler:
 
 
 def sweep_recordings() -> None:
-    if next(SUCCESSES) % SWEEP_INTERVAL == 0:
+    if next(FINISHED_RUNS) % SWEEP_INTERVAL == 0:
         for run in list(RECORDINGS):
             if run.lease.is_given_up and not _is_unconfirmed(run):
                 RECORDINGS.pop(run, None)
@@ -95,7 +95,7 @@ def _mark_held_locks() -> None:
     main = Caller()
     for leased in _held.everything():
         # That exception says nothing about the work of other threads.
-        leased._note_exit(uncaught if leased._place.caller.thread == main.thread else None)
+        leased._note_interpreter_exit(uncaught if leased._place.caller.thread == main.thread else None)
 
 
 def _is_unconfirmed(run: _leaselock.RunHandle) -> bool:
@@ -103,7 +103,7 @@ def _is_unconfirmed(run: _leaselock.RunHandle) -> bool:
     call = run.recorded()
     if not call.wait(0.0):
         return True
-    failure = call.result()
+    failure = call.outcome()
     return failure is not None and failure.kind not in ("result_missing", "lost", "forked")
 
 

@@ -9,7 +9,7 @@ from ._caller import Place
 from ._calls import checked, exception_for, from_json, wait, wait_and_convert, wait_async
 from ._help import public
 from ._leased import Leased
-from ._leaselock import log_warning, quoted
+from ._leaselock import drop_warning, quoted
 from ._marks import mark_for
 from ._reload import keep_first_namespace
 from .errors import Lost
@@ -329,10 +329,10 @@ class Guard(Leased):
         if self._needs_release:
             self._given_up_at = Place()
         _held.remove(self)
-        return self._handle.release(False)
+        return self._handle.release(quietly=False)
 
     def _finish_interrupted_release(self) -> None:
-        """A `finally: guard.release()` should free the lock even if Ctrl-C comes before the release has begun."""
+        """Begin the release if Ctrl-C has come while we prepared it, because the program will not call again."""
         if self._lease.is_held:
             self._release().cancel()
 
@@ -360,7 +360,15 @@ class Guard(Leased):
         if is_in_block and self._block_at is None:
             self._block_at = place
         lease, name = self._lease, self._spec.name
-        _held.add(self, place, is_in_block, on_drop=lambda: _warn_of_drop(lease, name))
+
+        def warn() -> None:
+            # The collector calls this before it closes a generator, which then ends its block in good order.
+            if lease.is_in_use and not (is_in_block and place.generator):
+                import warnings
+
+                warnings.warn(drop_warning(name), ResourceWarning, stacklevel=3)
+
+        _held.add(self, place, is_in_block, on_drop=warn)
 
     def _enter_block(self) -> None:
         self._deliver_to(Place(), is_in_block=True)
@@ -369,7 +377,7 @@ class Guard(Leased):
         if exception is not None:
             self._handle.mark(*mark_for(exception), by_default=True)
 
-    def _note_exit(self, uncaught: object) -> None:
+    def _note_interpreter_exit(self, uncaught: object) -> None:
         self._note_exception(uncaught)
         self._handle.mark(False, "the process exited while it held the lock", by_default=True)
 
@@ -382,7 +390,7 @@ class Guard(Leased):
         _held.remove(self)
         # A child that was forked inside the block leaves it too, usually by `sys.exit()`. The lock is
         # not the child's to release, and with `raised` no `Forked` replaces its exit code.
-        return self._handle.release(raised)
+        return self._handle.release(quietly=raised)
 
     def _is_given_up_elsewhere(self) -> bool:
         """Whether code other than the block that is ending has released the guard."""
@@ -394,22 +402,8 @@ class Guard(Leased):
         return here.caller.id != there.caller.id and not here.is_in_generator_of(there)
 
     def _abandon(self) -> None:
-        self._handle.release(True).cancel()
+        self._handle.release(quietly=True).cancel()  # This begins the release, and does not wait for it.
         _held.remove(self)
-
-
-def _warn_of_drop(lease: LeaseHandle, name: str) -> None:
-    """A program that wrote `store.lock(name).acquire()` believes that it holds the lock, which the drop releases."""
-    if lease.is_in_use:
-        import warnings
-
-        message = (
-            f"{quoted(name)} is released, because the program has dropped it while it was held: "
-            "keep the lock or the guard, or use a with block"
-        )
-        log_warning(message)  # Python ignores a `ResourceWarning` by default.
-        # Two functions of `_guard` and one of `_held` are between this line and the program.
-        warnings.warn(message, ResourceWarning, stacklevel=4)
 
 
 def _describe_phase(lease: LeaseHandle) -> str:

@@ -77,7 +77,7 @@ def kept_while_waiting(candidates: list[Leased]) -> list[LeaseHandle]:
     If it asks for one of their names again, it would wait forever, so the library raises `Deadlock` instead.
     Of the blocks, only the `candidates` can be in its way.
     """
-    # A guard from `acquire` may have been passed to another thread.
+    # Only blocks count, because a guard from `acquire` may have been passed to another thread.
     blocks = [one for one in candidates if one._is_in_block]
     runs = ENCLOSING_RUNS.get()
     if not blocks and not runs:
@@ -85,7 +85,7 @@ def kept_while_waiting(candidates: list[Leased]) -> list[LeaseHandle]:
 
     here = Place()
     kept = [one._lease for one in blocks if _is_around(one._place, here)]
-    # A task that the work has started inherits the variable, but the work may not wait for it.
+    # A task that the work has started inherits the variable, but the work need not wait for it.
     return kept + [run._lease for _, run, worker in runs if worker.encloses(here.caller)]
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 
 from ._calls import checked, exception_for, from_json, outcome_of, outcome_of_async
+from ._help import public
+from ._reload import keep_first_namespace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 
+@public
 class Items(Iterator["T"], AsyncIterator["T"]):
     """An iterator for `for` and for `async for`."""
 
@@ -49,3 +52,6 @@ class Items(Iterator["T"], AsyncIterator["T"]):
             call.cancel()
             raise
         raise StopAsyncIteration() if outcome is None else exception_for(outcome)
+
+
+keep_first_namespace(globals())

@@ -2,7 +2,8 @@
 
 The methods `__enter__`, `__exit__` and `__aexit__` are native, because a Ctrl-C at the first instruction of
 a Python function would leave the lock held. Each only calls our method such as `_exit`, and after any
-exception the one whose name ends in `_cut_short`. `src/with_statement.rs` explains them.
+exception the one whose name ends in `_cut_short`. `src/with_statement.rs` explains them, and their
+parameter `notes`, which only `Lock` needs. `__aenter__` can be Python, because at its start no block relies on it yet.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Leased:
         self._store = store
         #: The locks, or the key.
         self._names = names
-        #: Where it was acquired, or where its latest `with` block has begun. `_held.add` sets both.
+        #: Where it was acquired, or where its latest `with` block has begun. `_held.add` sets this and the next.
         self._place: Place
         self._is_in_block = False
 
@@ -72,7 +73,7 @@ class Leased:
         """
         import inspect
 
-        Leased.check(self)
+        Leased.check(self)  # Unlike that of a guard, this passes while a release is about to be sent.
         # At the loss, it would be too late to find out that the callback cannot work.
         if not callable(callback):
             raise TypeError("expected a function")
@@ -81,7 +82,8 @@ class Leased:
 
         # The listener must not refer to `self`, or a guard that the program has dropped would keep its lock.
         lease = self._lease
-        _threads.watch(lease.ended(), lambda _: None if lease.loss is None else _threads.call_back(callback, lease.loss))
+        if not _threads.watch(lease.ended(), lambda _: None if lease.loss is None else _threads.call_back(callback, lease.loss)):
+            raise RuntimeError("no thread can be started to watch the lease: call check() before each step instead")
 
     def lost_async(self) -> Coroutine[Any, Any, Optional[str]]:
         """Waits until the lease is lost, and returns the reason, in the cases in
@@ -148,8 +150,8 @@ class Leased:
         """Note for the history that the work has ended with `exception`, unless that is None."""
         raise NotImplementedError
 
-    def _note_exit(self, uncaught: object) -> None:
-        """Note for the history that the interpreter exits, perhaps with an exception. It does not release a run."""
+    def _note_interpreter_exit(self, uncaught: object) -> None:
+        """Note for the history that the interpreter exits, perhaps with an exception. The exit leaves runs alone."""
 
     def _exit_block(self, raised: bool) -> Call[Any]:
         """The call that gives the lease up at the end of a block.

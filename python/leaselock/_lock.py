@@ -84,9 +84,9 @@ class Lock:
 
     def acquire(self, blocking: bool = True, timeout: Optional[Seconds] = None) -> Union[Guard, Literal[False]]:
         """Acquires the lock and returns a `Guard`, which counts as true in an
-        `if`. The lock stays held until `release`, even if you do not keep the
-        guard. If the lock is busy, the call waits, unless you pass
-        `blocking=False`.
+        `if`. The lock stays held until `release`, as long as you keep this
+        object or the guard. If the lock is busy, the call waits, unless you
+        pass `blocking=False`.
 
             if lock.acquire(blocking=False): ...  # False if the lock is busy
             with lock.acquire(timeout=5): ...     # or raises Timeout
@@ -128,7 +128,7 @@ class Lock:
 
     def try_acquire(self) -> Optional[Guard]:
         """Acquires the lock if it is free, and returns a `Guard`. Returns None
-        otherwise. The lock stays held until `release`.
+        otherwise. The lock stays held as after `acquire`.
         """
         acquisition = self._acquisition(0.0, if_busy=None)
         try:
@@ -158,6 +158,7 @@ class Lock:
             guard = self._guards.guard_of_caller()
             return wait(self._release(guard))
         except BaseException:
+            # Ctrl-C may have come before we had found the guard.
             guard = guard or self._guards.guard_of_caller()
             if guard is not None:
                 guard._finish_interrupted_release()

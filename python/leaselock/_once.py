@@ -4,7 +4,8 @@ A *claim* of the key returns either the recorded result, or a `Run` that holds t
 This module calls the program's work in between, by three rules:
 
 - Work that has returned is recorded as done, even if the caller is cancelled at that moment.
-  Otherwise the next caller would, for example, charge a card again.
+  Otherwise the next caller would, for example, charge a card again. Only in the microseconds in
+  which we look whether it has really finished does a Ctrl-C count as an interruption of the work.
 - Work that has raised, or may not have finished, is not recorded, and its caller gets an exception.
   Its run ends at once, so that the next caller need not wait for the lease to expire.
 - Only work that was called is an attempt. So we prepare the call first, and then set `has_begun`
@@ -443,7 +444,7 @@ class Once:
         """`_work` for a coroutine function."""
         from ._asyncio import Cancellation, run_under
 
-        # The result goes here, and is not returned, because `run_async` can raise after the work
+        # The result goes here, and is not returned, because `run_under` can raise after the work
         # has returned. We still need the result then.
         results: list[T] = []
         cancellation = Cancellation()

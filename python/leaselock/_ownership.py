@@ -125,8 +125,9 @@ def _belongs_to(guard: Guard, here: Place, failed_at: Place | None) -> bool:
         # While a generator is suspended, its thread may serve another request.
         return owner.caller.id == place.caller.id if owner.generator is None else owner.is_in_generator_of(place)
 
-    # A block releases its hold by itself, so it is safe to refuse after a failed attempt. Without a block
-    # we cannot: a program may well acquire permits until that fails, and then release them.
+    # Inside `with lock:`, a function may try the same lock, fail, and release it in a `finally`. A block
+    # releases its hold by itself, so it is safe to refuse that. Without a block we cannot refuse: a
+    # program may well acquire permits until that fails, and then release them.
     is_refused = guard._block_at is not None and failed_at is not None and is_owner(failed_at)
     return is_owner(here) and not is_refused
 

@@ -1,9 +1,9 @@
 """The class `Run`: one attempt at work that runs once.
 
-A run holds the lease of its key, and ends in one of three ways. `finish` records a success, after which the work
-never runs again. `fail` and `abandon` only release the lease, and so does dropping the run. Work that has
-returned has had its effects, such as a payment. So once `finish` is called, neither a result that cannot be
-stored nor a cancellation may keep the success out of the record.
+A run holds the lease of its key. `finish` records a success, after which the work never runs again. `fail` and
+`abandon` release the lease without a success, and so does dropping the run. Work that has returned has had its
+effects, such as a payment. So once `finish` has begun to encode the result, neither one that cannot be stored
+nor a cancellation may keep the success out of the record.
 """
 
 from __future__ import annotations
@@ -174,25 +174,25 @@ class Run(Leased):
         return finish()
 
     def fail(self, reason: str) -> None:
-        """Ends the run as failed, so that the work can run again at once. The
-        key's history shows `reason`. If the run has already ended, this does
-        nothing.
+        """Ends the run as failed, so that the work can run again as far as
+        `retry_after` and `max_attempts` allow. The key's history shows
+        `reason`. If the run has already ended, this does nothing.
         """
-        wait(self._end(to_text(reason)))
+        wait(self._end(failure=to_text(reason)))
 
     def fail_async(self, reason: str) -> Coroutine[Any, Any, None]:
         """`fail` as a coroutine."""
-        return wait_async(self._end(to_text(reason)))
+        return wait_async(self._end(failure=to_text(reason)))
 
     def abandon(self) -> None:
         """Ends the run without recording a success or a failure. The work can run
         again at once. If the run has already ended, this does nothing.
         """
-        wait(self._end(None))
+        wait(self._end(failure=None))
 
     def abandon_async(self) -> Coroutine[Any, Any, None]:
         """`abandon` as a coroutine."""
-        return wait_async(self._end(None))
+        return wait_async(self._end(failure=None))
 
     def __repr__(self) -> str:
         return f"<leaselock.Run {quoted(self.key)} token {self.token}>"
@@ -208,10 +208,10 @@ class Run(Leased):
         if not self._store._is_fake:
             _exit.RECORDINGS[self._handle] = None
         try:
-            if self._handle.finish(True, encode_result(result, self._options)):
+            if self._handle.finish(has_result=True, text=encode_result(result, self._options)):
                 return None
         except BaseException as error:
-            self._handle.finish(False, f"{describe(error)} (encode= and decode= store other types)")
+            self._handle.finish(has_result=False, text=f"{describe(error)} (encode= and decode= store other types)")
             return error
         raise exception_for(self._lease.not_held())  # Another thread has ended the run meanwhile.
 
@@ -220,11 +220,13 @@ class Run(Leased):
         _exit.RECORDINGS.pop(self._handle, None)
         _exit.sweep_recordings()
 
-        # `KeyboardInterrupt` and `SystemExit` only had to wait until the success was recorded. Wrapped in one
-        # of our exceptions, they would no longer stop the program. And if the result has been stored, the
-        # exception came after the encoding, and is a cancellation too.
-        if encoding_error is not None and (failure is None or not isinstance(encoding_error, Exception)):
-            raise encoding_error
+        if encoding_error is not None:
+            # If the result has been stored, the exception came just after the encoding, and is a cancellation.
+            is_cancellation = failure is None or not isinstance(encoding_error, Exception)
+            # It only had to wait until the success was recorded. Wrapped in one of our exceptions,
+            # `KeyboardInterrupt` and `SystemExit` would no longer stop the program.
+            if is_cancellation:
+                raise encoding_error
         if failure is None:
             return
 
@@ -252,7 +254,8 @@ class Run(Leased):
         return call
 
     def _enter_block(self) -> None:
-        # The package's own blocks begin before the work, and are in `ENCLOSING_RUNS`.
+        # This is only for the program's own `with run:`. `Once` enters its block before it sets `has_begun`,
+        # and notes the run in `ENCLOSING_RUNS`.
         if self._handle.has_begun:
             _held.add(self, Place(), is_in_block=True)
 
@@ -267,7 +270,7 @@ class Run(Leased):
     def _exit_block(self, raised: bool) -> Call[None]:
         # The run ends first, because the program may turn the warning into an exception.
         is_unfinished = not self._lease.is_given_up
-        call = self._end(None, quietly=raised)
+        call = self._end(failure=None, quietly=raised)
         if self._is_in_block:
             _held.remove(self)
         if is_unfinished and not raised:

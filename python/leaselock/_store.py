@@ -535,11 +535,11 @@ def _new_items(handle: ItemsHandle | Failure) -> Items[Any]:
 
 def open_pickled(url: str, options: dict[str, str], prefix: str | None, check: bool, provider: Callable[[], Any] | None) -> Store:
     """A pickled store is a call of this function, so its parameters are part of that format."""
-    return Store((url, options, prefix, check, provider), None)
+    return Store((url, options, prefix, check, provider))
 
 
 keep_first_namespace(globals())
 
-# So is its name, `leaselock._leaselock.open`, which does not depend on the file that defines it.
+# Pickles know that function as `leaselock._leaselock.open`, whichever file defines it.
 open_pickled.__module__, open_pickled.__qualname__ = _leaselock.__name__, "open"
 vars(_leaselock)["open"] = open_pickled

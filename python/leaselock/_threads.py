@@ -3,14 +3,15 @@
 The library's own threads renew leases, so they must never wait for the GIL. They leave what they have
 for Python in two queues instead, each of which has a *reader*:
 
-- One reader calls the *listeners*. These are our own short functions, which wake a task of asyncio, or
-  take a question such as that for new credentials.
+- One reader drives the calls that run in the background, and calls the *listeners*. These are our own
+  short functions, which wake a task of asyncio, or take a question such as that for new credentials.
 - The other writes the log.
 
 Each callback of the program, such as `on_lost` or `dead_if`, gets a further thread. It can block for
 any time, or wait for a lock itself, and would otherwise hold up every task of the process.
 
-Python 3.12 starts no thread in an exit handler. Whoever waits for a call then reads the queues.
+Python 3.12.0 to 3.12.2 start no thread once the main thread has ended, so there `__init__.py` starts the
+readers early. If even that was too late, whoever waits for a call reads the queues.
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ NUMBERS = itertools.count()
 
 #: The processes that have started both readers.
 HAS_READERS: set[int] = set()
-#: A token of the thread that reads each queue.
+#: For each process and queue, an object that only the thread which reads it knows.
 READERS: dict[tuple[int, object], object] = {}
-#: A token of each thread of ours that has not ended.
+#: The process of each thread of ours that has not ended. The keys are only there to be distinct.
 RUNNING: dict[object, int] = {}
 
 
@@ -51,7 +52,7 @@ def start_readers() -> bool:
     """Start the two readers unless this process has them, and say whether it has them now."""
     process = _leaselock.process_number()
     if process not in HAS_READERS:
-        # The thread that first imports this module counts as the main thread, for which the exit waits.
+        # The thread that first imports `threading` counts as the main thread, for which the exit waits.
         # If that were the reader of the log, by way of `logging`, the exit would wait forever.
         import threading  # noqa: F401
 
@@ -79,9 +80,13 @@ def stop_readers(timeout: float) -> None:
         sleep(EXIT_CHECK_INTERVAL)
 
 
-def watch(call: Call[Any], when_over: Callable[[Call[Any]], object]) -> None:
-    """Keep `call` alive and run it in the background. `when_over` must not block, and also follows a cancellation."""
+def watch(call: Call[Any], when_over: Callable[[Call[Any]], object]) -> bool:
+    """Keep `call` alive and run it in the background. Returns False if there is no reader to do that.
+
+    `when_over` must not block, and is also called after `cancel`.
+    """
     call.watch(_add_listener(lambda _: when_over(call)))
+    return start_readers()
 
 
 def add_answerer(answer: Callable[[Question], object]) -> int:
@@ -100,7 +105,7 @@ def call_unraisably(function: Callable[..., object], *arguments: Any) -> None:
     try:
         function(*arguments)
     except BaseException as error:
-        ExceptionOfCallback(error)
+        ExceptionOfCallback(error)  # It is dropped at once, which reports the exception.
 
 
 class ExceptionOfCallback:
@@ -121,19 +126,19 @@ def _add_listener(listener: Callable[[Question | None], object]) -> int:
 
 def _start_thread(function: Callable[..., object], *arguments: Any) -> bool:
     """Start a real thread, even under gevent. Returns False if the system or the interpreter refuses."""
-    token = object()
+    identity = object()
 
     def run() -> None:
         try:
             function(*arguments)
         finally:
-            RUNNING.pop(token, None)
+            RUNNING.pop(identity, None)
 
     try:
-        RUNNING[token] = _leaselock.process_number()
+        RUNNING[identity] = _leaselock.process_number()
         unpatched(_thread, "start_new_thread")(run, ())
     except BaseException as error:
-        RUNNING.pop(token, None)
+        RUNNING.pop(identity, None)
         if not isinstance(error, RuntimeError):
             raise
         return False
@@ -143,8 +148,8 @@ def _start_thread(function: Callable[..., object], *arguments: Any) -> bool:
 def _read(serve_next: Callable[[bool], bool]) -> None:
     """The body of a reader."""
     # Two threads can open their first stores at once. A second reader would mix up the order.
-    token = object()
-    if READERS.setdefault((_leaselock.process_number(), serve_next), token) is not token:
+    identity = object()
+    if READERS.setdefault((_leaselock.process_number(), serve_next), identity) is not identity:
         return
     while serve_next(True):
         pass

@@ -39,7 +39,7 @@ mod _leaselock {
             call::Call,
             close_queues,
             events::{Question, next_event},
-            log::{log_warning, next_log_line, set_log_level},
+            log::{next_log_line, set_log_level},
             open_queues,
         },
         failure::Failure,
@@ -47,7 +47,7 @@ mod _leaselock {
         handles::{
             each::{BatchHandle, EachHandle},
             fence::{ClaimedHandle, FenceHandle},
-            guard::GuardHandle,
+            guard::{GuardHandle, drop_warning},
             items::ItemsHandle,
             lease::{LeaseHandle, begin_exit, hold_during},
             lock::LockHandle,

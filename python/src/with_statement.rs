@@ -16,9 +16,10 @@
 //!         raise
 //! ```
 //!
-//! This is the only place where Python code runs above a frame of ours, and an exiting interpreter
-//! may end the thread there by unwinding its stack. That is harmless in a frame that has no destructor
-//! and catches nothing, as in C. The safe interface of PyO3 has both, so we use raw pointers.
+//! This is the only place where Rust calls Python code, for example on a daemon thread.
+//! If the interpreter exits meanwhile, it calls `pthread_exit` there, which unwinds the stack. That is
+//! harmless in a frame that has no destructor and catches nothing, as in C. The safe interface of PyO3
+//! has both, so we use raw pointers.
 
 #![allow(unsafe_code, reason = "a frame without destructors cannot use PyO3's safe interface")]
 
@@ -104,7 +105,7 @@ unsafe fn try_method(
             let none =
                 ffi::PyObject_CallMethod(this, cut_short.as_ptr(), two_objects, notes, arguments);
             if none.is_null() {
-                // The later exception wins. It may be a Ctrl-C, where the first was only a `Timeout`.
+                // The later exception replaces the first. It may be a Ctrl-C after a mere `Timeout`.
                 ffi::Py_DecRef(class);
                 ffi::Py_DecRef(value);
                 ffi::Py_DecRef(traceback);

@@ -81,6 +81,14 @@ def test_files_import_each_other_without_a_circle():
     graphlib.TopologicalSorter(imports).prepare()
 
 
+def test_every_module_is_imported_before_a_fork():
+    """Only type checkers and programs import the others, so no call of the package can be importing them."""
+    program = "import sys, leaselock; leaselock._import_all_tools(); print(*sys.modules)"
+    imported = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=PATIENCE).stdout.split()
+    files = {file.stem for file in Path(leaselock.__file__).parent.glob("_*.py")}
+    assert {file for file in files if f"leaselock.{file}" not in imported} == {"__init__", "_status_types", "_types"}
+
+
 def test_public_methods_are_defined_in_their_classes():
     """An editor's "go to definition" then leads to the code and its docstring."""
     for kind in [leaselock.Store, leaselock.Lock, leaselock.Guard, leaselock.Run, leaselock.Once, leaselock.Each]:

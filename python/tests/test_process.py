@@ -14,7 +14,7 @@ import time
 import pytest
 
 import leaselock
-from conftest import PATIENCE, SHORT_TTL, eventually, unix_only
+from conftest import BEYOND_STALL, PATIENCE, SHORT_TTL, eventually, unix_only
 
 
 def python(code, *arguments, **more):
@@ -408,7 +408,7 @@ def test_daemon_threads_at_the_start_of_every_function_do_not_crash_the_exit():
     """)
 
 
-# Python 3.12 starts no thread in an exit handler.
+# Python 3.12.0 to 3.12.2 start no thread once the main thread has ended.
 @pytest.mark.parametrize(
     "work",
     [
@@ -419,17 +419,36 @@ def test_daemon_threads_at_the_start_of_every_function_do_not_crash_the_exit():
         "store.lock('x', auto_renew=False).acquire().detach() and store.lock('x', dead_if=bool).acquire().release()",
     ],
 )
-def test_exit_handler_can_open_the_first_store(work):
+@pytest.mark.parametrize("imports_late", [False, True])
+def test_exit_handler_can_open_the_first_store(work, imports_late):
     code = f"""
-        import asyncio, atexit, leaselock
+        import asyncio, atexit, threading
+        {"" if imports_late else "import leaselock"}
 
         @atexit.register
         def work():
+            import leaselock
             store = leaselock.open("memory:///")
             print({work})
     """
     done = python(code)
     assert (done.returncode, done.stdout) == (0, "True\n") and "Traceback" not in done.stderr, done
+
+
+def test_thread_that_outlives_the_main_one_is_told_of_a_loss():
+    code = f"""
+        import threading, leaselock
+
+        def work():
+            threading.main_thread().join()
+            store, is_lost = leaselock.open("memory:///"), threading.Event()
+            guard = store.lock("x", ttl={BEYOND_STALL}, auto_renew=False).acquire()
+            guard.on_lost(lambda reason: is_lost.set())
+            print(is_lost.wait({PATIENCE / 2}))
+
+        threading.Thread(target=work).start()
+    """
+    assert python(code).stdout == "True\n"
 
 
 def test_callback_that_never_returns_does_not_crash_the_exit():
@@ -601,3 +620,24 @@ def test_forked_child_can_drop_a_store_before_the_fork_hook(tmp_path):
         os._exit(0)
     """
     assert python(code, f"file://{tmp_path}/locks").returncode == 0
+
+
+@unix_only
+def test_fork_waits_for_a_thread_that_imports_a_tool():
+    code = f"""
+        import os, signal, sys, threading, time, leaselock
+        store, is_importing = leaselock.open("memory:///"), threading.Event()
+
+        def linger_in_import(frame, event, _):
+            if event == "call" and frame.f_globals["__name__"] == "leaselock._lock" and not is_importing.is_set():
+                is_importing.set()
+                time.sleep(0.5)  # It only makes it likelier that the fork is called meanwhile.
+
+        threading.Thread(target=lambda: sys.setprofile(linger_in_import) or store.lock("x")).start()
+        is_importing.wait()
+        if (child := os.fork()) == 0:
+            signal.alarm({PATIENCE // 2})
+            os._exit(not store.lock("y").acquire().release())
+        sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    """
+    assert python(code).returncode == 0

@@ -117,6 +117,21 @@ def test_dropped_lock_is_released_with_a_warning(store, caplog):
     eventually("the log shows it", lambda: '"x" is released' in caplog.text)
 
 
+def test_collected_generator_leaves_its_block_without_a_warning(store):
+    def hold(cycle):
+        with store.lock("x"):
+            yield
+
+    cycle = []
+    cycle.append(hold(cycle))
+    next(cycle[0])
+    del cycle
+    with warnings.catch_warnings(record=True) as warned:
+        warnings.simplefilter("always")
+        gc.collect()
+    assert not [warning for warning in warned if '"x"' in str(warning.message)] and is_free(store)
+
+
 def test_warning_keeps_the_exception_that_drops_the_lock(store):
     def fail():
         lock = store.lock("x")

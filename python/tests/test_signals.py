@@ -20,6 +20,8 @@ ROUNDS = 1000
 # Python 3.9 can raise a signal after the last statement of a block and before it calls `__exit__`, and so
 # leaves even a `threading.Lock` held (https://github.com/python/cpython/issues/74174).
 can_skip_exit = sys.version_info < (3, 10)
+# Python 3.14 can do so just after `__enter__` has returned (https://github.com/python/cpython/issues/148874).
+can_skip_block = sys.version_info[:2] == (3, 14)
 
 
 @pytest.fixture
@@ -128,6 +130,8 @@ def assert_all_are_released(rounds):
 
 def test_signal_at_any_moment_of_a_block_leaves_no_lock(store):
     rounds = play_rounds(store, Round.with_lock)
+    if can_skip_block:
+        rounds = [one for one in rounds if one.has_worked or one.was_interrupted_in_the_package()]
     assert_all_are_released(rounds)
     assert all(one.has_worked for one in rounds if one.has_returned)
 

@@ -1,11 +1,11 @@
 //! A future of the library, for which Python can wait in any way.
 //!
-//! A thread calls `wait` in a loop, and a task of asyncio calls `watch`. Either then takes the `result`.
-//! A caller that is interrupted calls `cancel`, even if it has the result already, because a
-//! traceback keeps Python's variables alive and so dropping them releases nothing.
+//! A thread calls `wait` in a loop, and a task of asyncio calls `watch`. Either then takes the
+//! `outcome`. A caller that is interrupted calls `cancel`, even if it has the outcome already, because
+//! a traceback keeps Python's variables alive and so dropping them releases nothing.
 //!
 //! ```text
-//! Running ──► Finished ──► Cancelled: the result is undone, so a guard releases its lock
+//! Running ──► Finished ──► Cancelled: the outcome is undone, so a guard releases its lock
 //!    └───────────────────► Cancelled: the future is dropped
 //! ```
 //!
@@ -29,7 +29,10 @@ use crate::failure::Result;
 use crate::forks::ForkLocal;
 use crate::values::{Seconds, to_json};
 
-/// A call does nothing until it is waited for. Dropping it drops its future, but undoes no result.
+/// Dropping a call drops its future, but undoes no outcome.
+///
+/// A call does nothing until it is waited for, with one exception: a release cannot be called off, and
+/// also begins if its call is cancelled or dropped.
 #[pyclass(frozen)]
 #[must_use = "a call does nothing until Python waits for it"]
 pub(crate) struct Call {
@@ -39,36 +42,37 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// A call whose result is a handle, a bool, bytes or `None`.
+    /// A call whose outcome is a handle, a bool, bytes or `None`.
     pub(crate) fn new<T: for<'py> IntoPyObject<'py> + Send + 'static>(
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Self {
         Self::with_output(work.map_ok(Output::new))
     }
 
-    /// A call whose result is a report. Python reads every result that is a text as JSON.
+    /// A call whose outcome is a report. Python reads every outcome that is a text as JSON.
     pub(crate) fn json<T: Serialize + 'static>(
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Self {
         Self::new(work.map_ok(to_json))
     }
 
-    /// A call whose result is `None`, whatever `work` returns.
+    /// A call whose outcome is `None`, whatever `work` returns.
     pub(crate) fn none<T: 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Self {
         Self::new(work.map_ok(|_| None::<bool>))
     }
 
-    /// A call whose result may have to be undone.
+    /// A call whose outcome may have to be undone.
     pub(crate) fn with_output(work: impl Future<Output = Result<Output>> + Send + 'static) -> Self {
         let work = work.unwrap_or_else(Output::new);
         let state = Mutex::new(State::Running { work: work.boxed(), listener: None });
-        let signal = Signal { is_set: Mutex::new(true), ..Signal::default() };
+        // A future has to be polled once before anything can wake it.
+        let signal = Signal { is_woken: Mutex::new(true), ..Signal::default() };
         let task = Task { state, signal: Arc::new(signal) };
         Self { task: ForkLocal::new("this call", Arc::new(task)) }
     }
 
     /// Tells the library which locks the caller holds while it waits. The call must not have begun.
-    pub(crate) fn make_while(&self, holding: Holding) {
+    pub(crate) fn hold_during(&self, holding: Holding) {
         let Ok(task) = self.task.get() else { return };
         if let State::Running { work, .. } = &mut *lock(&task.state) {
             *work = holding.scope(mem::replace(work, pending().boxed())).boxed();
@@ -91,6 +95,7 @@ impl Call {
 
     /// Lets `next_event` poll the future, and end `listener` when the call is over.
     fn watch(&self, listener: u64) {
+        // If the call is over already, this is dropped at the end, which tells Python so.
         let new_listener = Listener(listener);
         let Ok(task) = self.task.get() else { return };
         if let State::Running { listener, .. } = &mut *lock(&task.state) {
@@ -101,7 +106,7 @@ impl Call {
     }
 
     /// The value or the `Failure` of a call that is over. It can be taken once.
-    fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    fn outcome(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let task = match self.task.get() {
             Ok(task) => task,
             Err(forked) => return forked.into_py_any(py),
@@ -110,10 +115,10 @@ impl Call {
             State::Finished(output) => output.value.take(),
             State::Running { .. } | State::Cancelled => None,
         };
-        value.ok_or_else(|| PyRuntimeError::new_err("this call has no result"))?(py)
+        value.ok_or_else(|| PyRuntimeError::new_err("this call has no outcome"))?(py)
     }
 
-    /// Drops the future or undoes the result, before it returns. It is safe to repeat.
+    /// Drops the future or undoes the outcome, before it returns. It is safe to repeat.
     fn cancel(&self) {
         let Ok(task) = self.task.get() else { return };
         let before = mem::replace(&mut *lock(&task.state), State::Cancelled);
@@ -161,7 +166,9 @@ impl Task {
         let mut state = lock(&self.state);
         // If the future panics, the call stays cancelled. A task would otherwise wait for it forever.
         *state = match mem::replace(&mut *state, State::Cancelled) {
-            State::Running { mut work, listener } if mem::take(&mut *lock(&self.signal.is_set)) => {
+            State::Running { mut work, listener }
+                if mem::take(&mut *lock(&self.signal.is_woken)) =>
+            {
                 let waker = Waker::from(Arc::clone(&self.signal));
                 match work.poll_unpin(&mut Context::from_waker(&waker)) {
                     Poll::Ready(output) => State::Finished(output),
@@ -177,7 +184,7 @@ impl Task {
 /// The waker of a call. It needs no GIL, so the library's threads can use it.
 #[derive(Default)]
 struct Signal {
-    is_set: Mutex<bool>,
+    is_woken: Mutex<bool>,
     changed: Condvar,
     /// It is weak, because the library keeps wakers, and must not keep a dropped call running.
     watched: OnceLock<Weak<Task>>,
@@ -185,7 +192,8 @@ struct Signal {
 
 impl Signal {
     fn sleep(&self, limit: Duration) {
-        let slept = self.changed.wait_timeout_while(lock(&self.is_set), limit, |is_set| !*is_set);
+        let slept =
+            self.changed.wait_timeout_while(lock(&self.is_woken), limit, |is_woken| !*is_woken);
         drop(slept.unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -202,7 +210,7 @@ impl Signal {
 
 impl Wake for Signal {
     fn wake(self: Arc<Self>) {
-        let was_set = mem::replace(&mut *lock(&self.is_set), true);
+        let was_set = mem::replace(&mut *lock(&self.is_woken), true);
         if !was_set {
             self.changed.notify_one();
             self.request_poll();

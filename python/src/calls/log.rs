@@ -37,12 +37,6 @@ pub(crate) fn next_log_line(py: Python<'_>, wait: bool) -> Option<(u8, String)> 
     py.detach(|| LOG.pop(wait))
 }
 
-/// Logs a warning of the package's own Python code, from where `logging` may not be called.
-#[pyfunction]
-pub(crate) fn log_warning(text: &str) {
-    tracing::warn!(target: "leaselock", "{text}");
-}
-
 struct PythonSubscriber;
 
 impl Subscriber for PythonSubscriber {

@@ -83,7 +83,7 @@ struct Worker {
 
 #[pymethods]
 impl BatchHandle {
-    /// The result is the `RunHandle` of the next item, or `None` at the end.
+    /// The outcome is the `RunHandle` of the next item, or `None` at the end.
     fn next(&self) -> Call {
         Call::with_output(self.worker.run(async |worker| {
             let mut is_interrupted = worker.is_interrupted.subscribe();

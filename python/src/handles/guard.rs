@@ -36,6 +36,7 @@ pub(crate) struct GuardHandle {
 }
 
 struct Hold {
+    name: String,
     /// Empty after `detach`. A release leaves the guard here, because the library remembers the
     /// outcome for a second call.
     guard: Mutex<Option<Arc<AnyGuard>>>,
@@ -46,7 +47,7 @@ struct Hold {
 impl GuardHandle {
     /// The output of an acquisition. Undoing it releases the lock as if nobody had held it, so that the
     /// next holder still learns how the last real one has ended.
-    pub(super) fn output(name: &str, guard: AnyGuard) -> Output {
+    pub(super) fn output(name: String, guard: AnyGuard) -> Output {
         let lease =
             LeaseHandle::new(format!("the lease of {name}"), on_either!(&guard, |it| it.watch()));
         let token_of = |guard: &LockGuard| (guard.name().to_owned(), guard.token().get());
@@ -55,7 +56,7 @@ impl GuardHandle {
         let previous = to_json(on_either!(&guard, |it| it.previous()));
 
         let guard = Mutex::new(Some(Arc::new(guard)));
-        let hold = Arc::new(Hold { guard, lease: lease.clone(), is_marked: false.into() });
+        let hold = Arc::new(Hold { name, guard, lease: lease.clone(), is_marked: false.into() });
         let shared = Arc::clone(&hold);
         let handle = Self { hold: ForkLocal::new("the guard", hold), lease, tokens, id, previous };
         Output::new(handle).undone_by(move || shared.release_unused())
@@ -104,7 +105,7 @@ impl GuardHandle {
         if self.lease.is_given_up() { None } else { Some(microseconds(since)) }
     }
 
-    /// The result is `wanted_since`, or `None` if the lease ends first.
+    /// The outcome is `wanted_since`, or `None` if the lease ends first.
     fn wanted(&self) -> Call {
         let watch = self.lease.watch();
         let wanted = self.guard().map(|guard| on_either!(&*guard, |it| it.wanted().boxed()));
@@ -162,7 +163,7 @@ impl GuardHandle {
     /// Gives the lease up now. The release begins when the call is waited for, so that operations
     /// which were started before it go first, or else when the call is cancelled.
     ///
-    /// The result says whether the store has confirmed it. With `quietly`, it is never a failure.
+    /// The outcome says whether the store has confirmed it. With `quietly`, it is never a failure.
     fn release(&self, quietly: bool) -> Call {
         let (watch, lease) = (self.lease.watch(), self.lease.clone());
         lease.give_up();
@@ -227,10 +228,21 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         if self.lease.is_in_use() {
+            // The program also gets a `ResourceWarning`, but Python ignores those by default.
+            tracing::warn!(target: "leaselock", "{}", drop_warning(&self.name));
             self.mark(false, "the program dropped the lock while it held it", true);
         }
         self.lease.give_up();
     }
+}
+
+/// For a program that wrote `store.lock(name).acquire()`, and believes that it holds the lock.
+#[pyfunction]
+pub(crate) fn drop_warning(name: &str) -> String {
+    format!(
+        "{name:?} is released, because the program has dropped it while it was held: keep the lock \
+         or the guard, or use a with block"
+    )
 }
 
 /// A release that the program has asked for. Dropping it begins the release too.

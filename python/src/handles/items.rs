@@ -45,7 +45,7 @@ impl ItemsHandle {
 
 #[pymethods]
 impl ItemsHandle {
-    /// The result is `None` after the last item. Cancelling the call puts its item back.
+    /// The outcome is `None` after the last item. Cancelling the call puts its item back.
     fn next(&self) -> Call {
         Call::with_output(self.source.run(async |source| {
             let Source { fresh, returned, return_to } = &mut *source.lock().await;

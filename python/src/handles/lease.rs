@@ -39,7 +39,7 @@ pub(crate) fn begin_exit() {
 #[pyfunction]
 pub(crate) fn hold_during(call: &Call, leases: Vec<LeaseHandle>) {
     let watches = leases.iter().filter_map(|lease| lease.watch.get().ok());
-    call.make_while(watches.filter(|watch| watch.is_held()).fold(Holding::new(), Holding::lease));
+    call.hold_during(watches.filter(|watch| watch.is_held()).fold(Holding::new(), Holding::lease));
 }
 
 #[pyclass(frozen, from_py_object)]
@@ -136,7 +136,7 @@ impl LeaseHandle {
         }
     }
 
-    /// Waits for the end of the lease. The result is its `loss`.
+    /// Waits for the end of the lease. The outcome is its `loss`.
     fn ended(&self) -> Call {
         let lease = self.clone();
         Call::json(async move {
@@ -145,7 +145,7 @@ impl LeaseHandle {
         })
     }
 
-    /// The result is true when the lease is at risk, or false when it has ended.
+    /// The outcome is true when the lease is at risk, or false when it has ended.
     fn at_risk(&self) -> Call {
         let watch = self.watch();
         Call::new(async move {

@@ -36,7 +36,7 @@ impl ObjectsHandle {
         Call::none(self.objects.run(async |objects| objects.put_new(path, data).await))
     }
 
-    /// The result is a [`PausedUpdate`] whenever the program's function is needed, so that Python can
+    /// The outcome is a [`PausedUpdate`] whenever the program's function is needed, so that Python can
     /// call that on whatever thread suits it. In the end it is what was written, if anything.
     fn update(&self, path: String) -> Call {
         let (pause, pauses) = mpsc::unbounded_channel();

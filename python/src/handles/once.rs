@@ -51,7 +51,7 @@ impl OnceHandle {
         })
     }
 
-    /// The result is a `RunHandle`. If the work has succeeded before, it is a tuple of two JSON texts,
+    /// The outcome is a `RunHandle`. If the work has succeeded before, it is a tuple of two JSON texts,
     /// which describe that run and its result. The second is a `Failure` if the result is missing.
     ///
     /// The fingerprint is either `request_bytes` or `request_json`.

@@ -138,7 +138,7 @@ impl RunHandle {
     /// first poll begins the release, and after that nothing stops it.
     ///
     /// With a `failure`, the history shows the run as failed for that reason. Otherwise the store keeps
-    /// the `output`. With `quietly`, the result is never a failure.
+    /// the `output`. With `quietly`, the outcome is never a failure.
     fn end(&self, failure: Option<String>, output: Option<String>, quietly: bool) -> Call {
         let state = self.state.get().cloned();
         let key = self.key.clone();

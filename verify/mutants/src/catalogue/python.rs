@@ -84,7 +84,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "python/leaselock/_guard.py",
-            "self._handle.release(True).cancel()",
+            "self._handle.release(quietly=True).cancel()",
             "None",
         )],
     },
