@@ -5,6 +5,7 @@ import gc
 import random
 import signal
 import sys
+import time
 import traceback
 
 import pytest
@@ -82,7 +83,8 @@ class Round:
             form(self)
             self.has_returned = True
             while not self.has_signal:
-                pass
+                # Python 3.12.2 can overlook a signal until the thread next takes the GIL, so we must not just spin.
+                time.sleep(0)
         except KeyboardInterrupt as error:
             self.interruption = error
 
