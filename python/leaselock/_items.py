@@ -10,7 +10,7 @@ from ._reload import keep_first_namespace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import TypeVar
+    from typing import NoReturn, TypeVar
 
     from ._leaselock import Failure, ItemsHandle
 
@@ -52,6 +52,9 @@ class Items(Iterator["T"], AsyncIterator["T"]):
             call.cancel()
             raise
         raise StopAsyncIteration() if outcome is None else exception_for(outcome)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("an iterator of leaselock cannot be pickled or copied: make a list of its items")
 
 
 keep_first_namespace(globals())

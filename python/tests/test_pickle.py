@@ -60,6 +60,11 @@ def test_guard_refuses_to_be_pickled(store):
         pickle.dumps(guard)
 
 
+def test_iterator_refuses_to_be_pickled(store):
+    with pytest.raises(TypeError, match="make a list"):
+        pickle.dumps(store.names())
+
+
 def test_fences_say_what_to_pass_instead(store):
     with store.lock("x") as guard:
         for thing in [guard.fence(), guard.fence().claim("data/x")]:
