@@ -99,10 +99,15 @@ def _identity_of(task_or_greenlet: Any) -> object:
     return task_or_greenlet._leaselock_caller
 
 
+def running_loop() -> Any:
+    """The event loop of this thread, or None. Unlike `asyncio.get_running_loop`, it neither imports nor raises."""
+    get_loop = get_if_imported("asyncio", "_get_running_loop")
+    return None if get_loop is None else get_loop()
+
+
 def _current_task() -> Any:
     # Outside of an event loop, `current_task` raises an exception that we could not tell from a cancellation.
-    get_loop = get_if_imported("asyncio", "_get_running_loop")
-    return None if get_loop is None or get_loop() is None else sys.modules["asyncio"].current_task()
+    return None if running_loop() is None else sys.modules["asyncio"].current_task()
 
 
 def _running_generators() -> list[tuple[int, int]]:

@@ -13,8 +13,8 @@ import sys
 
 from . import _leaselock, _threads
 from ._arguments import MAX_COUNT, is_bool, pickled_call, to_bool, to_count, to_json, to_seconds, to_text, to_timeout, wrong_type
+from ._caller import running_loop
 from ._calls import from_json
-from ._greenlets import get_if_imported
 from ._help import public
 from ._reload import keep_first_namespace
 from .errors import InvalidOptions
@@ -205,8 +205,7 @@ class Options:
         if dead_if is None:
             return self._handle, None
 
-        get_loop = get_if_imported("asyncio", "_get_running_loop")
-        loop = get_loop and get_loop()
+        loop = running_loop()
         return self._handle, _threads.add_answerer(lambda question: _answer_whether_dead(question, dead_if, loop))
 
 

@@ -319,6 +319,7 @@ class Once:
     def __reduce__(self) -> tuple[Any, ...]:
         import functools
 
+        # With `pickled_call`, the store would be an argument, which `deepcopy` copies. A store in memory refuses that.
         return functools.partial(Once, self._store, self._key, self._schedule, **self._options.given), ()
 
     def __repr__(self) -> str:

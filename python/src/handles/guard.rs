@@ -69,7 +69,10 @@ impl GuardHandle {
 
     /// The library's guard, as long as the program may use it.
     fn held_guard(&self) -> Result<Arc<AnyGuard>> {
-        self.guard().filter(|_| self.lease.is_in_use()).ok_or_else(|| self.lease.not_held())
+        match self.guard() {
+            Some(guard) if self.lease.is_in_use() => Ok(guard),
+            _ => Err(self.lease.not_held()),
+        }
     }
 
     /// A call that runs `operation` on the guard of each lock.
