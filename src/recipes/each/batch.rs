@@ -47,7 +47,7 @@ pub struct Batch {
     survey: Option<Survey>,
     blame: Blame,
 
-    /// The item that the caller has got last, until we have looked at how its run has ended.
+    /// The item that `next` returned last. We keep it until we have learned how its run has ended.
     running: Option<Running>,
     /// The token of our last run of each item that is still on the agenda.
     own_tokens: HashMap<Index, FencingToken>,

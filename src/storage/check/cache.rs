@@ -247,9 +247,10 @@ pub(in crate::storage) async fn update(
 
 /// Writes `proof` into the line of `origin`, and returns whether a read has shown it there.
 ///
-/// An acknowledgement is not enough from this store. It may test the condition of a pass that is on
-/// its way, apply our write, and then apply that pass. So we give such a write time to arrive, read
-/// the cache back, and write again if the proof has gone.
+/// The conditional writes of this store are not atomic, so its acknowledgement is not enough. Another
+/// process may be writing that its check has passed. The store can test the condition of that write,
+/// apply ours, and then apply the other over it. So we give such a write time to arrive, read the
+/// cache back, and write again if the proof has gone.
 pub(in crate::storage) async fn save_proof(
     transport: &Transport,
     origin: &str,
