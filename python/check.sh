@@ -21,10 +21,9 @@ small="DuckDB polars pyarrow"
 # The subshells keep these environments out of PATH.
 # shellcheck disable=SC2046,SC2086
 if [[ $# == 0 ]]; then
-    (from_pypi python-tools mypy==2.4.1 pyright==1.1.414 pytest==9.2.0 pytest-xdist==3.9.0 \
-        eventlet==0.41.4 gevent==26.9.0 greenlet==3.5.6 joblib==1.6.0 numpy==2.4.6 obstore==0.12.1 \
-        boto3==1.43.117 botocore==1.43.117 deltalake==1.8.0 \
-        anyio==4.17.0 fastapi==0.168.5 httpx==0.29.0 uvicorn==0.58.0 zarr==3.1.6 \
+    # We pass the contents of the list and not its name, because `from_pypi` reinstalls only when its arguments change.
+    (from_pypi python-tools $(sed 's/#.*//' tests/requirements.txt) \
+        mypy==2.4.1 pyright==1.1.414 pytest-xdist==3.9.0 deltalake==1.8.0 uvicorn==0.58.0 zarr==3.1.6 \
         $("$interop/recipe_packages.py" $small))
 fi
 for recipe in "$@"; do

@@ -87,10 +87,9 @@ jobs:
       # botocore is too slow for a push.
       - if: runner.os == 'macOS'
         run: |
-          pip install pytest==9.2.0 boto3==1.43.117 eventlet==0.41.4 gevent==26.9.0 httpx==0.29.0 joblib==1.6.0 \
-            numpy==2.4.6 obstore==0.12.1
+          pip install --requirement python/tests/requirements.txt
           CI=false pytest python/tests -k 'not botocore and not fork and not unreachable_store_is_reported'
       - if: runner.os == 'Windows'
         run: |
-          pip install pytest==9.2.0
+          pip install --constraint python/tests/requirements.txt pytest
           CI=false pytest python/tests

@@ -4,6 +4,7 @@ import asyncio
 import functools
 
 import pytest
+from conftest import unix_only
 
 import leaselock
 
@@ -101,6 +102,7 @@ def test_our_decorator_works_below_others_and_above_our_own(store, by_order):
     assert sorted(store.names()) == ["a/2", "b/2", "pay/1", "pay/2"]
 
 
+@unix_only
 def test_route_of_fastapi_above_once_charges_once(store):
     import fastapi
     import httpx
