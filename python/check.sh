@@ -21,9 +21,8 @@ small="DuckDB polars pyarrow"
 # The subshells keep these environments out of PATH.
 # shellcheck disable=SC2046,SC2086
 if [[ $# == 0 ]]; then
-    # We pass the contents of the list and not its name, because `from_pypi` reinstalls only when its arguments change.
-    (from_pypi python-tools $(sed 's/#.*//' tests/requirements.txt) \
-        mypy==2.4.1 pyright==1.1.414 pytest-xdist==3.9.0 deltalake==1.8.0 uvicorn==0.58.0 zarr==3.1.6 \
+    (from_requirements python-tools tests/requirements.txt \
+        mypy==2.4.1 pyright==1.1.414 pytest-xdist==3.9.0 deltalake==1.8.0 zarr==3.1.6 \
         $("$interop/recipe_packages.py" $small))
 fi
 for recipe in "$@"; do

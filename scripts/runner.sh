@@ -211,6 +211,10 @@ main() { # the arguments of ./test
     if [[ $first == --list ]]; then
         list_steps
         return
+    elif [[ $first == --packages ]] && contains "${2-}" "${suite_names[@]}"; then
+        select_suite "$2"
+        needs_of_selected_steps packages
+        return
     elif contains "$first" "${suite_names[@]}" && (($# < 2)); then
         select_suite "$first"
         contains "$first" short gate || is_long_suite=true

@@ -24,14 +24,13 @@ jobs:
       id-token: write
     env:
       LEASELOCK_TEST_BUCKET: ${{ vars.BUCKET_URL }}
-      RUSTUP_TOOLCHAIN: 1.95.0
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - name: Check that the environment is set up
         run: verify/bucket/run.py announce
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: .github/install_rust.sh
 
       - if: inputs.cloud == 'aws'
         uses: aws-actions/configure-aws-credentials@v5

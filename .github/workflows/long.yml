@@ -9,9 +9,6 @@ permissions:
 defaults:
   run:
     shell: bash
-env:
-  # The same as in test.yml, because a new lint should not fail these jobs either.
-  RUSTUP_TOOLCHAIN: 1.95.0
 jobs:
   suite:
     # Each part has a job of its own, so that they run side by side.
@@ -30,7 +27,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - run: .github/install_rust.sh --component clippy,rustfmt
       # As root, ./test installs the system packages of its steps, and runs the tests that change users. sudo would
       # drop the paths of Rust and Python.
       - run: sudo --preserve-env env "PATH=$PATH" "LD_LIBRARY_PATH=$LD_LIBRARY_PATH" ./test "$SUITE"

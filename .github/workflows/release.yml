@@ -9,9 +9,6 @@ permissions:
 defaults:
   run:
     shell: bash
-env:
-  # The same as in test.yml, so that the packages come from the compiler that was tested.
-  RUSTUP_TOOLCHAIN: 1.95.0
 jobs:
   test:
     uses: ./.github/workflows/test.yml
@@ -39,7 +36,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target "$TARGET"
+      - run: .github/install_rust.sh --target "$TARGET"
       - run: packaging/build.sh "$TARGET"
       - uses: actions/upload-artifact@v6
         with:
@@ -63,7 +60,7 @@ jobs:
           pattern: built-*
           merge-multiple: true
           path: target/built
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: .github/install_rust.sh
       - run: packaging/pack.sh
       - name: Check that the tag, the packages and the changelog agree
         if: github.event_name == 'push'
@@ -160,14 +157,18 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: .github/install_rust.sh
       - uses: rust-lang/crates-io-auth-action@v1
         id: login
       # To verify a crate would run the build scripts of all its dependencies, with this job's rights to publish.
       - run: |
-          for crate in leaselock-proto leaselock-check leaselock-directory leaselock leaselock-cli; do
-            cargo info --registry crates-io "$crate@${GITHUB_REF_NAME#v}" || cargo publish --locked --no-verify -p "$crate"
+          crates=$(cargo metadata --no-deps --format-version 1 | jq -r '.packages[] | select(.publish != []) | .name')
+          missing=()
+          for crate in $crates; do
+            cargo info --registry crates-io "$crate@${GITHUB_REF_NAME#v}" || missing+=(-p "$crate")
           done
+          # Cargo publishes each crate after those that it depends on.
+          ((${#missing[@]} == 0)) || cargo publish --locked --no-verify "${missing[@]}"
         env:
           CARGO_REGISTRY_TOKEN: ${{ steps.login.outputs.token }}
 
