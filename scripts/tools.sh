@@ -124,9 +124,11 @@ from_crates() { # crate version options-of-cargo…
     PATH=$folder/bin:$PATH
 }
 
+pinned_maturin=maturin==1.16.0
+
 # What compiles the packages of a release. Zig links them for an old glibc, for musl, and for other processors.
 install_build_tools() {
-    local pinned=(maturin==1.16.0)
+    local pinned=("$pinned_maturin")
     [[ $OSTYPE != linux* ]] || pinned+=(cargo-zigbuild==0.24.0 ziglang==0.17.1)
     from_pypi build-tools "${pinned[@]}"
 }

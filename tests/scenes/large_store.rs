@@ -49,6 +49,7 @@ async fn requests_and_time_of_status(world: &World, store: &Store) -> (u64, Dura
 
 /// To list all keys would take 1,000 requests and 100 s.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn status_costs_the_same_beside_a_million_keys() {
     let world = new_world();
     let store = world.process().await;
@@ -68,6 +69,7 @@ async fn status_costs_the_same_beside_a_million_keys() {
 
 /// A key takes a read and a delete. With 16 at a time, a million would take 89 minutes.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn prune_deletes_a_million_keys_within_half_an_hour() {
     const KEYS: u32 = 100_000;
     let world = new_world();

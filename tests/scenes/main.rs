@@ -1,5 +1,6 @@
 //! Large scenes in virtual time, each of which prints a figure of speed or cost and asserts its bound.
-//! `./test long` runs them, and `cargo test --test scenes -- --nocapture` shows the figures.
+//! `./test long` runs them, and `cargo test --test scenes -- --include-ignored --nocapture` shows
+//! the figures.
 //!
 //! A bound follows from what the store allows, from a figure in the documents, or from what the
 //! library achieved when the scene was written. Each scene says which. `benches/` measures similar

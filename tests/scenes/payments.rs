@@ -43,6 +43,7 @@ async fn pay(world: &World, store: &Store, key: usize) -> Duration {
 /// yet how long its requests usually take, and so sends its copies later. A payment needs three
 /// requests.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn stalls_hardly_slow_payments_down() {
     const PAYMENTS: usize = 1000;
     for (is_each_process_new, limit) in [(false, ms(360)), (true, ms(600))] {
@@ -69,6 +70,7 @@ async fn stalls_hardly_slow_payments_down() {
 
 /// The ideal is a factor of 2, of which the last, partly filled round may cost a tenth.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn twice_the_requests_in_flight_allow_twice_the_payments() {
     let mut times = Vec::new();
     for limit in [16, 32] {

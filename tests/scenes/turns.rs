@@ -92,6 +92,7 @@ async fn pass_turns(world: &World, users: &Users, count: usize) {
 /// A turn needs one write, so the store allows 100 in this time. For such a store,
 /// docs/internals/performance.md reports 15 to 16 requests for a turn.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn turns_follow_each_other_as_fast_as_the_store_takes_writes() {
     let world = like_google();
     let users = contend(&world, &[Duration::ZERO; 8]).await;
@@ -114,6 +115,7 @@ const LONGEST_WAIT_UNDER_A_LIMIT: Duration = seconds(2);
 
 /// The store takes 15 writes a second, including those whose condition fails.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn turns_keep_their_rate_if_refused_writes_count_against_the_limit() {
     let world = world_at(ms(60));
     world.bucket.limit_writes(&world.clock, seconds(1) / 15);
@@ -131,6 +133,7 @@ async fn turns_keep_their_rate_if_refused_writes_count_against_the_limit() {
 /// Here even a write that gets 503 counts. Requests take 58 to 62 ms, so a listing may arrive after
 /// the poll that was sent with it.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn hosts_keep_their_rate_under_a_write_limit() {
     for (seed, (hosts, requests)) in (0..6).zip([(8, 12.0), (4, 9.0)].into_iter().cycle()) {
         let world = world_at(ms(58)).seeded(seed);
@@ -151,6 +154,7 @@ async fn hosts_keep_their_rate_under_a_write_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn many_contenders_take_turns_as_fast_as_few() {
     let world = world_at(ms(50));
     let users = contend(&world, &[Duration::ZERO; 128]).await;
@@ -169,6 +173,7 @@ async fn many_contenders_take_turns_as_fast_as_few() {
 /// A waiter that notices its turn late makes the hold longer. Others plan by that, so they could poll
 /// ever later. The bounds are measured figures with a margin.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn queue_keeps_moving_with_few_polls() {
     // The shortest and the longest hold in milliseconds, and the percentage of possible turns that must happen.
     let equal = [(0, 0, 30), (5, 5, 60), (20, 20, 75), (100, 100, 70), (500, 500, 50)];
@@ -197,6 +202,7 @@ async fn queue_keeps_moving_with_few_polls() {
 /// Requests of equal length could show a free lock at each read. A waiter that lost each race would
 /// wait through all 100 turns, which take at least twice the bound.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiter_does_not_lose_each_race() {
     let world = world_at(ms(1));
     let users = contend(&world, &[Duration::ZERO; 2]).await;
@@ -209,6 +215,7 @@ async fn waiter_does_not_lose_each_race() {
 
 /// The bound is relative to the same scene with right clocks.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn one_wrong_wall_clock_does_not_slow_the_queue() {
     let turns_with = async |error| {
         let world = world_at(ms(50));
@@ -245,6 +252,7 @@ async fn many_tasks_and_one(world: &World) -> Users {
 /// Batches of hand-offs last longer where a request takes long. The bounds are measured figures with
 /// a margin. Without hand-offs, the store would allow only 100 turns in all.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn process_with_many_tasks_lets_others_in_on_a_high_latency_store() {
     let world = like_google();
     let users = many_tasks_and_one(&world).await;
@@ -258,6 +266,7 @@ async fn process_with_many_tasks_lets_others_in_on_a_high_latency_store() {
 
 /// Without a queue the waiter has no right to a turn, so the bound only shows that it does not starve.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiter_gets_the_lock_between_two_batches_where_nobody_may_list() {
     for round_trip in [ms(60), ms(500)] {
         let world = world_at(round_trip);
@@ -291,6 +300,7 @@ async fn writes_beside_503(is_refused: impl FnMut(Duration) -> bool + Send + 'st
 
 /// A refusal costs its round trip, a read and a pause: 4 writes take 325 ms, and 30 s have room for 370.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn scattered_503_do_not_keep_lowering_the_rate() {
     let mut count = 0;
     let is_fifth = move |_| {
@@ -302,6 +312,7 @@ async fn scattered_503_do_not_keep_lowering_the_rate() {
 
 /// The limit is 15 writes a second, 450 in all: one in any 67 ms, or 15 in any second.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn rate_nears_a_limit_that_counts_refused_writes() {
     for (most, window) in [(1, ms(67)), (15, seconds(1))] {
         let mut recent = Vec::new();
