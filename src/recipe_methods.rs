@@ -37,6 +37,8 @@ impl Store {
     /// [once in each period](Self::once_per), or the jobs that you name.
     /// It also notices a job that nobody starts, which no error of a job would tell you.
     ///
+    /// This method needs the feature `schedule`.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
@@ -56,6 +58,8 @@ impl Store {
 
     /// Takes a scheduled job off the list of [`status`](Self::status), until it runs again.
     /// Its results and its history stay.
+    ///
+    /// This method needs the feature `schedule`.
     ///
     /// # Errors
     /// [`NotHeld`](crate::ErrorKind::NotHeld) if there is no such job on the list, or an error

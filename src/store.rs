@@ -189,6 +189,8 @@ impl Store {
     /// hosts as you like. A success counts until the next firing time, runs never overlap, and
     /// [`LockGuard::period`](crate::LockGuard::period) tells a run what it is for.
     ///
+    /// This method needs the feature `schedule`.
+    ///
     /// All periods share one record, which [`once`](Self::once) with the same key can inspect, break
     /// or forget, but not run. Attempts count within a period, and a retention is refused.
     ///
@@ -396,7 +398,6 @@ impl Store {
     ///   many objects in a row got none.
     /// - [`UnfitStore`](ErrorKind::UnfitStore): the run has ended, but could not tell the age of some
     ///   objects, because the store's dates are missing or contradict each other.
-    ///   [`PruneOptions::progress`] has the counts.
     /// - [`ShutDown`](ErrorKind::ShutDown): the store handle was shut down.
     ///
     /// # Cancel safety

@@ -97,6 +97,8 @@ impl LockGuard {
 
     /// The period for which the work of [`Store::once_per`](crate::Store::once_per) runs. It stays
     /// the same if the work lasts beyond its end. `None` for every other guard.
+    ///
+    /// This method needs the feature `schedule`.
     #[cfg(feature = "schedule")]
     pub fn period(&self) -> Option<&Period> {
         self.period.as_deref().map(|(period, _)| period)
@@ -104,6 +106,8 @@ impl LockGuard {
 
     /// How many periods in a row have had no success just before [this one](Self::period), whether
     /// their runs failed or nobody called. It is 0 without a schedule.
+    ///
+    /// This method needs the feature `schedule`.
     #[cfg(feature = "schedule")]
     pub fn missed_periods(&self) -> u32 {
         self.period.as_deref().map_or(0, |(_, missed)| *missed)
@@ -261,9 +265,10 @@ impl LockGuard {
     /// Reads the lock's record after each renewal that has not touched it, and completes when the
     /// lease has ended.
     ///
-    /// A lease [under a ticket](LeaseWatch::is_under_ticket) needs this to notice that the lock's
-    /// record was deleted or replaced. That loss then shows like any other. For all other leases
-    /// this sends nothing, because their renewals write that record.
+    /// A holder that has come through the lock's queue, such as one of many readers, may renew only
+    /// its own object in that queue. It needs this method to notice that the lock's record was
+    /// deleted or replaced. That loss then shows like any other. For all other leases this sends
+    /// nothing, because their renewals write that record.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -279,7 +284,6 @@ impl LockGuard {
     ///
     /// # Cancel safety
     /// Cancel safe. The future does not keep the lock held.
-    #[doc(hidden)]
     pub fn confirm_at_each_renewal(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut watch = self.watch();
         let backend = Arc::downgrade(&self.backend);

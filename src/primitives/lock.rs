@@ -98,6 +98,10 @@ impl Lock {
     /// Cancel safe. If the future is dropped during a write, the write is completed in the
     /// background and the lock released. A future that was polled once, and is then neither polled
     /// nor dropped, may receive the lock from another task of this process, and keeps it.
+    ///
+    /// A dropped wait also leaves the lock's queue in the background. If the process is frozen
+    /// first, as a serverless function is when it returns, the wait can keep others from a free lock
+    /// for about a TTL. In such a function, use [`acquire_timeout`](Self::acquire_timeout) instead.
     pub async fn acquire(&self) -> Result<LockGuard> {
         self.target.guard(&self.options, Wait::Forever).await
     }

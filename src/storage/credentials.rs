@@ -1,5 +1,7 @@
 //! Credentials that your program gets in its own way, such as from a vault: see
 //! [`StoreBuilder::credentials`](crate::StoreBuilder::credentials).
+//!
+//! This module needs the feature of a cloud, such as `aws`, `azure` or `gcp`.
 
 use std::error::Error as StdError;
 use std::fmt;

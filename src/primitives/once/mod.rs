@@ -427,6 +427,8 @@ impl Once {
     /// Whether work with a schedule puts itself on the list of [`status`](crate::Store::status), which
     /// is the default. That costs a read of its marker in each call whose period has no
     /// success yet, and two writes at its first use. Turn it off if each of your customers has a key.
+    ///
+    /// This method needs the feature `schedule`.
     #[cfg(feature = "schedule")]
     #[must_use = "it returns the changed value"]
     pub fn listed(mut self, is_listed: bool) -> Self {
