@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
-from conftest import PATIENCE, url_on
+from conftest import PATIENCE, unix_only, url_on
 
 # check.sh copies the documents beside the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).resolve().parents if (folder / "docs").is_dir())
@@ -16,6 +16,7 @@ PAGE = (DOCS / "tasks/testing.md").read_text(encoding="utf-8")
 FOR_MINIO, FOR_AZURITE, TEST = re.findall(r"test_testing_page.py -->\n```\w+\n(.*?)```", PAGE, re.S)
 
 
+@unix_only
 @pytest.mark.parametrize("server, setup", [("minio", FOR_MINIO), ("azurite", FOR_AZURITE)], ids=["minio", "azurite"])
 def test_page_leads_from_a_running_server_to_a_passing_test(server, setup, tmp_path):
     options = dict(parse_qsl(urlsplit(url_on(server, tmp_path)).query))

@@ -12,7 +12,7 @@ from conftest import PATIENCE
 
 # check.sh copies the documents beside the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).parents if (folder / "docs").is_dir())
-WITH_THREADS, WITH_TASKS = re.findall(r"```python\n(.*?)```", (DOCS / "concepts/work.md").read_text(), re.DOTALL)
+WITH_THREADS, WITH_TASKS = re.findall(r"```python\n(.*?)```", (DOCS / "concepts/work.md").read_text("utf-8"), re.DOTALL)
 
 
 def load_all_from(code, store, load, **names):
