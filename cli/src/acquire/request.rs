@@ -148,14 +148,14 @@ fn lock_options(args: &RunArgs) -> LockOptions {
 pub(crate) fn each(args: &RunArgs, prefix: &str, store: &Store) -> Each {
     let mut each =
         store.each(prefix).options(lock_options(args)).record_timeout(args.stop.max_pause);
-    each = each.trust_key(args.trust_key);
-    if let Some(time) = args.retention {
+    each = each.trust_key(args.key.trust_key);
+    if let Some(time) = args.key.retention {
         each = each.retention(time);
     }
-    if let Some(attempts) = args.max_attempts {
+    if let Some(attempts) = args.key.max_attempts {
         each = each.max_attempts(attempts);
     }
-    if let Some(time) = args.retry_after {
+    if let Some(time) = args.key.retry_after {
         each = each.retry_after(time);
     }
     each
@@ -196,17 +196,17 @@ impl AcquireRequest {
                 None => store.once(name),
             };
             let once = once.options(options);
-            let mut once = once.trust_key(args.trust_key).record_timeout(args.stop.max_pause);
-            if let Some(time) = args.retention {
+            let mut once = once.trust_key(args.key.trust_key).record_timeout(args.stop.max_pause);
+            if let Some(time) = args.key.retention {
                 once = once.retention(time);
             }
-            if let Some(request) = &args.fingerprint {
+            if let Some(request) = &args.key.fingerprint {
                 once = once.fingerprint(request);
             }
-            if let Some(limit) = args.max_attempts {
+            if let Some(limit) = args.key.max_attempts {
                 once = once.max_attempts(limit);
             }
-            return Ok(Self::Once(once.retry_after(args.retry_after.unwrap_or_default())));
+            return Ok(Self::Once(once.retry_after(args.key.retry_after.unwrap_or_default())));
         }
 
         let (lock, share) = if let Some(limit) = args.limit {

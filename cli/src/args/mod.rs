@@ -36,6 +36,8 @@ pub(crate) use inspect::{HistoryArgs, LsArgs, ShowArgs, StatusArgs};
 pub(crate) use prune::{Also, PruneArgs};
 pub(crate) use repair::{BreakArgs, ForgetArgs, ResizeArgs, RetireArgs};
 pub(crate) use run::{ElectArgs, RunArgs};
+#[cfg(unix)]
+pub(crate) use shared::KeyArgs;
 pub(crate) use shared::{BusyArgs, OnLost, OwnerArgs, StopArgs};
 pub(crate) use tools::{CompletionsArgs, DoctorArgs, EscapeArgs, ManualArgs};
 #[cfg(unix)]

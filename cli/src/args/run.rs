@@ -10,8 +10,8 @@ use clap::builder::ArgPredicate;
 use clap::{ArgGroup, Args};
 
 use super::help;
-use super::shared::{BusyArgs, OnLost, OwnerArgs, ScheduleArgs, StopArgs};
-use super::values::{DEFAULT_TTL, duration, not_empty};
+use super::shared::{BusyArgs, KeyArgs, OnLost, OwnerArgs, ScheduleArgs, StopArgs};
+use super::values::{DEFAULT_TTL, duration};
 
 #[derive(Args, Debug, Default)]
 #[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit", "once"]))]
@@ -81,37 +81,8 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) schedule: ScheduleArgs,
 
-    /// How long a success of --once is remembered, 1s to 100 years [default: forever]
-    ///
-    /// After that, the same key runs the work again, and `leaselock prune` may delete it.
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    #[arg(help_heading = help::ONCE, hide_short_help = true)]
-    pub(crate) retention: Option<Duration>,
-
-    /// Give up after N attempts [default: no limit]
-    ///
-    /// Attempts count if they fail, crash or are stopped. Later calls exit with 123 until you raise
-    /// N or run `leaselock forget`. With --once-per, each period has N attempts.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    #[arg(help_heading = help::ONCE)]
-    pub(crate) max_attempts: Option<u32>,
-
-    /// After a failed attempt, treat the key as busy for this long
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    #[arg(help_heading = help::ONCE, hide_short_help = true)]
-    pub(crate) retry_after: Option<Duration>,
-
-    /// Exit with 65 if the key has succeeded with another TEXT, such as another amount
-    ///
-    /// Only a hash is stored. In a JSON object or array, spacing and the order of members do not
-    /// matter.
-    #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
-    #[arg(help_heading = help::ONCE, hide_short_help = true)]
-    pub(crate) fingerprint: Option<String>,
-
-    /// Accept a key with a word such as null or None, which usually is a missing value
-    #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
-    pub(crate) trust_key: bool,
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,

@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use leaselock::schedule::Schedule;
 
 use super::help;
-use super::values::duration;
+use super::values::{duration, not_empty};
 use crate::output::{exit, format};
 
 /// What to do if the lock is busy.
@@ -117,6 +117,42 @@ pub(crate) enum OnLost {
     Kill,
     /// Only print a warning. CMD then keeps running beside the next holder
     Warn,
+}
+
+/// The options for a key of `--once` or `--once-per`.
+#[derive(Args, Debug, Default)]
+pub(crate) struct KeyArgs {
+    /// How long a success of --once is remembered, 1s to 100 years [default: forever]
+    ///
+    /// After that, the same key runs the work again, and `leaselock prune` may delete it.
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
+    pub(crate) retention: Option<Duration>,
+
+    /// Give up after N attempts [default: no limit]
+    ///
+    /// Attempts count if they fail, crash or are stopped. Later calls exit with 123 until you raise
+    /// N or run `leaselock forget`. With --once-per, each period has N attempts.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = help::ONCE)]
+    pub(crate) max_attempts: Option<u32>,
+
+    /// After a failed attempt, treat the key as busy for this long
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
+    pub(crate) retry_after: Option<Duration>,
+
+    /// Exit with 65 if the key has succeeded with another TEXT, such as another amount
+    ///
+    /// Only a hash is stored. In a JSON object or array, spacing and the order of members do not
+    /// matter.
+    #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
+    #[arg(help_heading = help::ONCE, hide_short_help = true)]
+    pub(crate) fingerprint: Option<String>,
+
+    /// Accept a key with a word such as null or None, which usually is a missing value
+    #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
+    pub(crate) trust_key: bool,
 }
 
 /// The schedule of work that runs once in each period.

@@ -26,7 +26,7 @@ use nix::sys::signal::Signal;
 use nix::sys::wait::waitpid;
 use nix::unistd::{ForkResult, Pid, dup2_stdin};
 
-use crate::args::{EachArgs, GlobalArgs, RunArgs, quoted};
+use crate::args::{EachArgs, GlobalArgs, KeyArgs, RunArgs, quoted};
 use crate::clock;
 use crate::commands::each::progress::Display;
 use crate::commands::each::relay::Relay;
@@ -64,10 +64,13 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
     let options = BatchOptions { waits: !args.no_wait, max_failures: args.max_failures };
     let run_args = RunArgs {
         once: true,
-        trust_key: args.trust_key,
-        retention: args.retention,
-        max_attempts: args.max_attempts,
-        retry_after: args.retry_after,
+        key: KeyArgs {
+            trust_key: args.trust_key,
+            retention: args.retention,
+            max_attempts: args.max_attempts,
+            retry_after: args.retry_after,
+            fingerprint: None,
+        },
         ttl: args.ttl,
         max_hold: args.max_hold,
         keep_stderr: args.keep_stderr,

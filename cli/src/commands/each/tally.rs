@@ -173,7 +173,7 @@ impl Tally {
             summary.push_str(&format!(", {} left to other calls", self.open()));
         }
         lines.push(summary);
-        if !failures.is_empty() && job.args.max_attempts.is_some() {
+        if !failures.is_empty() && job.args.key.max_attempts.is_some() {
             lines.push(format!(
                 "hint: to try again, raise --max-attempts, or use `leaselock forget {prefix}/ITEM`"
             ));

@@ -55,11 +55,7 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
         fair: args.fair,
         once: args.once,
         schedule: args.schedule,
-        retention: args.retention,
-        max_attempts: args.max_attempts,
-        retry_after: args.retry_after,
-        fingerprint: args.fingerprint,
-        trust_key: args.trust_key,
+        key: args.key,
         owner: args.owner,
         locks: args.locks,
         // `hold` pauses nothing. This only lets it try to record a success for as long as `run` does.
