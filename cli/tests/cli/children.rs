@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Stdio;
 
 use crate::support::{
-    Sandbox, assert_code, finish, lives, pid_in, report, stderr, stdout, wait_until,
-    without_configuration,
+    Sandbox, assert_code, finish, lives, pid_in, report, stderr, stderr_without_progress, stdout,
+    wait_until, without_configuration,
 };
 
 #[test]
@@ -34,7 +34,7 @@ fn cmd_gets_the_standard_streams() {
     let output = finish(command.stdin(Stdio::from(stdin)));
     assert_code(&output, 0);
     assert_eq!(stdout(&output), "from stdin");
-    assert_eq!(stderr(&output), "to stderr\n");
+    assert_eq!(stderr_without_progress(&output), "to stderr\n");
 }
 
 #[test]

@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use crate::schema::Schema;
 use crate::support::{
-    Running, Sandbox, assert_code, finish, leaselock, stderr, stdout, wait_until,
-    without_configuration,
+    Running, Sandbox, assert_code, finish, leaselock, stderr, stderr_without_progress, stdout,
+    wait_until, without_configuration,
 };
 
 #[test]
@@ -360,6 +360,7 @@ fn only_the_first_run_says_that_it_checks_the_store() {
         let output = sandbox.output(&["--store", &url, "run", "x", "--", "true"]);
         assert_code(&output, 0);
         assert_eq!(stderr(&output).contains("checking that the store"), is_first, "{output:?}");
+        assert_eq!(stderr_without_progress(&output), "", "a slow store causes no other message");
     }
 }
 
@@ -413,7 +414,7 @@ fn replica_gets_a_warning_and_no_refusal() {
     // This is what the objects of the original say.
     answer_with("x-amz-replication-status", "COMPLETED");
     assert_code(&run(), 0);
-    assert_eq!(stderr(&run()), "");
+    assert_eq!(stderr_without_progress(&run()), "");
 
     for (header, value) in [
         ("x-amz-replication-status", "REPLICA"),

@@ -9,7 +9,8 @@ use nix::sys::signal::Signal;
 
 use crate::container::first_process;
 use crate::support::{
-    Running, Sandbox, assert_code, finish, line_of, require_root, stderr, stdout, under, wait_until,
+    Running, Sandbox, assert_code, finish, line_of, require_root, stderr, stderr_without_progress,
+    stdout, under, wait_until,
 };
 
 #[test]
@@ -22,7 +23,7 @@ fn directory_is_private_and_falls_back_to_tmp() {
 
         let output = finish(command.env("TMPDIR", tmpdir).env("XDG_RUNTIME_DIR", sandbox.files()));
 
-        assert_eq!(stderr(&output), "", "{tmpdir:?}");
+        assert_eq!(stderr_without_progress(&output), "", "{tmpdir:?}");
         let text = stdout(&output);
         let directory = Path::new(text.trim().strip_prefix("700 ").expect(&text));
         assert_eq!(directory.parent(), Some(Path::new("/tmp")));

@@ -8,7 +8,10 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::schema::Schema;
-use crate::support::{Running, Sandbox, assert_code, finish, line_of, stderr, stdout, wait_until};
+use crate::support::{
+    Running, Sandbox, assert_code, finish, line_of, stderr, stderr_without_progress, stdout,
+    wait_until,
+};
 
 /// Ten years, so that no period ends during a test.
 const DECADE: &str = "3650d";
@@ -39,7 +42,10 @@ fn job_is_told_its_period_and_runs_once_in_it() {
     };
     assert!(start < end && [start, end].iter().all(|time| time.ends_with("T00:00:00+05:30")));
     assert_code(&second, 0);
-    assert_eq!([stdout(&second), stderr(&second), stderr(&first)], ["", "", ""]);
+    assert_eq!(
+        [stdout(&second), stderr_without_progress(&second), stderr_without_progress(&first)],
+        ["", "", ""]
+    );
 
     Schema::read().check("lock", &sandbox.show("a"));
     let shown = stdout(&sandbox.output(&["show", "a"]));
@@ -64,7 +70,7 @@ fn call_that_is_skipped_for_another_schedule_says_so_whoever_began_the_period() 
         let said = stderr(&skipped);
         assert!(said.contains(r#"under another schedule, "87600h""#), "{said}");
         assert!(said.contains("spell schedule and zone alike"), "{said}");
-        assert_eq!(stderr(&run(&sandbox, &other, "exit 1")), "");
+        assert_eq!(stderr_without_progress(&run(&sandbox, &other, "exit 1")), "");
     }
 }
 

@@ -263,6 +263,17 @@ pub(crate) fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
+/// [`stderr`] without the notices that a step takes long, which a busy host can cause in any run.
+/// Use it to compare all messages, unless the test is about these notices or about `--quiet`.
+pub(crate) fn stderr_without_progress(output: &Output) -> String {
+    let is_progress = |line: &str| {
+        line.starts_with("leaselock: waiting: ")
+            || line.ends_with(": some seconds, only this once\n")
+            || line.ends_with(": the success is not recorded yet: trying on\n")
+    };
+    stderr(output).split_inclusive('\n').filter(|line| !is_progress(line)).collect()
+}
+
 pub(crate) fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }

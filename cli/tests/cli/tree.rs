@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use crate::container::first_process;
 use crate::support::{
     BEATS, PATIENCE, Running, Sandbox, assert_code, boot, finish, last_beat, line_of, lives,
-    pid_in, require_root, stderr, under, wait_until,
+    pid_in, require_root, stderr, stderr_without_progress, under, wait_until,
 };
 
 /// The end of a lease while a worker writes.
@@ -244,7 +244,7 @@ fn pipeline_may_end_after_its_shell() {
     let output = sandbox.output(&["run", "a", "--", "bash", "-c", script]);
     assert_code(&output, 0);
     assert_eq!(fs::read_to_string(sandbox.file("written")).unwrap(), "all\n");
-    assert_eq!(stderr(&output), "");
+    assert_eq!(stderr_without_progress(&output), "");
 }
 
 /// A shell starts a process, and then executes `leaselock`, which adopts the orphans of that process.
@@ -260,7 +260,7 @@ fn orphans_of_other_processes_survive() {
     let run = ["run", "a", "--", "sh", "-c", script];
     let output = finish(&mut under(&sandbox, &["sh", "-c", start, "sh"], &run));
     assert_code(&output, 0);
-    assert_eq!(stderr(&output), "");
+    assert_eq!(stderr_without_progress(&output), "");
     assert!(lives(pid_in(&sandbox.file("worker.pid"))));
 }
 
