@@ -12,7 +12,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersi
 
 use crate::clock::ManualClock;
 use crate::emulators::{Backend, TestUrl};
-use crate::timing::{EXPIRING_TTL, FAST_RENEWAL, SHORT_TTL};
+use crate::timing::{EXPIRING_TTL, FAST_RENEWAL, SHORT_TTL, STALL};
 
 /// A new prefix on a backend. Every [`open`](Self::open) acts like another process.
 #[derive(Debug)]
@@ -49,14 +49,20 @@ impl TestStore {
         self.url.as_ref()
     }
 
-    /// [`EXPIRING_TTL`], or more for a real bucket, whose requests would time out under it.
+    /// [`EXPIRING_TTL`], or more for a server. That TTL leaves a request a third of a second, which
+    /// is too little for a real bucket, and for an emulator on a busy host.
     pub fn expiring_ttl(&self) -> Duration {
-        if self.backend == Backend::Bucket { SHORT_TTL } else { EXPIRING_TTL }
+        if self.is_server() { SHORT_TTL } else { EXPIRING_TTL }
     }
 
-    /// [`FAST_RENEWAL`], or more where the renewals would leave others no room to write.
+    /// [`FAST_RENEWAL`], or more for a server. Whoever breaks a lease has to read and write between
+    /// two renewals, although requests may be slow, and the store may limit the rate of writes.
     pub fn fast_renewal(&self) -> Duration {
-        FAST_RENEWAL.max(3 * self.write_interval())
+        if self.is_server() { STALL.max(3 * self.write_interval()) } else { FAST_RENEWAL }
+    }
+
+    fn is_server(&self) -> bool {
+        !matches!(self.backend, Backend::Memory | Backend::File)
     }
 
     /// The time between two writes of one object that the store sustains. For a real bucket, we
