@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use futures::future::join;
 use leaselock::{ErrorKind, open};
+use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::timing::seconds;
 
 fn entry(folder: &Path, part: &str) -> PathBuf {
@@ -21,7 +22,8 @@ async fn cached_view_of_a_share_is_no_corruption() {
     let first = store.lock("x").acquire().await.expect("acquires");
     let waiter = open(&url).await.expect("opens").lock("x").fair().ttl(seconds(60));
     let releases = async {
-        while store.waiters("").await.expect("lists").is_empty() {}
+        let has_waiter = async || !store.waiters("").await.expect("lists").is_empty();
+        eventually_async("the waiter is in the queue", has_waiter).await;
         first.release().await.expect("releases");
     };
     let (held, ()) = join(waiter.acquire(), releases).await;
