@@ -43,6 +43,7 @@ peers worker NAME[:STORE] TTL-IN-MILLISECONDS
 
 fn main() -> Result<()> {
     // For the clients of stores that leaselock does not open.
+    #[allow(deprecated, reason = "the competitors get the provider that leaselock has here")]
     rustls::crypto::ring::default_provider().install_default().expect("is the first provider");
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();

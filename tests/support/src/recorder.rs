@@ -102,7 +102,7 @@ fn acceptor() -> TlsAcceptor {
     let file = |name| folder.path().join(name);
     let certificate = CertificateDer::from_pem_file(file("certificate.pem")).expect("is one");
     let key = PrivateKeyDer::from_pem_file(file("key.pem")).expect("is a key");
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = crate::test_store::tls_server();
     let config = config.with_single_cert(vec![certificate], key).expect("they match");
     TlsAcceptor::from(Arc::new(config))
 }

@@ -54,8 +54,7 @@ impl Relay {
         crate::test_store::install_crypto_provider();
         let chain = vec![CertificateDer::from_pem_file(certificate).expect("is a certificate")];
         let key = PrivateKeyDer::from_pem_file(key).expect("is a key");
-        let tls =
-            rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+        let tls = crate::test_store::tls_server().with_single_cert(chain, key);
         *self.tls.lock().expect("is not poisoned") = Some(Arc::new(tls.expect("they match")));
     }
 }

@@ -9,6 +9,9 @@ use leaselock_directory::DirectoryStore;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
+use rustls::crypto::CryptoProvider;
+use rustls::server::WantsServerCert;
+use rustls::{ConfigBuilder, ServerConfig};
 
 use crate::clock::ManualClock;
 use crate::emulators::{Backend, TestUrl};
@@ -204,7 +207,20 @@ impl TestStore {
 /// library builds that client.
 pub fn install_crypto_provider() {
     // It fails when the process has a provider already, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = crypto_provider().install_default();
+}
+
+/// The configuration of a TLS server, which still lacks its certificate.
+pub(crate) fn tls_server() -> ConfigBuilder<ServerConfig, WantsServerCert> {
+    ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports them")
+        .with_no_client_auth()
+}
+
+#[allow(deprecated, reason = "tests need no post-quantum algorithms, and ring builds faster")]
+fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 /// Makes a test of each async function on every store, in a module named after the store. Those on emulators are
