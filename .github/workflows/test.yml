@@ -26,7 +26,10 @@ jobs:
         with:
           python-version: "3.11"
       - run: .github/install_rust.sh --component clippy,rustfmt
-      - run: sudo apt-get update && ./test --packages gate | xargs sudo apt-get install -y --no-upgrade
+      - run: |
+          packages=$(./test --packages gate)
+          sudo apt-get update
+          xargs sudo apt-get install -y --no-upgrade <<<"$packages"
       - run: .ci/run
 
   # ./test and the scripts of the emulators need Linux. So the jobs below leave out the tests that need an emulator.
