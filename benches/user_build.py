@@ -53,7 +53,7 @@ WORK = {
     }}""",
     "lock": """store.lock("a").with(async |_| Ok::<_, leaselock::Error>(())).await?;""",
     "fence": """let guard = store.lock("a").acquire().await?;
-    guard.fence(&store.objects()).claim("table").await?.put("rows").await?;
+    guard.fence(&store.objects()).claim("table").await?.put("[]").await?;
     guard.release().await?;""",
     "each": """store.each("a").run(["b"], async |_, _| Ok::<_, leaselock::Error>(())).await?;""",
     "leader": """store.election("a").lead(async |_| Ok::<_, leaselock::Error>(())).await?;""",

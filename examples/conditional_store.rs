@@ -59,7 +59,7 @@ pub(crate) fn main() -> leaselock::Result<()> {
         let guard = block_on(holder.lock("compactor").acquire())?;
         let refusal = block_on(other.lock("compactor").try_acquire()).expect_err("is held");
         println!("the other process: {refusal}");
-        block_on(guard.fence(&holder.objects()).put_fenced("manifest", "compacted"))?;
+        block_on(guard.fence(&holder.objects()).put_fenced("manifest.json", r#"["part-1"]"#))?;
         println!("compacts with token {}", guard.token());
         block_on(guard.release())?;
     }

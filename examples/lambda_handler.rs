@@ -23,7 +23,7 @@ const TTL: Duration = Duration::from_secs(10);
 const RESERVE: Duration = Duration::from_secs(30);
 
 pub(crate) const LOCK: &str = "examples/lambda_handler";
-const TABLE: &str = "examples/lambda_handler/orders";
+const TABLE: &str = "examples/lambda_handler/orders.json";
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -52,7 +52,7 @@ async fn main() -> Result<(), Failure> {
     other_instance.release().await?;
 
     let table = store.objects().read(TABLE).await?.ok_or("the table is missing")?;
-    assert_eq!(table.bytes().as_ref(), b"1\n2\n");
+    assert_eq!(table.bytes().as_ref(), b"[1,2]");
     Ok(())
 }
 
@@ -73,13 +73,17 @@ pub(crate) async fn handle(store: &Store, order: &str, time_left: Duration) -> R
 /// Adds an order to the table, unless an earlier delivery of the event has done so.
 async fn append(store: &Store, guard: &LockGuard, order: &str) -> Result<(), Failure> {
     assert!(!order.is_empty(), "every event has an order");
-    let row = order.parse::<u64>()?.to_string();
+    let row = order.parse::<u64>()?;
 
     // If this call stalls and another one claims the table, the store refuses our write.
     let mut table = guard.fence(&store.objects()).claim(TABLE).await?;
-    let rows = String::from_utf8(table.bytes().map(|old| old.to_vec()).unwrap_or_default())?;
-    if !rows.lines().any(|old| old == row) {
-        table.put(format!("{rows}{row}\n")).await?;
+    let mut rows: Vec<u64> = match table.bytes() {
+        Some(json) => serde_json::from_slice(json)?,
+        None => Vec::new(),
+    };
+    if !rows.contains(&row) {
+        rows.push(row);
+        table.put(serde_json::to_vec(&rows)?).await?;
     }
     Ok(())
 }

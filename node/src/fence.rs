@@ -28,8 +28,8 @@ pub struct Objects {
 impl Objects {
     /// This sends no request.
     #[napi(constructor, catch_unwind)]
-    pub fn new(store: &Store) -> Self {
-        Self { objects: store.inner.objects() }
+    pub fn new(store: &Store, allow_padding: bool) -> Self {
+        Self { objects: store.inner.objects().allow_padding(allow_padding) }
     }
 
     /// Results in the content, or in null.

@@ -6,23 +6,23 @@ import { directory, emulator, fakeStore, withCode } from "./support.mjs";
 async function refusesFormerHolder(store) {
   const lock = store.lock("table");
   const former = await lock.run(async ({ fence }) => {
-    await fence().putFenced("latest", "1");
+    await fence().putFenced("latest", "[1]");
     return { fence: fence(), claimed: await fence().claim("manifest") };
   });
 
   await lock.run(async ({ fence, token }) => {
-    await fence().putFenced("latest", "2");
+    await fence().putFenced("latest", "[2]");
     const manifest = await fence().claim("manifest");
     assert.deepEqual([manifest.path, manifest.token, fence().token, manifest.data], ["manifest", token, token, null]);
-    await manifest.put("Zoë");
+    await manifest.put('["Zoë"]');
   });
 
-  await assert.rejects(former.fence.putFenced("latest", "late"), FencedError);
-  await assert.rejects(former.claimed.put("late"), FencedError);
+  await assert.rejects(former.fence.putFenced("latest", '["late"]'), FencedError);
+  await assert.rejects(former.claimed.put('["late"]'), FencedError);
   await assert.rejects(former.fence.claim("manifest"), withCode("Lost"));
   assert.equal(former.claimed.data, null);
-  assert.deepEqual(await store.objects().read("latest"), Buffer.from("2"));
-  assert.deepEqual(await store.objects().read("manifest"), Buffer.from("Zoë"));
+  assert.deepEqual(await store.objects().read("latest"), Buffer.from("[2]"));
+  assert.deepEqual(await store.objects().read("manifest"), Buffer.from('["Zoë"]'));
 }
 
 test("a directory refuses the writes of a former holder", (t) => refusesFormerHolder(open(directory(t))));
@@ -30,6 +30,22 @@ test("a directory refuses the writes of a former holder", (t) => refusesFormerHo
 test("so does a bucket", async (t) => {
   const store = emulator(t, "MINIO", { check: false });
   if (store) await refusesFormerHolder(store);
+});
+
+test("on S3, content other than JSON needs allowPadding", async (t) => {
+  const store = emulator(t, "MINIO", { check: false });
+  if (!store) return;
+
+  await store.lock("a").run(async ({ fence }) => {
+    for (const objects of [undefined, store.objects()]) {
+      await assert.rejects(fence({ objects }).putFenced("state", "a,b\n"), withCode("InvalidOptions", /allowPadding/));
+    }
+    assert.equal(await store.objects().read("state"), null);
+    await fence({ objects: store.objects({ allowPadding: true }) }).putFenced("state", "a,b\n");
+  });
+
+  assert.equal(String(await store.objects().read("state")), "a,b\n");
+  assert.throws(() => store.objects({ allowPadding: "no" }), withCode("InvalidOptions"));
 });
 
 test("an attempt of once has a fence, which shuts out the attempt before it", async (t) => {

@@ -1,7 +1,7 @@
 // The program's own objects, and writes to them that a former holder cannot undo.
 
 import { isUint8Array } from "node:util/types";
-import { checkName, checkOptions, checkRecord, checkText, invalid } from "./arguments.js";
+import { checkBoolean, checkName, checkOptions, checkRecord, checkText, invalid } from "./arguments.js";
 import { call } from "./call.js";
 import { callAddon, LeaselockError } from "./errors.js";
 import type { Lease } from "./lease.js";
@@ -22,13 +22,23 @@ export interface FenceOptions {
   metadata?: Record<string, string> | undefined;
 }
 
+/** The options of `Store.objects`. */
+export interface ObjectsOptions {
+  /**
+   * On S3, lets a fence with these `objects` write content other than JSON, which gets 64 spaces and tabs at its very
+   * end. Use it only if all readers ignore them. They damage CSV, YAML and many binary formats. Reading needs no option.
+   */
+  allowPadding?: boolean | undefined;
+}
+
 /** Your own objects in a store. `Store.objects` makes it. Paths are relative to the store's URL, like names of locks. */
 export class Objects {
   readonly #native: NativeObjects;
 
   /** @internal */
-  constructor(store: NativeStore) {
-    this.#native = callAddon(() => new native.Objects(store));
+  constructor(store: NativeStore, options: unknown) {
+    const { allowPadding = false } = checkOptions(options, { allowPadding: checkBoolean }, "objects()");
+    this.#native = callAddon(() => new native.Objects(store, allowPadding));
   }
 
   /** @internal */
@@ -37,7 +47,7 @@ export class Objects {
     return isObjects ? objects.#native : invalid(what, "what store.objects() returns", objects);
   }
 
-  /** Reads an object, without what a fence has appended to it. It is null if there is none. */
+  /** Reads an object, without what a fence has added to it. It is null if there is none. */
   async read(path: string): Promise<Buffer | null> {
     checkName(path, "the path of read()");
     return await call(() => this.#native.read(path));
@@ -61,8 +71,9 @@ export class Objects {
  * with the guard's token, and the store refuses to replace an object that has a larger one. That protects an object only
  * if every holder writes it through a fence. Any write can reject with an `UnconfirmedError`, if its outcome is unknown.
  *
- * On S3, `putFenced` and `claim` append 64 blanks to the content, which JSON and CSV readers ignore. Write files that end
- * in a footer, such as Parquet, with `putNew`.
+ * On S3, `claim`, `put` and `putFenced` add white space to the content. So they reject with the code "InvalidOptions"
+ * unless that is a JSON object or array, or JSON Lines of them. Write other files under new names with `putNew`, or see
+ * `allowPadding` in `ObjectsOptions`.
  */
 export class Fence {
   /** The fencing token with which it marks objects. */
@@ -103,7 +114,8 @@ export class Fence {
    *
    * ```ts
    * const counter = await fence().claim("counter.json");
-   * await counter.put(String(Number(counter.data ?? 0) + 1));
+   * const count = counter.data ? JSON.parse(String(counter.data)).count : 0;
+   * await counter.put(JSON.stringify({ count: count + 1 }));
    * ```
    *
    * @throws {FencedError} A later holder has written or claimed the object.
@@ -156,7 +168,7 @@ export class Claimed {
 }
 
 function ownObjects({ stores: [store, ...others] }: Lease): NativeObjects {
-  if (store && others.length === 0) return callAddon(() => new native.Objects(store));
+  if (store && others.length === 0) return callAddon(() => new native.Objects(store, false));
   throw new LeaselockError("a quorum has several stores: pass store.objects() as the option objects", "InvalidOptions");
 }
 

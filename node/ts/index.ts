@@ -29,7 +29,7 @@ export {
   UnconfirmedError,
 } from "./errors.js";
 export { escape } from "./escape.js";
-export { Claimed, type Data, Fence, type FenceOptions, Objects } from "./fence.js";
+export { Claimed, type Data, Fence, type FenceOptions, Objects, type ObjectsOptions } from "./fence.js";
 export type { DetachedLease, Guard, OwnedGuard } from "./guard.js";
 export type {
   Completed,

@@ -140,7 +140,7 @@ interface Addon {
   mergeReports(reports: string[]): string;
   Each: new (store: NativeStore, prefix: string, options: string) => NativeEach;
   Election: new (store: NativeStore, name: string, options: string) => NativeElection;
-  Objects: new (store: NativeStore) => NativeObjects;
+  Objects: new (store: NativeStore, allowPadding: boolean) => NativeObjects;
   Fence: new (guard: NativeGuard, objects: NativeObjects, options: string) => NativeFence;
   FakeStore: new (skipWaits: boolean) => NativeFakeStore;
 }

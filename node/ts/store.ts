@@ -6,7 +6,7 @@ import { call } from "./call.js";
 import { EACH_OPTIONS, Each, type EachOptions } from "./each.js";
 import { Election } from "./election.js";
 import { callAddon, LeaselockError } from "./errors.js";
-import { Objects } from "./fence.js";
+import { Objects, type ObjectsOptions } from "./fence.js";
 import { fromJson, type QuorumInfo } from "./info.js";
 import { Lock, type LockParts } from "./lock.js";
 import { type NativeLock, type NativeQuorum, type NativeStore, native } from "./native.js";
@@ -189,8 +189,8 @@ export class Store implements AsyncDisposable {
   }
 
   /** Your own objects in this store, for example to read what was written through a fence. */
-  objects(): Objects {
-    return new Objects(this.#native);
+  objects(options?: ObjectsOptions): Objects {
+    return new Objects(this.#native, options);
   }
 
   /**

@@ -24,10 +24,11 @@ class Objects:
     instead.
     """
 
-    __slots__ = ("__weakref__", "_store")
+    __slots__ = ("__weakref__", "_allow_padding", "_store")
 
-    def __init__(self, store: BaseStore) -> None:
+    def __init__(self, store: BaseStore, allow_padding: bool = False) -> None:
         self._store = store
+        self._allow_padding = allow_padding
 
     def read(self, path: str) -> Optional[bytes]:
         """Reads an object. Returns bytes, or None if there is none."""
@@ -52,7 +53,8 @@ class Objects:
         content (bytes, or None if there is no object), and writes the bytes
         that `change` returns. If another process has written in between, it
         starts again, so `change` may be called several times. If `change`
-        returns None, nothing is written.
+        returns None, nothing is written. On S3 the content must be JSON, as for
+        a `Fence`.
 
         Returns what was written. Raises `Conflict` if other processes keep
         changing the object before this call can write it. After `Unconfirmed`
@@ -83,10 +85,10 @@ class Objects:
 
     def __reduce__(self) -> tuple[Any, ...]:
         store: Any = self._store
-        return pickled_call(store.objects)
+        return pickled_call(store.objects, named={"allow_padding": self._allow_padding})
 
     def _handle(self) -> ObjectsHandle:
-        return checked(self._store._handle().objects())
+        return checked(self._store._handle().objects(self._allow_padding))
 
 
 def _resume(update: PausedUpdate, new: Optional[Bytes]) -> Call[PausedUpdate | bytes | None]:
@@ -112,6 +114,11 @@ class Fence:
     token, a number that grows with each new holder. It refuses to replace
     an object that is marked with a larger token. An object is protected
     only if every holder writes it through a fence.
+
+    On S3, `claim`, `put` and `put_fenced` add white space to the content. So
+    they raise `InvalidOptions` unless that is a JSON object or array, or JSON
+    Lines of them. Write other files under new names with `put_new`, or see
+    `allow_padding` at `Store.objects`.
     """
 
     __slots__ = ("__weakref__", "_handle")

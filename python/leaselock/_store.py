@@ -340,13 +340,20 @@ class Store(BaseStore):
         """`waiters` as a coroutine."""
         return wait_async(self._handle().waiters(prefix))
 
-    def objects(self) -> Objects:
+    def objects(self, *, allow_padding: bool = False) -> Objects:
         """Returns `Objects`, with which you read and write your own data files
         (objects) in this store. That includes those of `Guard.fence`.
+
+        - allow_padding: on S3, a `Fence` and `Objects.update` have to add 64
+          spaces and tabs to an object, so they refuse everything but JSON
+          objects and arrays. With True, other content gets this padding at its
+          very end. Use it only if all readers ignore that, as those of a pickle
+          do. It damages CSV, YAML and many binary formats. Pass the result to
+          `Guard.fence`. Reading needs no option.
         """
         from ._objects import Objects
 
-        return Objects(self)
+        return Objects(self, to_bool(allow_padding))
 
     def prune(
         self,

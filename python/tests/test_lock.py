@@ -1,6 +1,9 @@
 """Locks, guards and objects."""
 
 import contextlib
+import json
+import math
+import pickle
 import threading
 from datetime import timedelta
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
@@ -312,29 +315,45 @@ def test_paths_of_objects_begin_below_the_url_on_every_store(url):
     store = leaselock.open(url)
     with store.lock("x") as guard:
         claimed = guard.fence().claim("data/x")
-        claimed.put(b"1")
+        claimed.put(b"[1]")
         assert claimed.path == "data/x"
     parts = urlsplit(url)
     for other in [
         leaselock.open(urlunsplit(parts._replace(path=f"{parts.path}/data"))),
         leaselock.open(url, prefix="data"),
     ]:
-        assert other.objects().read("x") == b"1"
+        assert other.objects().read("x") == b"[1]"
 
 
 def test_guard_fences_objects_of_another_store(store, url):
     other = leaselock.open(url)
     with store.lock("x", timeout=PATIENCE) as stale:
         claimed = stale.fence(other.objects()).claim("data/x")
-        claimed.put(b"1")
+        claimed.put(b"[1]")
     with store.lock("x", timeout=PATIENCE) as guard:
         guard.fence(other.objects()).claim("data/x")
         with pytest.raises(leaselock.Fenced):
-            claimed.put(b"late")
+            claimed.put(b"[3]")
         with store.lock_all(["a", "b"]) as several:
-            several.fence(other.objects(), name="a").put_new("data/y", b"2")
-    assert [other.objects().read(path) for path in ["data/x", "data/y"]] == [b"1", b"2"]
+            several.fence(other.objects(), name="a").put_new("data/y", b"[2]")
+    assert [other.objects().read(path) for path in ["data/x", "data/y"]] == [b"[1]", b"[2]"]
     assert store.objects().read("data/x") is None or store.url == other.url
+
+
+def test_content_other_than_json_needs_allow_padding_on_s3(tmp_path):
+    store = leaselock.open(url_on("minio", tmp_path), check=False)
+    padded = pickle.loads(pickle.dumps(store.objects(allow_padding=True)))
+    state = pickle.dumps({"count": 1})
+    with store.lock("x") as guard:
+        guard.fence().put_fenced("averages", json.dumps([math.nan, math.inf, -math.inf]).encode("utf-8-sig"))
+        for objects in [None, store.objects()]:
+            with pytest.raises(leaselock.InvalidOptions, match="allow_padding"):
+                guard.fence(objects).put_fenced("state", state)
+        assert store.objects().read("state") is None
+        guard.fence(padded).put_fenced("state", state)
+    assert store.objects().read("state") == state
+    with pytest.raises(TypeError, match="bool"):
+        store.objects(allow_padding="no")
 
 
 def test_all_buffers_are_written(store):

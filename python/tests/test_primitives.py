@@ -1,5 +1,6 @@
 """Read-write locks, semaphores, elections, quorums, and work that runs once."""
 
+import json
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -157,15 +158,18 @@ def test_concurrent_updates_all_count(url):
     name = f"data/{uuid.uuid4()}"
     stores = [leaselock.open(url) for _ in range(2)]
 
+    def increment(old):
+        return json.dumps({"count": json.loads(old)["count"] + 1 if old else 1}).encode()
+
     def count(store):
         for _ in range(5):
-            store.objects().update(name, lambda old: str(int(old or 0) + 1).encode())
+            store.objects().update(name, increment)
 
     # A thread that has failed or is still at work would look like a lost update.
     with ThreadPoolExecutor() as threads:
         list(threads.map(count, stores))
     objects = stores[0].objects()
-    assert objects.read(name) == b"10"
+    assert objects.read(name) == b'{"count": 10}'
     assert objects.update(name, lambda old: None) is None
 
     def fail(old):
@@ -175,7 +179,7 @@ def test_concurrent_updates_all_count(url):
         objects.update(name, fail)
     with pytest.raises(TypeError):
         objects.update(name, lambda old: "text")
-    assert objects.read(name) == b"10"
+    assert objects.read(name) == b'{"count": 10}'
     with pytest.raises(leaselock.AlreadyExists):
         objects.put_new(name, b"11")
 

@@ -20,7 +20,7 @@ def work(store: leaselock.Store) -> int:
         guard.check()
         token = guard.token
         manifest = guard.fence().claim("tables/events/manifest.json")
-        manifest.put((manifest.data or b"") + b"one\n")
+        manifest.put((manifest.data or b"") + b"[1]\n")
         return token
 
 
@@ -91,7 +91,7 @@ async def run_under_a_lock_in_asyncio(store: leaselock.Store) -> str:
 
 
 def count(store: leaselock.Store) -> list[str]:
-    store.objects().update("count", lambda old: (old or b"") + b"1")
+    store.objects(allow_padding=True).update("count", lambda old: (old or b"") + b"1")
     return [info["name"] for info in store.list()]
 
 

@@ -59,7 +59,7 @@ impl LockGuard {
     /// # let lock = store.lock("etl/nightly");
     /// # let guard = lock.acquire().await?;
     /// let fence = guard.fence(&store.objects());
-    /// fence.put_fenced("reports/latest.csv", "day,rows\n").await?;
+    /// fence.put_fenced("reports/latest.json", r#"{"rows": 3}"#).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -97,6 +97,8 @@ impl Fence {
     /// - [`Fenced`](ErrorKind::Fenced): a later holder has claimed the object.
     /// - [`Lost`](ErrorKind::Lost): the guard's lease has ended.
     /// - [`Conflict`](ErrorKind::Conflict): writers without a fence kept changing the object.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
+    ///   needs [padding](Objects#additions-to-your-objects).
     /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
     ///   change it.
     /// - [`UnfitStore`](ErrorKind::UnfitStore): the store has no conditional writes, or keeps no
@@ -280,6 +282,8 @@ impl Claimed {
     /// - [`Conflict`](ErrorKind::Conflict): a writer without a fence has changed or deleted the
     ///   object.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the content may have been written.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
+    ///   needs [padding](Objects#additions-to-your-objects).
     /// - Errors of the store.
     ///
     /// # Cancel safety

@@ -3,25 +3,28 @@
 //! A lease cannot stop a process that pauses between a check of its guard and its write. A *fence*
 //! can. Each holder first puts its fencing token on the object, by compare-and-swap, and writes
 //! over the version that this created. Late writes of earlier holders expect a version that is
-//! gone.
+//! gone. On S3, an object that changes under a fence [must be JSON](Objects#additions-to-your-objects).
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> leaselock::Result<()> {
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let store = leaselock::open("memory:///").await?;
 //! let objects = store.objects(); // or store.objects_on(another_object_store)
 //! let guard = store.lock("tables/events").acquire().await?;
 //!
 //! let fence = guard.fence(&objects);
 //! fence.put_new("tables/events/part-1.csv", "1,2\n").await?; // never overwrites
-//! let mut manifest = fence.claim("tables/events/manifest").await?; // locks out all earlier holders
-//! let mut list = manifest.bytes().map(|old| old.to_vec()).unwrap_or_default();
-//! list.extend(b"part-1.csv\n");
-//! manifest.put(list).await?; // fails if a later holder has claimed the manifest
+//! let mut manifest = fence.claim("tables/events/manifest.json").await?; // locks out earlier holders
+//! let mut files: Vec<String> = match manifest.bytes() {
+//!     Some(json) => serde_json::from_slice(json)?,
+//!     None => Vec::new(),
+//! };
+//! files.push("part-1.csv".to_owned());
+//! manifest.put(serde_json::to_vec(&files)?).await?; // fails if a later holder has claimed it
 //! guard.release().await?;
 //!
-//! let read = objects.read("tables/events/manifest").await?.expect("was written");
-//! assert_eq!(read.bytes(), &b"part-1.csv\n"[..]);
+//! let read = objects.read("tables/events/manifest.json").await?.expect("was written");
+//! assert_eq!(read.bytes(), r#"["part-1.csv"]"#);
 //! # Ok(())
 //! # }
 //! ```

@@ -41,16 +41,19 @@ const NO_TOKEN: FencingToken = FencingToken::ZERO;
 ///
 /// Each object gets two metadata entries. `leaselocktoken` is the token of the last holder that
 /// claimed it. `leaselockmarks` lets a writer recognise its own write after a lost response. Your
-/// attributes and metadata stay. Tags, access lists and a storage class do not, unless the bucket's
-/// defaults set them.
+/// attributes and metadata stay. Tags, access lists, the storage class and the encryption become
+/// those of the bucket, or of the store's options.
 ///
 /// **On S3 and unknown stores**, [`claim`](crate::fencing::Fence::claim),
 /// [`put`](crate::fencing::Claimed::put), [`put_fenced`](crate::fencing::Fence::put_fenced) and
-/// [`update`](Self::update) append 64 blanks and tabs. An ETag there is a digest of the body alone.
-/// Without the blanks, a claim would not change the ETag, and a paused writer could still write.
-/// JSON, YAML and CSV readers ignore blanks at the end, and [`read`](Self::read) removes them. For
-/// files that end in a footer, such as Parquet, use [`put_new`](crate::fencing::Fence::put_new): it
-/// adds none. See also [`etags_are_unique`](Self::etags_are_unique).
+/// [`update`](Self::update) add *padding*: 64 spaces and tabs, which [`read`](Self::read) removes.
+/// An ETag there is a digest of the body alone. Without the padding, a claim would not change the
+/// ETag, and a paused writer could still write.
+///
+/// Other programs see the padding, and it would damage most formats. So on these stores **the
+/// content must be a JSON object or array, or JSON Lines of them**. Write other files under new
+/// names with [`put_new`](crate::fencing::Fence::put_new), which adds nothing. See also
+/// [`allow_padding`](Self::allow_padding) and [`etags_are_unique`](Self::etags_are_unique).
 #[derive(Clone)]
 pub struct Objects {
     access: ObjectAccess,
@@ -72,6 +75,7 @@ impl Objects {
                 store,
                 timeout: DEFAULT_TIMEOUT,
                 etags_are_unique: false,
+                allows_padding: false,
             },
         }
     }
@@ -84,8 +88,19 @@ impl Objects {
         self
     }
 
+    /// Allows [padding](Self#additions-to-your-objects) for content other than JSON, which is
+    /// otherwise refused where padding is needed. Such content gets it at its very end.
+    ///
+    /// Use it only if all readers of these objects ignore that, for example because they read
+    /// through this library. It damages CSV, YAML and many binary formats. Reading needs no option.
+    #[must_use]
+    pub fn allow_padding(mut self, yes: bool) -> Self {
+        self.access.allows_padding = yes;
+        self
+    }
+
     /// Promises that each write gets a new ETag, even with an equal body, so that nothing has to be
-    /// appended.
+    /// padded.
     ///
     /// **Unsafe on S3**: a paused writer would get through. The library knows this property of
     /// Azure, Google Cloud Storage, directories and memory by itself.
@@ -122,6 +137,8 @@ impl Objects {
     /// - The error of `change`, for example if it cannot parse the content. Nothing is written then.
     /// - [`Conflict`](ErrorKind::Conflict): other writers were faster until the timeout.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the change may have been written.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
+    ///   needs [padding](Objects#additions-to-your-objects).
     /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
     ///   change it.
     /// - Errors of the store.
@@ -237,7 +254,7 @@ impl Objects {
     ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             // The object is not meant to change, so its ETag need not be unique. Padding would ruin
-            // formats that end in a footer.
+            // most formats of data files.
             let requests = self.begin_write(&path).await?.without_padding();
             let fence_metadata = next(None, token, requests.new_write_id());
             match requests.write(None, NewObject { content, attributes, fence_metadata }).await? {

@@ -20,7 +20,7 @@ use crate::driver::client::Client;
 use crate::fencing::errors::conflict;
 use crate::storage::RecordStore;
 use crate::storage::key;
-use crate::storage::objects::{ConflictingObject, FencedObject, NewObject};
+use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, Padding};
 
 /// A store, and how to send requests for its objects.
 #[derive(Clone, Debug)]
@@ -33,6 +33,20 @@ pub(super) struct ObjectAccess {
     pub(super) timeout: Duration,
     /// Whether the user has promised that equal bodies get different ETags.
     pub(super) etags_are_unique: bool,
+    /// Whether the user allows padding for content other than JSON.
+    pub(super) allows_padding: bool,
+}
+
+impl ObjectAccess {
+    fn padding(&self) -> Padding {
+        if self.etags_are_unique {
+            Padding::Unneeded
+        } else if self.allows_padding {
+            Padding::AnyContent
+        } else {
+            Padding::OnlyJson
+        }
+    }
 }
 
 /// The known outcome of a write.
@@ -56,7 +70,7 @@ pub(super) struct ObjectRequests<'a> {
     /// Whether to pad the body on a store whose ETags are digests. A claim rewrites the same
     /// content, so without padding it would keep the ETag that an earlier holder expects (hazard
     /// H3).
-    pad: bool,
+    padding: Padding,
 }
 
 impl<'a> ObjectRequests<'a> {
@@ -65,7 +79,7 @@ impl<'a> ObjectRequests<'a> {
     /// # Errors
     /// Some store would take the path for that of another object, which may even be a record.
     pub(super) fn for_reading(access: &'a ObjectAccess, path: &'a Path) -> Result<Self> {
-        let ObjectAccess { store, timeout, etags_are_unique, .. } = access;
+        let ObjectAccess { store, timeout, .. } = access;
         key::check_unchanged(path)?;
         let key = store.prefix.parts().chain(path.parts()).collect();
 
@@ -78,7 +92,7 @@ impl<'a> ObjectRequests<'a> {
             throttling_patience: Duration::ZERO,
         };
 
-        Ok(Self { access, path, key, retry, backoff: store.backoff(), pad: !etags_are_unique })
+        Ok(Self { access, path, key, retry, backoff: store.backoff(), padding: access.padding() })
     }
 
     /// Begins an operation that writes, and checks the store unless that was done before.
@@ -106,7 +120,7 @@ impl<'a> ObjectRequests<'a> {
 
     /// Writes bodies exactly as they are given.
     pub(super) fn without_padding(self) -> Self {
-        Self { pad: false, ..self }
+        Self { padding: Padding::Unneeded, ..self }
     }
 
     pub(super) fn new_write_id(&self) -> WriteId {
@@ -130,9 +144,9 @@ impl<'a> ObjectRequests<'a> {
         let store = Arc::clone(&self.access.store);
         let key = self.key.clone();
         let expected = expected.cloned();
-        let Self { retry, pad, .. } = *self;
+        let Self { retry, padding, .. } = *self;
         let work = async move {
-            Ok(store.compare_and_swap_object(&key, expected.as_ref(), &new, pad, retry).await)
+            Ok(store.compare_and_swap_object(&key, expected.as_ref(), &new, padding, retry).await)
         };
         self.access.client.call(work).boxed()
     }

@@ -88,7 +88,7 @@ use crate::storage::clock::StoreClock;
 pub(crate) use crate::storage::codec::check_counter;
 use crate::storage::conditional_write::ConditionalWrite;
 use crate::storage::identity::StoreIdentity;
-use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, ObjectWrite};
+use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, ObjectWrite, Padding};
 pub(crate) use crate::storage::records::ListedRecord;
 use crate::storage::replica::ReplicaWatch;
 use crate::storage::retry::{Found, Retries};
@@ -356,17 +356,17 @@ impl RecordStore {
 
     /// Writes one of the user's fenced objects if it still has the `expected` version, or is absent
     /// if that is `None`. It does not compare fencing tokens: the caller has done that for this
-    /// version. `may_pad` allows blanks after the content on stores such as S3, where an equal body
+    /// version. `padding` says which content may be padded on stores such as S3, where an equal body
     /// would keep its ETag and so let a former holder's write succeed. See [`ObjectWrite`].
     pub(crate) async fn compare_and_swap_object(
         &self,
         path: &Path,
         expected: Option<&Version>,
         new: &NewObject,
-        may_pad: bool,
+        padding: Padding,
         policy: RetryPolicy,
     ) -> WriteOutcome<ConflictingObject> {
-        let write = ObjectWrite { path, expected, new, may_pad };
+        let write = ObjectWrite { path, expected, new, padding };
         let outcome = write.compare_and_swap(&self.transport, &self.capabilities, policy).await;
 
         // This very write may have shown that the bucket has changed since its check. Unless it

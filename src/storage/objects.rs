@@ -7,7 +7,7 @@
 //!
 //! On S3, the ETag is a digest of the body alone. A new holder that only raises the token in the
 //! metadata would leave the ETag as it is, and the former holder's `If-Match` would still succeed.
-//! On such stores we therefore append *padding*, blanks that encode the id of the write, and remove
+//! On such stores we therefore add *padding*, blanks that encode the id of the write, and remove
 //! it again when we read (hazard H3).
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Attribute, Attributes};
-use proto::record::{FenceMetadata, WriteId, content_length, padding};
+use proto::record::{FenceMetadata, WriteId, find_padding, pad_at_end, pad_json};
 use proto::storage::{RetryPolicy, Version, WriteOutcome, is_transient};
 use proto::types::error::{Error, ErrorKind, Result};
 
@@ -68,13 +68,13 @@ impl FencedObject {
         // Objects are read without a limit on their size, so the body is always there.
         let body = fetched.body.unwrap_or_default();
         // An object of another tool has no padding, and all of its body is content.
-        let length = fence.as_ref().map_or(body.len(), |fence| content_length(&body, fence));
-        Ok(Self {
-            content: body.slice(..length),
-            attributes,
-            fence_metadata: fence,
-            version: version_of(&fetched.meta),
-        })
+        let last_write = fence.as_ref().and_then(FenceMetadata::last_write);
+        let content = match last_write.and_then(|write_id| find_padding(&body, write_id)) {
+            None => body,
+            Some(padding) if padding.end == body.len() => body.slice(..padding.start),
+            Some(padding) => [&body[..padding.start], &body[padding.end..]].concat().into(),
+        };
+        Ok(Self { content, attributes, fence_metadata: fence, version: version_of(&fetched.meta) })
     }
 
     /// The id of the write that made this version. A writer whose response was lost recognises its
@@ -141,15 +141,24 @@ async fn read_once(
     }
 }
 
+/// Which content a write may pad, on a store that can give equal bodies the same ETag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Padding {
+    /// The object is written only once, or the user vouches that the store never repeats an ETag.
+    Unneeded,
+    /// JSON is padded, and other content is refused.
+    OnlyJson,
+    /// The user vouches that the object's readers do not mind.
+    AnyContent,
+}
+
 /// The conditional write of an object.
 pub(super) struct ObjectWrite<'a> {
     pub(super) path: &'a Path,
     /// The version that the object must have, or `None` if there must be no object.
     pub(super) expected: Option<&'a Version>,
     pub(super) new: &'a NewObject,
-    /// False if the caller needs no padding: the object is written only once, or the user vouches
-    /// that the store never repeats an ETag.
-    pub(super) may_pad: bool,
+    pub(super) padding: Padding,
 }
 
 impl ObjectWrite<'_> {
@@ -214,10 +223,10 @@ impl ObjectWrite<'_> {
     /// The content, with padding if the store might otherwise give it an ETag that it had before.
     ///
     /// # Errors
-    /// The content needs padding, but that would make it unreadable for other tools.
+    /// The content needs padding, but that might make it unreadable for other tools.
     fn body(&self, backend: &Backend) -> Result<Bytes> {
         let content = &self.new.content;
-        let needs_padding = self.may_pad && backend.may_repeat_versions();
+        let needs_padding = self.padding != Padding::Unneeded && backend.may_repeat_versions();
         let write_id = match self.new.fence_metadata.last_write() {
             Some(write_id) if needs_padding => write_id,
             // No padding is needed. The test for an id is only defensive, since every write has
@@ -225,53 +234,23 @@ impl ObjectWrite<'_> {
             _ => return Ok(content.clone()),
         };
 
-        if let Some(format) = format_that_forbids_padding(content) {
-            let message = format!(
-                "this store would add blanks to {}, and no tool reads {format} with blanks at its \
-                 end: write the file with `put_new` under a new name, and its name into a fenced \
-                 text object",
-                self.path
-            );
-            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        match pad_json(content, write_id) {
+            Some(body) => Ok(body.into()),
+            None if self.padding == Padding::AnyContent => Ok(pad_at_end(content, write_id).into()),
+            None => Err(not_json(self.path)),
         }
-        Ok([&content[..], &padding(write_id)].concat().into())
     }
 }
 
-/// The name of the format of `content`, if its readers refuse a file with extra bytes at the end.
-/// We recognise such formats by their magic numbers.
-fn format_that_forbids_padding(content: &[u8]) -> Option<&'static str> {
-    const BY_SUFFIX: [(&[u8], &str); 5] = [
-        (b"PAR1", "Parquet"),
-        (b"PARE", "Parquet"),
-        (b"ARROW1", "Arrow"),
-        (b"FEA1", "Feather"),
-        (b"LANC", "Lance"),
-    ];
-    const BY_PREFIX: [(&[u8], &str); 8] = [
-        (b"PK\x03\x04", "a zip file"),
-        (b"PK\x05\x06", "a zip file"),
-        (b"ORC", "ORC"),
-        (b"Obj\x01", "Avro"),
-        (b"\x1f\x8b", "gzip"),
-        (b"BZh", "bzip2"),
-        (b"\xfd7zXZ", "xz"),
-        (b"\x28\xb5\x2f\xfd", "Zstandard"),
-    ];
-
-    let by_suffix = BY_SUFFIX.into_iter().filter(|(magic, _)| content.ends_with(magic));
-    let by_prefix = BY_PREFIX.into_iter().filter(|(magic, _)| content.starts_with(magic));
-    by_suffix.chain(by_prefix).next().map(|(_, format)| format)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_may_be_padded_but_binary_formats_may_not() {
-        assert_eq!(format_that_forbids_padding(br#"{"rows": 3}"#), None);
-        assert_eq!(format_that_forbids_padding(b"PAR1 rows PAR1"), Some("Parquet"));
-        assert_eq!(format_that_forbids_padding(b"\x1f\x8b\x08"), Some("gzip"));
-    }
+/// The error for content that needs padding, but may not get it.
+fn not_json(path: &Path) -> Error {
+    let message = format!(
+        "{path} was not changed: on this store leaselock has to add white space to it, which can \
+         damage anything but JSON objects and arrays"
+    );
+    Error::new(ErrorKind::InvalidOptions, message).with_hint(
+        "write a JSON object or array, give the file a new name with `put_new`, or publish it \
+         through a draft, as the page on fences shows; if its readers ignore white space at the \
+         end, set `allow_padding` on `objects()` (in Node.js, `putNew` and `allowPadding`)",
+    )
 }

@@ -128,7 +128,9 @@ impl StoreHandle {
         Call::none(self.store.run(async move |it| it.semaphore(&name, old).resize(new).await))
     }
 
-    fn objects(&self) -> Outcome<ObjectsHandle> {
-        Outcome::of(|| Ok(ObjectsHandle::new(self.store.get()?.objects())))
+    fn objects(&self, allow_padding: bool) -> Outcome<ObjectsHandle> {
+        Outcome::of(|| {
+            Ok(ObjectsHandle::new(self.store.get()?.objects().allow_padding(allow_padding)))
+        })
     }
 }

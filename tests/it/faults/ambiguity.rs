@@ -143,25 +143,25 @@ async fn fenced_write_survives_every_fault(proxied: &ProxiedStore) {
         let claimed = fence.claim(path.clone()).await;
         let mut claimed = claimed.unwrap_or_else(|error| panic!("claim: {context}: {error:?}"));
         fail_next_write();
-        let put = claimed.put("1").await;
+        let put = claimed.put("[1]").await;
         put.unwrap_or_else(|error| panic!("put: {context}: {error:?}"));
-        claimed.put("12").await.expect("continues from its own write");
+        claimed.put("[1][2]").await.expect("continues from its own write");
         fail_next_write();
         let update = objects.update(path.clone(), |old| {
-            Ok::<_, Error>(Some([old.expect("is there"), &b"3"[..]].concat()))
+            Ok::<_, Error>(Some([old.expect("is there"), &b"[3]"[..]].concat()))
         });
         update.await.unwrap_or_else(|error| panic!("update: {context}: {error:?}"));
         let read = observer.read(path.clone()).await.expect("reads").expect("is there");
-        assert_eq!(read.bytes(), "123", "{context}: each write counts once");
+        assert_eq!(read.bytes(), "[1][2][3]", "{context}: each write counts once");
         fail_next_write();
-        let put = fence.put_fenced(path.clone(), "4").await;
+        let put = fence.put_fenced(path.clone(), "[4]").await;
         put.unwrap_or_else(|error| panic!("put_fenced: {context}: {error:?}"));
         fail_next_write();
-        let put = fence.put_new(new, "5").await;
+        let put = fence.put_new(new, "[5]").await;
         put.unwrap_or_else(|error| panic!("put_new: {context}: {error:?}"));
         proxied.proxy.pass();
         let read = observer.read(path).await.expect("reads").expect("is there");
-        assert_eq!(read.bytes(), "4", "{context}");
+        assert_eq!(read.bytes(), "[4]", "{context}");
     }
 }
 

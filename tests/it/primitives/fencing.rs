@@ -106,7 +106,7 @@ async fn no_fence_makes_a_file_that_its_readers_refuse(test_store: TestStore) {
     let guard = store.lock("writers").acquire().await.expect("acquires");
     let fence = guard.fence(&store.objects());
     for (number, file) in
-        [&b"PAR1...PAR1"[..], b"ORC...", b"\x1f\x8b...", b"PK\x03\x04..."].iter().enumerate()
+        [&b"PAR1...PAR1"[..], b"a,b\n1,2\n", b"\x1f\x8b...", b"7"].iter().enumerate()
     {
         let (new, old) = (format!("new-{number}"), format!("old-{number}"));
         test_store.put(&old, file).await;
@@ -115,7 +115,7 @@ async fn no_fence_makes_a_file_that_its_readers_refuse(test_store: TestStore) {
             Ok(()) => assert_eq!(test_store.get(&new).await, *file),
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::InvalidOptions, "{error}");
-                assert!(error.message().contains("put_new"), "{error}");
+                assert!(error.message().contains("JSON"), "{error}");
             }
         }
         assert_eq!(test_store.get(&old).await, *file, "a claim has changed the file");
@@ -152,7 +152,7 @@ async fn absent_object_can_be_claimed(test_store: TestStore) {
     let guard = store.lock("writers").acquire().await.expect("acquires");
     let mut claimed = guard.fence(&objects).claim(path.clone()).await.expect("claims");
     assert_eq!(claimed.bytes(), None);
-    assert_fenced(paused.put("late").await, guard.token());
+    assert_fenced(paused.put(r#"["late"]"#).await, guard.token());
     claimed.put("").await.expect("puts");
     assert_eq!(content(&objects, &path).await.expect("is there"), "", "an empty object exists");
 }
@@ -160,16 +160,19 @@ async fn absent_object_can_be_claimed(test_store: TestStore) {
 /// On S3, the ETag is a digest of the body. A token in the metadata alone would not change it.
 async fn equal_content_does_not_admit_a_fenced_writer(test_store: TestStore) {
     let store = test_store.open().await;
-    let (objects, path) = (store.objects(), Path::from("same"));
-    objects.update(path.clone(), |_| Ok::<_, Error>(Some("same"))).await.expect("creates it");
+    let (objects, path) = (store.objects(), Path::from("state"));
+    objects
+        .update(path.clone(), |_| Ok::<_, Error>(Some(r#"["same"]"#)))
+        .await
+        .expect("creates it");
     let (_, mut paused) = claim_and_pause(&store, &objects, &path).await;
     let guard = store.lock("writers").acquire().await.expect("acquires");
     let mut claimed = guard.fence(&objects).claim(path.clone()).await.expect("claims");
-    assert_fenced(paused.put("old").await, guard.token());
-    claimed.put("other").await.expect("puts");
-    claimed.put("same").await.expect("puts what was there before");
-    assert_fenced(paused.put("old").await, guard.token());
-    assert_eq!(content(&objects, &path).await.expect("is there"), "same");
+    assert_fenced(paused.put(r#"["old"]"#).await, guard.token());
+    claimed.put(r#"["other"]"#).await.expect("puts");
+    claimed.put(r#"["same"]"#).await.expect("puts what was there before");
+    assert_fenced(paused.put(r#"["old"]"#).await, guard.token());
+    assert_eq!(content(&objects, &path).await.expect("is there"), r#"["same"]"#);
 }
 
 async fn put_new_never_replaces_an_object(test_store: TestStore) {
@@ -189,32 +192,32 @@ async fn put_fenced_claims_and_writes(test_store: TestStore) {
     let store = test_store.open().await;
     let generations = Generations::on(&store, store.objects()).await;
     let path = Path::from("pointer");
-    generations.old.put_fenced(path.clone(), "1").await.expect("is the first claim");
-    generations.new.put_fenced(path.clone(), "2").await.expect("is a later holder");
-    assert_fenced(generations.old.put_fenced(path.clone(), "1").await, generations.new.token());
-    generations.new.put_fenced(path.clone(), "3").await.expect("again");
-    assert_eq!(content(&generations.objects, &path).await.expect("is there"), "3");
+    generations.old.put_fenced(path.clone(), "[1]").await.expect("is the first claim");
+    generations.new.put_fenced(path.clone(), "[2]").await.expect("is a later holder");
+    assert_fenced(generations.old.put_fenced(path.clone(), "[1]").await, generations.new.token());
+    generations.new.put_fenced(path.clone(), "[3]").await.expect("again");
+    assert_eq!(content(&generations.objects, &path).await.expect("is there"), "[3]");
     let error = generations.old.claim(path.clone()).await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::Lost, "its lease is released: {error:?}");
 }
 
 async fn users_attributes_are_kept(test_store: TestStore) {
     let store = test_store.open().await;
-    let path = Path::from("annotated.csv");
+    let path = Path::from("annotated.jsonl");
     let original = Attributes::from_iter([
-        (Attribute::ContentType, "text/csv"),
+        (Attribute::ContentType, "application/jsonl"),
         (Attribute::CacheControl, "max-age=60"),
         (Attribute::Metadata("author".into()), "ann"),
     ]);
     let options = PutOptions { attributes: original.clone(), ..PutOptions::default() };
-    let place = test_store.path("annotated.csv");
-    test_store.object_store().put_opts(&place, "a,b\n".into(), options).await.expect("is put");
+    let place = test_store.path("annotated.jsonl");
+    test_store.object_store().put_opts(&place, "[1]\n".into(), options).await.expect("is put");
 
     let generations = Generations::on(&store, store.objects()).await;
     let mut claimed = generations.new.claim(path.clone()).await.expect("claims");
     assert_eq!(claimed.path(), &path);
     assert_eq!(users_attributes(claimed.attributes()), users_attributes(&original));
-    claimed.put("a,b\n1,2\n").await.expect("puts");
+    claimed.put("[1]\n[2]\n").await.expect("puts");
     let read = generations.objects.read(path.clone()).await.expect("is there").expect("is there");
     assert_eq!(users_attributes(read.attributes()), users_attributes(&original));
     claimed.attributes_mut().insert(Attribute::Metadata("author".into()), "me".into());
@@ -250,8 +253,9 @@ async fn concurrent_updates_lose_no_increment(test_store: TestStore) {
         tasks.push(tokio::spawn(async move {
             for _ in 0..rounds {
                 let count = |old: Option<&Bytes>| {
-                    let old = old.map_or(0, |old| text(old).parse::<u32>().expect("a number"));
-                    Ok::<_, Error>(Some((old + 1).to_string()))
+                    let [old]: [u32; 1] =
+                        old.map_or([0], |old| serde_json::from_slice(old).expect("is JSON"));
+                    Ok::<_, Error>(Some(format!("[{}]", old + 1)))
                 };
                 objects.update(path.clone(), count).await.expect("updates").expect("is written");
             }
@@ -262,7 +266,7 @@ async fn concurrent_updates_lose_no_increment(test_store: TestStore) {
     }
     let objects = test_store.open().await.objects();
     let total = content(&objects, &path).await.expect("is there");
-    assert_eq!(text(&total), (writers * rounds).to_string());
+    assert_eq!(text(&total), format!("[{}]", writers * rounds));
     let declined =
         objects.update(path.clone(), |_| Ok::<_, Error>(None::<Bytes>)).await.expect("reads");
     assert_eq!(declined, None);
@@ -280,19 +284,19 @@ async fn unfenced_changes_cause_a_conflict(test_store: TestStore) {
     let mut claimed = generations.new.claim(path.clone()).await.expect("claims");
     generations
         .objects
-        .update(path.clone(), |_| Ok::<_, Error>(Some("unfenced")))
+        .update(path.clone(), |_| Ok::<_, Error>(Some(r#"["unfenced"]"#)))
         .await
         .expect("updates");
-    let error = claimed.put("mine").await.expect_err("is refused");
+    let error = claimed.put(r#"["mine"]"#).await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::Conflict, "{error:?}");
 
     let mut claimed = generations.new.claim(path.clone()).await.expect("claims again");
-    assert_eq!(claimed.bytes().expect("is there"), "unfenced");
+    assert_eq!(claimed.bytes().expect("is there"), r#"["unfenced"]"#);
     test_store.delete("shared").await;
     if test_store.recreates().await {
         return;
     }
-    let error = claimed.put("mine").await.expect_err("is refused");
+    let error = claimed.put(r#"["mine"]"#).await.expect_err("is refused");
     assert!(
         matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Unconfirmed),
         "the deletion may hide a successful write: {error:?}"
@@ -325,12 +329,12 @@ async fn objects_on_the_users_own_store_are_fenced(test_store: TestStore) {
     let objects = store.objects_on(test_store.object_store());
     let path = test_store.path("elsewhere");
     let (_, mut paused) = claim_and_pause(&store, &objects, &path).await;
-    paused.put("same").await.expect("puts");
+    paused.put(r#"["same"]"#).await.expect("puts");
     let (second, mut claimed) = claim_and_pause(&store, &objects, &path).await;
-    assert_fenced(paused.put("late").await, second);
-    claimed.put("same").await.expect("puts");
-    assert_fenced(paused.put("late").await, second);
-    assert_eq!(content(&objects, &path).await.expect("is there"), "same");
+    assert_fenced(paused.put(r#"["late"]"#).await, second);
+    claimed.put(r#"["same"]"#).await.expect("puts");
+    assert_fenced(paused.put(r#"["late"]"#).await, second);
+    assert_eq!(content(&objects, &path).await.expect("is there"), r#"["same"]"#);
 }
 
 #[tokio::test]
@@ -440,17 +444,17 @@ async fn each_fenced_operation_costs_one_or_two_requests() {
     let fence = fixture.fence();
     let mut claimed = fence.claim("x").await.expect("claims");
     assert_eq!(fixture.take_counts(), counts(1, 1, 0), "a claim of an absent object");
-    claimed.put("1").await.expect("puts");
+    claimed.put("[1]").await.expect("puts");
     assert_eq!(fixture.take_counts(), counts(0, 0, 1), "a put");
-    claimed.put("2").await.expect("puts");
+    claimed.put("[2]").await.expect("puts");
     assert_eq!(fixture.take_counts(), counts(0, 0, 1), "another put");
     fence.claim("x").await.expect("claims");
     assert_eq!(fixture.take_counts(), counts(1, 0, 0), "a repeated claim");
-    fence.put_fenced("x", "3").await.expect("puts");
+    fence.put_fenced("x", "[3]").await.expect("puts");
     assert_eq!(fixture.take_counts(), counts(1, 0, 1), "a fenced put");
-    fence.put_new("y", "3").await.expect("puts");
+    fence.put_new("y", "[3]").await.expect("puts");
     assert_eq!(fixture.take_counts(), counts(0, 1, 0), "a new object");
-    fixture.objects.update("y", |_| Ok::<_, Error>(Some("4"))).await.expect("updates");
+    fixture.objects.update("y", |_| Ok::<_, Error>(Some("[4]"))).await.expect("updates");
     assert_eq!(fixture.take_counts(), counts(1, 0, 1), "an update");
     let (_guard, _) = fixture.successor().await;
     let guard = fixture.store.lock("other").acquire().await.expect("acquires");
@@ -473,27 +477,27 @@ async fn own_writes_are_recognised_after_every_failure() {
         fail();
         let mut claimed = fence.claim("x").await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
         fail();
-        claimed.put("1").await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
+        claimed.put("[1]").await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
         fail();
-        fence.put_fenced("x", "2").await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
+        fence.put_fenced("x", "[2]").await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
         fail();
-        fence.put_new("y", "3").await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
+        fence.put_new("y", "[3]").await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
         fail();
         let mut calls = 0;
         let append = |old: Option<&Bytes>| {
             calls += 1;
-            Ok::<_, Error>(Some([old.expect("is there"), &b"!"[..]].concat()))
+            Ok::<_, Error>(Some([old.expect("is there"), &b"[4]"[..]].concat()))
         };
         fixture.objects.update("y", append).await.unwrap_or_else(|e| panic!("{kind:?}: {e:?}"));
         assert_eq!(calls, 1, "{kind:?}: its own write is no conflict");
         assert_eq!(
             content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"),
-            "2",
+            "[2]",
             "{kind:?}"
         );
         assert_eq!(
             content(&fixture.uncounted_objects(), &"y".into()).await.expect("is there"),
-            "3!",
+            "[3][4]",
             "{kind:?}"
         );
     }
@@ -505,18 +509,18 @@ async fn put_before_a_later_claim_succeeds_only_if_it_was_applied() {
     for (kind, applied) in [(FailKind::AfterGeneric, true), (FailKind::BeforeGeneric, false)] {
         let fixture = Fixture::new().await;
         let mut claimed = fixture.fence().claim("x").await.expect("claims");
-        claimed.put("1").await.expect("puts");
+        claimed.put("[1]").await.expect("puts");
         let (guard, successor) = fixture.successor().await;
         fixture.counting.fail_gets(true);
         fixture.counting.fail_next_puts(1, kind);
         fixture.counting.reset();
         let writing = tokio::spawn(async move {
-            let result = claimed.put("2").await;
+            let result = claimed.put("[2]").await;
             (result, claimed)
         });
         eventually("the writer reads the object", || fixture.counting.counts().gets > 0).await;
         let later = successor.claim("x").await.expect("claims");
-        let expected = if applied { "2" } else { "1" };
+        let expected = if applied { "[2]" } else { "[1]" };
         assert_eq!(later.bytes().expect("is there"), expected);
         fixture.counting.fail_gets(false);
         let (result, mut claimed) = writing.await.expect("does not panic");
@@ -525,7 +529,7 @@ async fn put_before_a_later_claim_succeeds_only_if_it_was_applied() {
         } else {
             assert_fenced(result, guard.token());
         }
-        assert_fenced(claimed.put("3").await, guard.token());
+        assert_fenced(claimed.put("[3]").await, guard.token());
         assert_eq!(
             content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"),
             expected
@@ -543,11 +547,11 @@ async fn put_before_many_later_writes_is_unconfirmed() {
         fixture.counting.fail_gets(true);
         fixture.counting.fail_next_puts(1, kind);
         fixture.counting.reset();
-        let writing = tokio::spawn(async move { claimed.put("2").await });
+        let writing = tokio::spawn(async move { claimed.put("[2]").await });
         eventually("the writer reads the object", || fixture.counting.counts().gets > 0).await;
         let mut later = successor.claim("x").await.expect("claims");
         for round in 0..24 {
-            later.put(round.to_string()).await.expect("puts");
+            later.put(format!("[{round}]")).await.expect("puts");
         }
         fixture.counting.fail_gets(false);
         let error = writing.await.expect("does not panic").expect_err("is refused");
@@ -561,7 +565,7 @@ async fn dropped_put_is_applied_and_does_not_block_the_next() {
     let mut claimed = fixture.fence().claim("x").await.expect("claims");
     fixture.counting.hold_put_answers();
     {
-        let mut dropped = Box::pin(claimed.put("dropped"));
+        let mut dropped = Box::pin(claimed.put(r#"["dropped"]"#));
         let held = eventually("it has been applied", || fixture.counting.held() > 0);
         tokio::select! {
             _ = &mut dropped => panic!("its response is held back"),
@@ -570,11 +574,14 @@ async fn dropped_put_is_applied_and_does_not_block_the_next() {
     }
     assert_eq!(
         content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"),
-        "dropped"
+        r#"["dropped"]"#
     );
     fixture.counting.release_puts();
-    claimed.put("next").await.expect("replaces its own write");
-    assert_eq!(content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"), "next");
+    claimed.put(r#"["next"]"#).await.expect("replaces its own write");
+    assert_eq!(
+        content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"),
+        r#"["next"]"#
+    );
 }
 
 #[tokio::test]
@@ -584,11 +591,11 @@ async fn put_during_an_outage_is_unconfirmed_and_the_claim_stays_valid() {
     let mut claimed = fixture.guard.fence(&objects).claim("x").await.expect("claims");
     fixture.counting.fail_gets(true);
     fixture.counting.fail_next_puts(1, FailKind::AfterGeneric);
-    let error = claimed.put("1").await.expect_err("is refused");
+    let error = claimed.put("[1]").await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
     fixture.counting.fail_gets(false);
-    claimed.put("2").await.expect("continues from the write that was applied");
-    assert_eq!(content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"), "2");
+    claimed.put("[2]").await.expect("continues from the write that was applied");
+    assert_eq!(content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"), "[2]");
     let error = {
         fixture.counting.fail_gets(true);
         objects.read("x").await.expect_err("is refused")
@@ -605,9 +612,9 @@ async fn error_of_a_change_comes_back_and_nothing_is_written() {
     assert_eq!(failure_of(objects.update(path.clone(), unparsable).await), "is no number");
     assert_eq!(content(&objects, &path).await, None);
 
-    objects.update(path.clone(), |_| Ok::<_, Error>(Some("one"))).await.expect("creates it");
+    objects.update(path.clone(), |_| Ok::<_, Error>(Some(r#"["one"]"#))).await.expect("creates it");
     assert_eq!(failure_of(objects.update(path.clone(), unparsable).await), "is no number");
-    assert_eq!(content(&objects, &path).await.expect("is there"), "one");
+    assert_eq!(content(&objects, &path).await.expect("is there"), r#"["one"]"#);
 }
 
 #[tokio::test]
@@ -620,7 +627,7 @@ async fn update_with_endless_conflicts_ends_after_its_timeout() {
             calls += 1;
             let conflicting = fixture.inner.put(&path, calls.to_string().into());
             futures::executor::block_on(conflicting).expect("is written");
-            Ok::<_, Error>(Some("mine"))
+            Ok::<_, Error>(Some(r#"["mine"]"#))
         })
         .await
         .expect_err("is refused");
@@ -638,10 +645,10 @@ async fn concurrent_claims_of_one_holder_conflict() {
         fixture.fence().claim("x").await.expect("is there"),
         fixture.fence().claim("x").await.expect("is there"),
     );
-    one.put("1").await.expect("puts");
-    let error = two.put("2").await.expect_err("is refused");
+    one.put("[1]").await.expect("puts");
+    let error = two.put("[2]").await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::Conflict, "{error:?}");
-    assert_eq!(content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"), "1");
+    assert_eq!(content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"), "[1]");
 }
 
 #[tokio::test]
@@ -652,15 +659,15 @@ async fn bodies_are_padded_only_if_etags_may_repeat() {
     let length = async |path: &str| raw.head(&path.into()).await.expect("is there").size;
 
     let unknown = store.objects_on(Arc::clone(&raw));
-    guard.fence(&unknown).put_fenced("padded", "content").await.expect("puts");
+    guard.fence(&unknown).put_fenced("padded", "[1,2,3]").await.expect("puts");
     assert_eq!(length("padded").await, 7 + 64);
-    unknown.update("updated", |_| Ok::<_, Error>(Some("content"))).await.expect("updates");
+    unknown.update("updated", |_| Ok::<_, Error>(Some("[1,2,3]"))).await.expect("updates");
     assert_eq!(length("updated").await, 7 + 64);
     let distinct = unknown.clone().etags_are_unique(true);
-    guard.fence(&distinct).put_fenced("plain", "content").await.expect("puts");
+    guard.fence(&distinct).put_fenced("plain", "[1,2,3]").await.expect("puts");
     assert_eq!(length("plain").await, 7);
     // The next writer removes the padding.
-    assert_eq!(content(&distinct, &"padded".into()).await.expect("is there"), "content");
+    assert_eq!(content(&distinct, &"padded".into()).await.expect("is there"), "[1,2,3]");
     guard.fence(&distinct).claim("padded").await.expect("is there").put("new").await.expect("puts");
     assert_eq!(length("padded").await, 3);
 }
@@ -678,9 +685,9 @@ async fn refusal_without_a_network_is_final() {
         let guard = store.lock("writers").acquire().await.expect("acquires");
         let mut claimed = guard.fence(&objects).claim(path.clone()).await.expect("claims");
         for round in 0..30 {
-            claimed.put(round.to_string()).await.expect("puts");
+            claimed.put(format!("[{round}]")).await.expect("puts");
         }
-        assert_fenced(paused.put("late").await, guard.token());
+        assert_fenced(paused.put(r#"["late"]"#).await, guard.token());
     }
 }
 

@@ -128,7 +128,7 @@ async fn fence_of_one_lock_fails_after_the_loss_of_another(test_store: TestStore
     assert!(guard.fence("c", &objects).is_none());
     let fence = guard.fence("a", &objects).expect("is among them");
     assert_eq!(Some(fence.token()), guard.token("a"));
-    fence.put_fenced("table", "one").await.expect("writes");
+    fence.put_fenced("table", "[1]").await.expect("writes");
     elsewhere.lock("b").break_lease(Break::force()).await.expect("breaks");
     guard.confirm().await.expect_err("finds the break");
     tokio::time::timeout(LONG, guard.lost()).await.expect("in time");

@@ -27,6 +27,7 @@ mod one_process;
 mod options;
 mod outcomes;
 mod output;
+mod padding;
 mod periods;
 mod plain_holds;
 mod polling;

@@ -32,8 +32,8 @@ async fn server_that_compares_etags_without_quotes_holds_locks() {
     let store = Store::builder(&url).open().await.expect("opens");
     let guard = store.lock("x").acquire().await.expect("acquires");
     let fence = guard.fence(&store.objects());
-    fence.put_fenced("table", "1").await.expect("writes");
-    fence.put_fenced("table", "2").await.expect("writes over it");
+    fence.put_fenced("table", "[1]").await.expect("writes");
+    fence.put_fenced("table", "[2]").await.expect("writes over it");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     // The check cache tells the next process that the server wants no quotes.
     let second = Store::builder(url).open().await.expect("opens");

@@ -22,8 +22,6 @@ const EMPTY: &str = "leaselockempty";
 /// The number of writes that an object remembers. With the token, they take 450 of the 2,048 bytes
 /// of metadata that S3 allows.
 pub const MAX_WRITE_IDS: usize = 24;
-/// The length of the [`padding`]: one byte for each bit of a write id.
-const PAD_BYTES: usize = 64;
 
 /// 64 random bits that identify one write of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,6 +31,10 @@ impl WriteId {
     /// Makes a write id from the lower half of these random bits.
     pub const fn from_random(bits: u128) -> Self {
         Self(bits as u64)
+    }
+
+    pub(super) fn bits(self) -> u64 {
+        self.0
     }
 
     /// Parses exactly 16 hexadecimal digits.
@@ -127,26 +129,6 @@ fn fault(name: &str, expected: &'static str, found: &str) -> RecordError {
     RecordError::new(format!("metadata.{name}"), unexpected(expected, format!("{found:?}")))
 }
 
-/// The bits of a write id as blanks and tabs, to be appended to the object's body.
-///
-/// Some stores derive the ETag from the body alone. A claim changes only the metadata, so there it
-/// would keep the ETag, and the `If-Match` of an earlier holder would still succeed (hazard H3).
-/// The padding makes each body unique. JSON, YAML and most other texts allow white space at their
-/// end.
-pub fn padding(write_id: WriteId) -> [u8; PAD_BYTES] {
-    let WriteId(bits) = write_id;
-    std::array::from_fn(|index| if (bits >> index) & 1 == 0 { b' ' } else { b'\t' })
-}
-
-/// The length of the user's content in `body`, which may end with [`padding`].
-///
-/// Only the exact padding of the last write is removed, so the user's own white space stays.
-pub fn content_length(body: &[u8], metadata: &FenceMetadata) -> usize {
-    let is_padded =
-        metadata.last_write().is_some_and(|write_id| body.ends_with(&padding(write_id)));
-    if is_padded { body.len() - PAD_BYTES } else { body.len() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -198,24 +180,5 @@ mod tests {
             let error = decode(&metadata).unwrap_err();
             assert_eq!(error.path, format!("metadata.{name}"), "{error}");
         }
-    }
-
-    #[test]
-    fn padding_is_blank_and_depends_on_the_write_id() {
-        let pads: std::collections::BTreeSet<_> =
-            (0..64).map(|bit| padding(WriteId::from_random(1 << bit))).collect();
-        assert_eq!(pads.len(), 64);
-        assert!(pads.iter().flatten().all(u8::is_ascii_whitespace));
-    }
-
-    #[test]
-    fn only_the_padding_of_the_last_write_is_removed() {
-        let fence = fence(2, false);
-        let pad = padding(fence.write_ids[0]);
-        let padded = [b"content".as_slice(), &pad].concat();
-        assert_eq!(content_length(&padded, &fence), 7);
-        assert_eq!(content_length(b"content", &fence), 7);
-        let other = [b"content".as_slice(), &padding(fence.write_ids[1])].concat();
-        assert_eq!(content_length(&other, &fence), 7 + PAD_BYTES);
     }
 }

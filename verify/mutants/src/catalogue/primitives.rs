@@ -32,7 +32,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "no-padding",
         mistake: "a claim changes only metadata although ETags are digests of bodies",
         caught_by: Simulation,
-        edits: &[replace("src/storage/objects.rs", "let needs_padding = «self.may_pad»", "false")],
+        edits: &[replace(
+            "src/storage/objects.rs",
+            "let needs_padding = «self.padding != Padding::Unneeded»",
+            "false",
+        )],
     },
     Mutant {
         name: "write-ids-ignored",

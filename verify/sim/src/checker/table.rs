@@ -115,8 +115,10 @@ impl Checker {
     }
 }
 
-/// The rows in the table. Returns `None` if the content is invalid.
+/// The rows in the table, whose lines look like `[7]`. Returns `None` if the content is invalid.
 fn rows(content: &Bytes) -> Option<Vec<Row>> {
     let text = std::str::from_utf8(content).ok()?;
-    text.split_whitespace().map(|row| row.parse().ok()).collect()
+    text.split_whitespace()
+        .map(|row| row.strip_prefix('[')?.strip_suffix(']')?.parse().ok())
+        .collect()
 }

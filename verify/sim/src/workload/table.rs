@@ -39,7 +39,7 @@ impl User {
     async fn add_row(&mut self, claimed: &mut Claimed) {
         let row = self.with_world(|world| world.checker.new_row());
         let mut content = claimed.bytes().map(|old| old.to_vec()).unwrap_or_default();
-        content.extend(format!("{row}\n").into_bytes());
+        content.extend(format!("[{row}]\n").into_bytes());
         let limit = self.rng.up_to(self.plan.round_trip());
         let clock = self.clock.clone();
         let result = if self.rng.chance(15) {
