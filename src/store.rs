@@ -242,7 +242,8 @@ impl Store {
         &self.client.store.prefix
     }
 
-    /// The URL without options and credentials: safe to print.
+    /// The URL, followed by the builder's [`prefix`](StoreBuilder::prefix) in percent-encoding. It
+    /// has no options and no credentials, so it is safe to print.
     pub fn url(&self) -> &str {
         &self.client.url
     }

@@ -40,6 +40,10 @@ test("a directory is created only on request, and a prefix is a folder in it", a
     });
 });
 
+test("the store's URL ends in its prefix", () => {
+  assert.equal(open("memory:///a", { prefix: "b/50% off" }).url, "memory:///a/b/50%25%20off");
+});
+
 test("the store's URL has no secrets", () => {
   const store = open("s3://bucket/locks?aws_access_key_id=id&aws_secret_access_key=secret", { env: {} });
 

@@ -44,7 +44,7 @@ function lockParts(
  * decides whether it is a plain lock, a read-write lock or a semaphore.
  */
 export class Store implements AsyncDisposable {
-  /** The URL, without credentials and options. */
+  /** The URL, with the `prefix` at its end, and without credentials and options. */
   readonly url: string;
   readonly #native: NativeStore;
 

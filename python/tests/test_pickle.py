@@ -40,8 +40,9 @@ def test_locks_of_all_kinds_can_be_pickled(store):
 def test_stores_and_what_they_make_can_be_pickled(store, tmp_path):
     prefixed = leaselock.open(f"file://{tmp_path}/locks", prefix="a")
     again = copy(prefixed)
-    assert again.url == prefixed.url
+    assert again.url == prefixed.url == f"{store.url}/a"
     with again.lock("x"):
+        assert leaselock.open(again.url).lock("x").locked()
         assert store.lock("a/x").locked()
     copy(store.objects()).put_new("data/x", b"1")
     assert store.objects().read("data/x") == b"1"

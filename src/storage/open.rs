@@ -25,7 +25,7 @@ pub(crate) use crate::storage::options::OpenOptions;
 use crate::storage::redact::{self, before_query};
 use crate::storage::transport::Transport;
 use crate::storage::urls::{
-    azure_domain, invalid_url, option_name, options_in, prefix_in, remove_secrets,
+    azure_domain, invalid_url, option_name, options_in, prefix_in, remove_secrets, with_prefix,
 };
 #[cfg(feature = "__http")]
 use crate::storage::{cloud, shared_clients};
@@ -85,7 +85,8 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
         other => return Err(unsupported(&url, &other)),
     };
     opened.prefix = full_prefix(&opened.prefix, &options)?;
-    Ok((assemble(opened, options), url.to_string()))
+    let printable = with_prefix(url.as_str(), options.prefix.as_deref());
+    Ok((assemble(opened, options), printable))
 }
 
 /// Whether the URL `text` may be that of a cloud, and the system has no root certificates for it.
@@ -106,7 +107,7 @@ pub(crate) fn object_store(
     objects: Arc<dyn ObjectStore>,
     mut options: OpenOptions,
 ) -> Result<(RecordStore, String)> {
-    let printable = objects.to_string();
+    let printable = with_prefix(&objects.to_string(), options.prefix.as_deref());
     // We cannot know whether its requests need file descriptors.
     options.take_max_requests(None)?;
     let complaint = "a store that you built yourself has no options other than max_requests";

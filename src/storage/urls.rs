@@ -4,6 +4,7 @@
 //! messages end up in logs, so they must quote neither.
 
 use object_store::path::Path;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
@@ -19,6 +20,21 @@ pub(super) fn prefix_in(url: &Url, path: &str) -> Result<Path> {
         let fault = "its prefix must be UTF-8, without empty segments and control characters";
         invalid_url(url.as_str(), fault)
     })
+}
+
+/// Appends `prefix` to a `url` that has no query. Without it the URL would name another store, and a
+/// program that is given that URL would not be excluded by our locks.
+pub(super) fn with_prefix(url: &str, prefix: Option<&str>) -> String {
+    /// All but the slash and the unreserved characters of RFC 3986.
+    const ENCODED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+    let prefix = prefix.unwrap_or_default().trim_matches('/');
+    if prefix.is_empty() {
+        return url.to_owned();
+    }
+    let separator = if url.ends_with('/') { "" } else { "/" };
+    format!("{url}{separator}{}", utf8_percent_encode(prefix, ENCODED))
 }
 
 /// The options in the query of a URL, as names and values.

@@ -280,3 +280,19 @@ async fn quorum_refuses_a_name_that_is_too_long_for_any_member() {
 
     assert_refused(error, ErrorKind::InvalidName, "at most 288");
 }
+
+#[tokio::test]
+async fn url_of_a_store_leads_to_its_prefix() {
+    let keys = "?aws_access_key_id=id&aws_secret_access_key=secret";
+    for base in ["s3://lake", "s3://lake/a%20b/", "https://s3.eu-west-1.amazonaws.com/lake/a"] {
+        for prefix in ["", "b", "/b/c/", "50% off?/#1", "a%2Fb/%2e%2e", "größe=1&a:b@c+d"] {
+            let builder = Store::builder(format!("{base}{keys}")).prefix(prefix);
+            let store = builder.open().await.expect(prefix);
+
+            let again = leaselock::open(&format!("{}{keys}", store.url())).await.expect(prefix);
+
+            assert_eq!((again.prefix(), again.url()), (store.prefix(), store.url()));
+            assert!(!store.url().contains("secret"), "{store:?}");
+        }
+    }
+}
