@@ -9,7 +9,7 @@ of a cold start, and most programs use one or two.
 from __future__ import annotations
 
 from . import _leaselock
-from ._arguments import pickled_call, to_count, to_list, to_name, to_optional_seconds, to_text, wrong_type
+from ._arguments import pickled_call, to_bool, to_count, to_list, to_name, to_optional_seconds, to_text, wrong_type
 from ._base_store import BaseStore
 from ._calls import Items, checked, from_json, wait, wait_async
 from ._lease_options import LOCK_OPTIONS, SEMAPHORE_OPTIONS, Options
