@@ -11,7 +11,7 @@ import functools
 import inspect
 
 from ._names import Template
-from ._signatures import has_foreign_wrapper, hide_parameter, signature_of, without_parameter
+from ._signatures import has_unknown_wrapper, hide_parameter, signature_of, without_parameter
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class Decorated:
         # find `guard`.
         self._public_signature = without_parameter(self._signature, "guard")
         self._wants_guard = "guard" in self._signature.parameters
-        self._has_foreign_wrapper = has_foreign_wrapper(work)
+        self._has_unknown_wrapper = has_unknown_wrapper(work)
         self.has_arguments = bool(self._public_signature.parameters)
         self.is_async = inspect.iscoroutinefunction(work)
 
@@ -58,12 +58,17 @@ class Decorated:
     def fill(self, templates: list[Template], arguments: Any, named: Any, check: Callable[[str], None] | None = None) -> list[str]:
         """The names for one call, as `Template.fill` makes them."""
         values = self.values(arguments, named)
-        names = []
+        doubtful = self._doubtful_parameters(arguments, named)
         for template in templates:
-            if self._has_foreign_wrapper:
-                self._refuse_doubtful_positions(template, arguments, named)
-            names.append(template.fill(values, check))
-        return names
+            for field in template.fields:
+                if field in doubtful:
+                    raise self._refusal(f"which one is the {field!r} in {template.text!r}", f"pass {field} by name")
+        return [template.fill(values, check) for template in templates]
+
+    def refuse_doubtful_fingerprint(self, arguments: Any, named: Any) -> None:
+        """We cannot see which arguments a fingerprint uses, so it counts as a name that has them all."""
+        if self._doubtful_parameters(arguments, named):
+            raise self._refusal("which ones the fingerprint should get", "pass the arguments by name")
 
     def values(self, arguments: Any, named: Any) -> dict[str, Any]:
         """The arguments of a call by their names, with the defaults."""
@@ -95,26 +100,37 @@ class Decorated:
     def _name(self) -> str:
         return getattr(self._work, "__name__", repr(self._work))
 
-    def _refuse_doubtful_positions(self, template: Template, arguments: Any, named: Any) -> None:
-        """Refuse a call whose name would be wrong if the decorator below ours added an argument.
+    def _doubtful_parameters(self, arguments: Any, named: Any) -> list[str]:
+        """The parameters whose values we would get wrong in this call if a decorator below ours added an argument.
 
         Such a decorator may pass a session first, so that `pay(7, 500)` calls `pay(session, order=7, cents=500)`.
-        We would take 500 for the order. The call then seems to lack its last argument, which raises
-        anyway unless that argument is optional.
+        We would take 500 for the order, and the default for the cents.
         """
-        by_position = self._public_signature.bind_partial(*arguments).arguments
-        doubtful = [field for field in template.fields if field in by_position]
-        has_room = any(
-            parameter.kind not in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD)
+        if not self._has_unknown_wrapper:
+            return []
+
+        positional = [
+            name
             for name, parameter in self._public_signature.parameters.items()
-            if name not in by_position and name not in named
+            if parameter.kind not in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD)
+        ]
+        # A decorator for methods leaves the object in the first place, and no caller could pass it by name.
+        if positional and positional[0] in ("self", "cls"):
+            del positional[0]
+            arguments = arguments[1:]
+        unnamed = [name for name in positional if name not in named]
+
+        # Only an argument that is passed by position can shift, and only if a parameter is left over for it.
+        can_shift = 0 < len(arguments) < len(unnamed)
+        return unnamed if can_shift else []
+
+    def _refusal(self, question: str, advice: str) -> TypeError:
+        return TypeError(
+            f"{self._name()} has another decorator below that of leaselock, which may add arguments, so we cannot "
+            f"tell {question}: {advice}, or replace our decorator by a with block around the call (for once, by "
+            "its method run). If the other decorator does add an argument, such as a session, you can also remove "
+            "it and open the session in the function"
         )
-        if doubtful and has_room:
-            raise TypeError(
-                f"{self._name()} has another decorator below that of leaselock, which may add arguments, so we "
-                f"cannot tell which one is the {doubtful[0]!r} in {template.text!r}: pass {doubtful[0]} by name. If "
-                "that decorator does add one, such as a session, remove it and open the session in the function"
-            )
 
 
 def refuse_generator(work: Callable[..., Any]) -> None:

@@ -272,11 +272,14 @@ class Once:
         its `attempt` and `check()`. Put `guard` first, so that type checkers
         keep the types of the other arguments.
 
-        Put this decorator directly on the function. One below it could add an
-        argument, so that we would make the key from the wrong one. If there is
-        one, a call raises `TypeError` if it passes a field of the key by
-        position and leaves a later positional parameter to its default. Pass
-        the field by name then.
+        Put this decorator below one that registers the function, and above one
+        that checks its types, or commits, saves or flushes after it. One below
+        ours must not add or move arguments, or we would make the key from the
+        wrong ones. So unless it comes from `contextlib` or tenacity, a call
+        raises `TypeError` if it passes an argument besides `self` or `cls` by
+        position and leaves a positional parameter to its default. To avoid
+        that, pass the fields of the key by name, or all arguments if there is a
+        `fingerprint`.
         """
         import warnings
 
@@ -305,6 +308,8 @@ class Once:
             # The annotation may name a class that did not exist yet when the function was decorated.
             self._check_result_type(work)
             [key] = decorated.fill([template], arguments, named, check)
+            if fingerprint is not None:
+                decorated.refuse_doubtful_fingerprint(arguments, named)
             filled = self._for_call(key, *decorated.with_defaults(arguments, named))
             filled._is_filled_in = True
             return filled

@@ -16,6 +16,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
+#: The packages whose decorators leave each argument with its parameter. Django's `atomic` gets its wrapper from contextlib.
+TRUSTED_PACKAGES = ("contextlib", "leaselock", "tenacity")
+
 
 def signature_of(work: Callable[..., Any]) -> inspect.Signature:
     """The signature for matching arguments. It may lack the annotations."""
@@ -52,16 +55,17 @@ def hide_parameter(wrapper: Any, work: Callable[..., Any], name: str) -> None:
         wrapper.__annotations__ = without_name(getattr(work, "__annotations__", {}))
 
 
-def has_foreign_wrapper(work: Any) -> bool:
-    """Whether the signature is that of a function below somebody else's decorator, which may pass it other arguments."""
+def has_unknown_wrapper(work: Any) -> bool:
+    """Whether the signature is that of a function below an unknown decorator, which may pass it other arguments."""
     if type(work) is MethodType:
-        return has_foreign_wrapper(work.__func__)
+        return has_unknown_wrapper(work.__func__)
     if hasattr(work, "__wrapped__"):
-        is_ours = defining_module(work) in ("leaselock._lock", "leaselock._once")
-        return not is_ours or has_foreign_wrapper(work.__wrapped__)
+        package, _, _ = (defining_module(work) or "").partition(".")
+        return package not in TRUSTED_PACKAGES or has_unknown_wrapper(work.__wrapped__)
     if isinstance(work, functools.partial):
-        return has_foreign_wrapper(work.func)
-    return hasattr(inspect.getattr_static(type(work), "__call__", None), "__wrapped__")
+        return has_unknown_wrapper(work.func)
+    call = inspect.getattr_static(type(work), "__call__", None)
+    return hasattr(call, "__wrapped__") and has_unknown_wrapper(call)
 
 
 def defining_module(wrapper: Any) -> str | None:

@@ -41,6 +41,7 @@ if sys.platform == "win32":
         "test_botocore.py",
         "test_cleanup.py",
         "test_credentials.py",
+        "test_decorator_order.py",
         "test_file_descriptors.py",
         "test_greenlets.py",
         "test_minimal_client.py",

@@ -1,6 +1,7 @@
 """Our decorators above and below those of others."""
 
 import asyncio
+import contextlib
 import functools
 
 import pytest
@@ -25,6 +26,11 @@ def traced(function):
     return wrapper
 
 
+@contextlib.contextmanager
+def timed():
+    yield
+
+
 @pytest.fixture
 def store():
     return leaselock.open("memory:///")
@@ -36,7 +42,7 @@ def by_order(request, store):
 
 
 def refusal():
-    return pytest.raises(TypeError, match="pass order by name")
+    return pytest.raises(TypeError, match="pass order by name, .* with block")
 
 
 def pay(session, order, cents=999):
@@ -57,6 +63,10 @@ SHIFTED = {
     "partial as a wrapper": functools.update_wrapper(functools.partial(pay, "session"), pay),
     "method": Till().__call__,
     "object": Till(),
+    "below contextlib": timed()(with_session(pay)),
+    "above contextlib": with_session(timed()(pay)),
+    "field with a default": with_session(lambda session, cents, order=7: None),
+    "cls that is no class": with_session(lambda session, cls, order=7: None),
     "below another of ours": leaselock.open("memory:///").lock("other")(with_session(pay)),
 }
 
@@ -94,6 +104,74 @@ def test_calls_that_leave_no_doubt_pass_a_wrapper(store, by_order):
     assert by_order(traced(lambda user, order, cents=999: order))("ana", order=5) == 5
     assert sorted(store.names()) == [f"pay/{order}" for order in range(1, 6)]
     assert store.lock("fixed")(with_session(pay))(6) == 6
+
+
+def test_call_without_positional_arguments_may_leave_a_field_to_its_default(store, by_order):
+    assert by_order(traced(lambda cents=999, order=1: order))(cents=5) == 1
+    assert by_order(traced(lambda user, cents=999, *, order=2: order))("ana") == 2
+    assert sorted(store.names()) == ["pay/1", "pay/2"]
+
+
+@pytest.mark.parametrize("tool", ["once", "lock"])
+def test_object_of_a_method_is_never_in_doubt(store, tool):
+    named = getattr(store, tool)
+
+    class Account:
+        id = 7
+
+        @named("sync/{self.id}")
+        @traced
+        def sync(self, full=False, tries=1): ...
+
+        @classmethod
+        @named("audit/{cls.id}")
+        @traced
+        def audit(cls, full=False): ...
+
+        @named("pay/{self.id}/{order}")
+        @traced
+        def pay(self, order=1, cents=999): ...
+
+    Account().sync()
+    Account().sync(True)
+    Account.audit()
+    Account().pay()
+    with refusal():
+        Account().pay(2)
+    assert sorted(store.names()) == ["audit/7", "pay/7/1", "sync/7"]
+
+
+def test_wrappers_of_contextlib_are_not_in_doubt(store, by_order):
+    @contextlib.asynccontextmanager
+    async def timed_async():
+        yield
+
+    @timed_async()
+    async def pay_async(order, cents=999): ...
+
+    class TimedTill:
+        @timed()
+        def __call__(self, order, cents=999): ...
+
+    by_order(timed()(pay))("session", 1)
+    asyncio.run(by_order(pay_async)(2))
+    by_order(TimedTill())(3)
+    assert sorted(store.names()) == ["pay/1", "pay/2", "pay/3"]
+
+
+def test_fingerprint_is_not_made_from_a_shifted_argument(store):
+    once = store.once("pay/{order}", fingerprint=lambda session, cents, order: cents)
+
+    def pay(session, cents=999, *, order):
+        return cents
+
+    with pytest.raises(TypeError, match="fingerprint .* pass the arguments by name"):
+        once(with_session(pay))(500, order=1)
+    assert list(store.names()) == []
+
+    assert once(traced(pay))("session", 500, order=1) == 500
+    assert once(traced(pay))(session="session", order=2) == 999
+    assert once(timed()(pay))("session", order=3) == 999
 
 
 def test_our_decorator_works_below_others_and_above_our_own(store, by_order):
