@@ -317,7 +317,9 @@ class Lock:
         after the release, even inside a collection: a future, task, thread or
         process that has not ended, a generator, or an iterator of `map`,
         `filter` or `itertools`. To return such a thing on purpose, use a `with`
-        block.
+        block. So that a large result does not delay the release, only the first
+        and the last 100 members of each collection are examined, and at most
+        5,000 values in all.
         """
         from ._decorators import Decorated
         from ._unfinished import refuse_running

@@ -13,11 +13,16 @@ from ._caller import get_if_imported
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from concurrent.futures import Future
-    from typing import Any, Callable, Iterator, TypeVar
+    from typing import Any, Callable, Iterable, Iterator, TypeVar
 
     from ._asyncio import Cancellation
 
     T = TypeVar("T")
+
+#: How many members a lock examines at each end of a collection in its result.
+MEMBERS_AT_EACH_END = 100
+#: How many values it examines in all. Rows that come in many small batches would otherwise all be at some end.
+MOST_PARTS = 5000
 
 
 def refuse_unfinished(result: T) -> T:
@@ -55,9 +60,14 @@ def refuse_unfinished(result: T) -> T:
 
 
 def refuse_running(result: T) -> T:
-    """Return the result of work under a lock, unless a part of the work would go on after the release."""
+    """Return the result of work under a lock, unless a part of the work would go on after the release.
+
+    We examine only a sample of a large result, because a look at each cell of a table would keep the lock for seconds.
+    """
+    import itertools
+
     refuse_unfinished(result)
-    for part in _parts_of(result):
+    for part in itertools.islice(_parts_of(result, _both_ends_of), MOST_PARTS):
         if _outlives_lock(part):
             raise TypeError(
                 f"the work returned a {type(part).__name__} that would run after the lease: inside the work, wait "
@@ -78,6 +88,7 @@ def refuse_pending(result: T) -> T:
             "wait for it inside the work, or use run_async"
         )
 
+    # A sample would not do here, because one failed future that we missed would be recorded as a success.
     for part in _parts_of(result):
         if _is_pending(part):
             raise TypeError(
@@ -152,26 +163,43 @@ async def _result_of_thread(future: Future[T]) -> T:
     return waiting.result()
 
 
-def _parts_of(result: Any) -> list[Any]:
-    """The result, and all that its collections contain at any depth.
+def _parts_of(result: Any, members_of: Callable[[Iterable[Any]], list[Any]] = list) -> Iterator[Any]:
+    """The result, and the members of its collections at any depth, beginning with the outer ones.
 
     Work that starts several things usually returns them in a list, or as the keys of a dict.
     """
     import collections
 
     dict_views: tuple[type, ...] = (type({}.keys()), type({}.values()), type({}.items()))
+    collection_types: tuple[type[Iterable[Any]], ...] = (list, tuple, set, frozenset, collections.deque, *DICTS, *dict_views)
+
+    yield result
     parts = [result]
     # A collection can contain itself.
     entered = set()
     # The loop also visits what is added on the way.
     for part in parts:
-        is_collection = isinstance(part, (list, tuple, set, frozenset, collections.deque, *DICTS, *dict_views))
-        if is_collection and id(part) not in entered:
+        if isinstance(part, collection_types) and id(part) not in entered:
             entered.add(id(part))
-            parts += part
+            members = members_of(part)
             if isinstance(part, DICTS):
-                parts += part.values()
-    return parts
+                members += members_of(part.values())
+            parts += members
+            yield from members
+
+
+def _both_ends_of(collection: Iterable[Any]) -> list[Any]:
+    """Its first and its last members. A set has no order, so it gives as many arbitrary ones."""
+    import collections.abc
+    import itertools
+
+    members = iter(collection)
+    first = list(itertools.islice(members, MEMBERS_AT_EACH_END))
+    if len(first) < MEMBERS_AT_EACH_END:
+        return first
+    if isinstance(collection, collections.abc.Reversible):
+        members = reversed(collection)
+    return first + list(itertools.islice(members, MEMBERS_AT_EACH_END))
 
 
 def _is_instance(value: Any, module: str, name: str) -> bool:

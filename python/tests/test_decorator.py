@@ -1,6 +1,7 @@
 """Functions that run under a lock."""
 
 import asyncio
+import collections
 import concurrent.futures
 import contextlib
 import inspect
@@ -118,6 +119,45 @@ def test_result_that_would_run_after_the_release_is_refused(store, unfinished, i
                 return_under_lock(store, result, is_async)
     with store.lock("x") as guard:
         assert guard.previous["ended"] == "failed"
+
+
+def by_number(rows):
+    return dict(enumerate(rows))
+
+
+def in_batches(rows):
+    return [rows[start : start + 200] for start in range(0, len(rows), 200)]
+
+
+@pytest.mark.parametrize("collect", [list, tuple, collections.deque, dict.fromkeys, by_number])
+@pytest.mark.parametrize("position", [0, 99, -100, -1])
+def test_both_ends_of_a_large_result_are_examined(store, collect, position):
+    rows = [(number,) for number in range(10_000)]
+    rows[position] = (concurrent.futures.Future(),)
+
+    with pytest.raises(TypeError, match="returned a Future"):
+        return_under_lock(store, collect(rows), is_async=False)
+
+
+@pytest.mark.parametrize("collect", [list, set, by_number, in_batches])
+def test_lock_examines_few_rows_of_a_large_result(store, collect):
+    examined = []
+
+    class Row(tuple):
+        def __iter__(self):
+            examined.append(self)
+            return super().__iter__()
+
+    return_under_lock(store, [Row(), collect([Row([number]) for number in range(100_000)])], is_async=False)
+    assert 0 < len(examined) < 1000
+
+
+def test_once_finds_a_failed_future_in_the_middle_of_a_large_result(store):
+    failed = concurrent.futures.Future()
+    failed.set_exception(OSError())
+
+    with pytest.raises(TypeError, match="does not count as done"):
+        store.once("x").run(lambda: [*range(10_000), failed, *range(10_000)])
 
 
 def test_task_is_refused_as_a_result_until_it_has_ended(store):
