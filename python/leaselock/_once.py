@@ -407,6 +407,11 @@ class Once:
             message = f"a task that the work of {self.key!r} has started waits for that key, and so perhaps for itself"
             warnings.warn(message, RuntimeWarning, stacklevel=4)
 
+    def _add_to_enclosing_runs(self, run: Run) -> None:
+        # A task inherits the variable. If each run starts a task for the next key, the last would keep them all alive.
+        held = [(once, outer, worker) for once, outer, worker in ENCLOSING_RUNS.get() if outer.is_held]
+        ENCLOSING_RUNS.set((*held, (self, run, Caller())))
+
     def _consumed(self, result: Any) -> Any:
         """With `encode`, a lazy iterator is meant as the result, and running it is part of the work."""
         return result if self._options.get("encode") is None else run_to_end(result)
@@ -440,7 +445,7 @@ class Once:
         outer_runs = ENCLOSING_RUNS.get()
         with run:
             try:
-                ENCLOSING_RUNS.set((*outer_runs, (self, run, Caller())))
+                self._add_to_enclosing_runs(run)
                 work = prepare(run)
                 result: T = refuse_pending(self._consumed(run._attempt(work)))
             finally:
@@ -459,7 +464,7 @@ class Once:
 
         async def working() -> None:
             # This is a task of its own, so the variable ends with it.
-            ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, Caller())))
+            self._add_to_enclosing_runs(run)
             work = prepare(run)
             results.append(await finished_result(run._attempt(work), cancellation, self._consumed))
 

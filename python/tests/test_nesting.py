@@ -2,9 +2,11 @@
 
 import asyncio
 import contextlib
+import gc
 import subprocess
 import sys
 import threading
+import weakref
 from concurrent.futures import Future
 
 import pytest
@@ -203,5 +205,37 @@ def test_task_that_the_block_has_spawned_may_wait(store):
             task = asyncio.ensure_future(store.lock(NAME).acquire_async())
             await asyncio.wait({task}, timeout=0.1)
         await (await task).release_async()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_chain_of_tasks_does_not_keep_its_finished_runs_alive(is_async):
+    once = leaselock.open("memory:///").once("pages/{page}")
+    runs, tasks = weakref.WeakSet(), []
+
+    def load(guard, page):
+        runs.add(guard)
+        tasks.append(asyncio.create_task(go_on(page + 1, previous=tasks[-1])))
+
+    async def load_async(guard, page):
+        load(guard, page)
+
+    async def go_on(page, previous=None):
+        if previous is not None:
+            await previous
+        if page == 200:
+            gc.collect()
+            assert 0 < len(runs) < 10
+        elif is_async:
+            await once(load_async)(page)
+        else:
+            once(load)(page)
+
+    async def main():
+        tasks.append(asyncio.create_task(go_on(0)))
+        while tasks:
+            await tasks[0]
+            del tasks[0]
 
     asyncio.run(main())
