@@ -7,7 +7,8 @@
 True
 
 You hold a lock as a lease, which expires after `ttl` seconds unless it
-is renewed. A background thread renews it, and needs no GIL to do so.
+is renewed. A background thread renews it, and needs no GIL to do so,
+unless it has to wait for a `credential_provider`.
 
 If renewal fails, the guard reports the loss *before* another holder can
 take over: `guard.is_held` turns false, `guard.check()` raises `Lost`,

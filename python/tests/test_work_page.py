@@ -1,4 +1,4 @@
-"""The two patterns for Python in docs/concepts/work.md, each beside a control that lacks its precaution."""
+"""The patterns for Python in docs/concepts/work.md, each beside a control that lacks its precaution."""
 
 import asyncio
 import concurrent.futures
@@ -8,7 +8,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from conftest import PATIENCE
+from conftest import PATIENCE, unix_only
 
 # check.sh copies the documents beside the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).parents if (folder / "docs").is_dir())
@@ -110,3 +110,27 @@ def test_control_without_the_task_group_lets_a_rival_in(store, fails, wait):
     parts = Parts(fails)
     code = WITH_TASKS.partition("    async with")[0] + f"    parts = map(load, tables)\n    await {wait}\n"
     asyncio.run(play(store, parts, load_all_from(code, store, parts.load_async)(), is_control=True))
+
+
+@unix_only
+@pytest.mark.parametrize(("shield", "expected_charges"), [("around", 1), ("inside", 2)])
+def test_shield_of_anyio_protects_a_payment_only_around_the_call(store, shield, expected_charges):
+    import anyio
+
+    charges = []
+
+    async def charge(request):
+        with anyio.CancelScope(shield=shield == "inside"):
+            charges.append("paid")
+            request.cancel()
+            # The cancellation takes some turns of the event loop to arrive.
+            for _ in range(100):
+                await asyncio.sleep(0)
+
+    async def main():
+        for _ in range(2):
+            with anyio.CancelScope() as request, anyio.CancelScope(shield=shield == "around"):
+                await store.once("pay", timeout=PATIENCE).run_async(charge, request)
+
+    asyncio.run(main())
+    assert len(charges) == expected_charges
