@@ -14,8 +14,6 @@ import re
 import shlex
 import shutil
 import signal
-import socket
-import struct
 import subprocess
 import sys
 import types
@@ -299,34 +297,17 @@ def test_systemd_timer(site):
     fails_and_stops(site, command_of_unit("nightly.service"), "nightly", "etl/nightly", is_once=True)
 
 
-# A service that reports its readiness to systemd.
-READY = """#!{python}
-import os, socket
-socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"READY=1", os.environ["NOTIFY_SOCKET"])
-"""
-
-
 def test_systemd_service(site):
     host = HostWithStubs(site)
-    scheduler = host.bin / "scheduler"
-    scheduler.write_text(READY.format(python=sys.executable))
-    scheduler.chmod(0o755)
+    host.stub("scheduler")
     unit = text("scheduler.service").replace("/usr/bin/leaselock", str(host.bin / "leaselock"))
-    unit = unit.replace("/usr/local/bin/scheduler", str(scheduler))
+    unit = unit.replace("/usr/local/bin/scheduler", str(host.bin / "scheduler"))
     (host.folder / "scheduler.service").write_text(unit)
     settings = dict(re.findall(r"^(\w+)=(.*)$", unit, re.M))
-    expect(settings["Type"], "notify", "the type of the service")
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind(str(host.folder / "notify"))
-        manager.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        manager.settimeout(60)
-        main = host.start(*settings["ExecStart"].split(), NOTIFY_SOCKET=str(host.folder / "notify"))
-        message, [(_, _, sender)], _, _ = manager.recvmsg(100, socket.CMSG_SPACE(struct.calcsize("3i")))
-        expect(main.code(), 0, "ExecStart")
-    pid, _, _ = struct.unpack("3i", sender)
-    # As systemd does: by default it accepts messages only from the main process.
-    is_accepted = pid == main.pid or settings.get("NotifyAccess") == "all"
-    expect((message, is_accepted), (b"READY=1", True), "whether systemd accepts the message READY=1")
+    # A standby has not started its program, so systemd must not wait for a message from that.
+    expect((settings["Type"], settings.get("WatchdogSec")), ("simple", None), "the type and the watchdog of the service")
+    expect(host.exit_code(settings["ExecStart"].split()), 0, "ExecStart")
+    expect(host.lines(), ["scheduler  held=scheduler"], "runs of the scheduler")
     refusal = host.exit_code(settings["ExecStart"].split(), LEASELOCK_STORE=f"{host.store}/missing")
     final = settings.get("RestartPreventExitStatus", "").split()
     expect(str(refusal) in final, True, f"whether the restarts end after a refused store ({refusal})")
