@@ -173,7 +173,7 @@ def test_cron(site):
     for folder in (".cargo/bin", ".local/bin"):
         (host.folder / folder).mkdir(parents=True)
     installed = (host.bin / "leaselock").rename(host.folder / ".cargo/bin/leaselock")
-    variables["PATH"] = variables["PATH"].replace("/usr/local/bin", str(host.bin))
+    variables["PATH"] = variables["PATH"].replace("/usr/local/bin", str(host.bin)).replace("/home/USER", str(host.folder))
 
     def run(job):
         # As cron does: only the variables of the crontab, and % only with a backslash.
@@ -199,6 +199,11 @@ def test_cron(site):
     expect(host.lines(), [], "runs of sync-orders beside a run")
     expect(run(sync), 0, "sync-orders")
     expect(host.lines(), ["sync-orders  held=sync/orders"], "runs of sync-orders")
+
+    # Here it is leaselock that searches PATH for the inner call, and not the shell.
+    host.stub("dump")
+    nested = line_of("tasks/cron.md").replace("leaselock", "leaselock -q")
+    expect(run(in_one_period(nested.replace("@daily", "1d"))), 0, "a job under a common lock")
 
     fails_and_stops(site, ["bash", "-c", close], "close-the-day", "close", is_once=True)
     is_repeated_after_a_kill_and_an_outage(site, ["bash", "-c", close], "close-the-day")
