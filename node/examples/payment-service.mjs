@@ -8,11 +8,13 @@
 //
 // 1. `once` lets only one copy of a request reach the provider, and gives all copies the same receipt.
 // 2. `check()` keeps a process that was frozen beyond its lease from charging when it wakes up.
-// 3. The provider gets the key of the `once` as its own idempotency key. If a process dies after the charge, but
+// 3. The provider's own idempotency key is made from the key of the `once`. If a process dies after the charge, but
 //    before it has recorded the receipt, the next attempt calls the provider again. No lock can prevent that, but
 //    the provider recognises the key and does not charge again.
 //
 // It needs the packages express and leaselock. node/test/payment-service.test.mjs runs it in four processes.
+import { createHash } from "node:crypto";
+
 import express from "express";
 import * as leaselock from "leaselock";
 
@@ -39,12 +41,17 @@ function pay(idempotencyKey, payment) {
     const charge = await callProvider("/charges", {
       method: "POST",
       // The key is the same in every attempt. The fencing token is not, so the provider would charge again for that.
-      headers: { "Idempotency-Key": key, "Content-Type": "application/json" },
+      headers: { "Idempotency-Key": shorten(key), "Content-Type": "application/json" },
       body: JSON.stringify({ customer: customer.id, cents: payment.cents }),
       signal,
     });
     return { charge: charge.id, cents: payment.cents, paidAt: new Date().toISOString() };
   });
+}
+
+/** Providers limit the length of a key, some to 40 characters. A digest fits, and is the same in every attempt. */
+function shorten(key) {
+  return createHash("sha256").update(key).digest("hex").slice(0, 32);
 }
 
 /** Its `code` is "Declined" if the provider has refused the request, and "ProviderFailed" if we cannot tell. */
@@ -73,7 +80,7 @@ const TRY_AGAIN = { status: 503, message: "please try again with the same key", 
 
 const ANSWERS_BY_CODE = {
   InvalidName: { status: 400, message: "the user or the key looks like a missing value" },
-  // Work that throws records nothing, so the client can use the key again.
+  // The client can try another card under a new key, because the provider may repeat its refusal for this one.
   Declined: { status: 402, message: "the provider has declined the payment" },
   Busy: { status: 409, message: "this payment is still under way", retry: true },
   ResultMissing: { status: 410, message: "this payment was made, but its receipt was not stored" },

@@ -67,6 +67,7 @@ class Provider {
   }
 
   #charge(user, key) {
+    assert.ok(key.length <= 40, `some providers would refuse the long key ${key}`);
     if (!this.#chargesByKey.has(key)) {
       const id = randomUUID();
       this.#chargesByKey.set(key, id);

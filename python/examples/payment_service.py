@@ -9,7 +9,7 @@
 Three things work together:
 
 1. `once` sends duplicates of a request to the provider only once, and gives all of them the same receipt.
-2. The provider gets the *key* of the `once` as its own idempotency key. If a process dies after the charge, but
+2. The provider's own idempotency key is made from the *key* of the `once`. If a process dies after the charge, but
    before it has recorded the receipt, the next attempt calls the provider again. No lock can prevent that, but
    the provider recognises the key and does not charge again.
 3. A lock for each user keeps two different payments of one user apart, for example for a check of their limit.
@@ -23,6 +23,7 @@ the names below `payments/` and below `users/`.
 """
 
 import os
+import uuid
 from datetime import timedelta
 from decimal import Decimal
 from typing import Annotated
@@ -69,12 +70,14 @@ async def charge(guard: leaselock.Run, key: str, payment: Payment) -> Receipt:
         "/charges",
         json=payment.model_dump(mode="json"),
         # The key is the same in every attempt, and `guard.token` is not.
-        headers={"Idempotency-Key": guard.key},
+        # We send a UUID made from it, because providers limit the length.
+        headers={"Idempotency-Key": str(uuid.uuid5(uuid.NAMESPACE_URL, guard.key))},
     )
     # Only 402 says that nothing was charged. After a 401 or a 409, an earlier attempt
     # may have paid, and a client that heard of a refusal would pay under a new key.
     if answer.status_code == 402:
-        # An exception records no success, so the client can try another card.
+        # An exception records no success. The client can try another card under a new
+        # key, because the provider may repeat its refusal for this one.
         raise HTTPException(402, f"the provider refused the payment: {answer.text}")
     return Receipt.model_validate(answer.raise_for_status().json())
 

@@ -47,7 +47,7 @@ class ProviderRequest(http.server.BaseHTTPRequestHandler):
                 provider.charges[payment["user"]] += 1
                 provider.receipts[key] = {"charge": f"ch_{len(provider.receipts)}", "amount": payment["amount"]}
             accident, provider.accident = provider.accident, None
-        status = accident and accident(key)
+        status = accident and accident()
 
         body = json.dumps(provider.receipts[key]).encode()
         try:
@@ -98,6 +98,11 @@ class Service:
         while "Retry-After" in (answer := self.post(user)).headers and time.monotonic() < end:
             pass
         return answer.raise_for_status().json()
+
+
+def key_of(user):
+    """The key of `once` for the payment that `Service.pay` makes."""
+    return f"payments/user-{user}/key-{leaselock.escape('order 7/a')}"
 
 
 @pytest.fixture
@@ -152,6 +157,7 @@ def test_duplicates_reach_the_provider_once_and_get_one_receipt(start, provider)
     for duplicates in asked.values():
         assert len({duplicate.result()["charge"] for duplicate in duplicates}) == 1
     assert provider.requests == provider.charges == dict.fromkeys(users, 1)
+    assert max(map(len, provider.receipts)) <= 40, "some providers refuse longer keys"
 
     assert services[0].post(users[0], amount="999").status_code == 422
     assert services[0].post("without a key", headers=()).status_code == 422
@@ -167,7 +173,8 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
     receipts = {}
 
     # An operator takes the lease away as if the process were dead, and another run begins, which then hangs.
-    def take_over(key):
+    def take_over():
+        key = key_of("broken")
         store.once(key).break_lease(force=True, now=True)
         rivals.append(store.once(key, ttl=SHORT_TTL, max_hold=SHORT_TTL).start())
 
@@ -175,13 +182,13 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
     provider.accident = take_over
     receipts["broken"] = victim.pay("broken")
 
-    provider.accident = lambda key: 409  # The provider says that the charge is still under way.
+    provider.accident = lambda: 409  # The provider says that the charge is still under way.
     receipts["under way"] = victim.pay("under way")
 
     # The process freezes until its lease has expired and another one has made the payment.
     is_frozen = threading.Event()
 
-    def freeze(key):
+    def freeze():
         victim.process.send_signal(signal.SIGSTOP)
         is_frozen.set()
 
@@ -195,7 +202,7 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
             victim.process.send_signal(signal.SIGCONT)
         assert late.result() == receipts["frozen"]
 
-    provider.accident = lambda key: victim.process.kill()
+    provider.accident = lambda: victim.process.kill()
     with pytest.raises(httpx.TransportError):
         victim.pay("killed")
     receipts["killed"] = survivor.pay("killed")
@@ -212,7 +219,7 @@ def test_only_a_declined_payment_is_reported_as_refused(start, provider):
     [service] = start(1, ttl=30)
 
     def answer_after(status):
-        provider.accident = lambda key: status
+        provider.accident = lambda: status
         return service.post(f"user-{status}").status_code
 
     # An earlier attempt may have paid, and these answers say nothing about that.
@@ -224,7 +231,7 @@ def test_only_a_declined_payment_is_reported_as_refused(start, provider):
 def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider, network):
     [old] = start(1, ttl=SHORT_TTL)
 
-    def cut_off_and_deploy(key):
+    def cut_off_and_deploy():
         network.start_outage()
         old.process.terminate()
 
@@ -260,7 +267,7 @@ def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, networ
                 list(duplicates.map(pay, [f"{name}-{number}"] * 2))
 
     def during_next_charge(accident):
-        provider.accident = lambda key: accident()
+        provider.accident = accident
         eventually("a charge", lambda: provider.accident is None)
 
     with ThreadPoolExecutor(3) as clients:
@@ -283,7 +290,7 @@ def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, networ
     assert provider.charges == dict.fromkeys(receipts, 1)
     store = leaselock.open(minio)
     for user, charges in receipts.items():
-        record = store.once(f"payments/user-{user}/key-{leaselock.escape('order 7/a')}").inspect()
+        record = store.once(key_of(user)).inspect()
         assert charges == {record["done"]["result"]["charge"]}
         # Each repetition needs an earlier run that was stopped, or whose key another caller has taken over.
         causes = [run for run in record["history"] if run["ended"] in ("interrupted", "expired")]
