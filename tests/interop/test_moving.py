@@ -5,6 +5,8 @@ It also lets each command in the loops of that page and of docs/operate/cleaning
 """
 
 import json
+import shutil
+from urllib.parse import unquote
 
 from markdown_blocks import blocks_of, blocks_tested_by
 
@@ -26,6 +28,7 @@ WORK = """
     leaselock run --once --retention 1s expired -- echo expired >>ran
 """
 EVERYTHING = ["payment", "job", "in/item", "expired"]
+DAMAGED_RECORD = 78
 
 
 class TestMove(TwoHosts):
@@ -64,6 +67,43 @@ class TestMove(TwoHosts):
             copied = self.json_of(new, "show", "expired")["last_modified"]
             expect(whole_seconds(copied), whole_seconds(written), f"the start of a retention after {tool}")
             expect(self.work_that_runs(new), ["expired"], f"the work after {tool}")
+
+    def test_second_backup_of_a_directory_needs_delete(self):
+        old, backup, control = map(self.directory, ("old", "backup", "control"))
+
+        def lock_in(store):
+            return self.first.start("leaselock", "--store", store, "run", "report", "--", "true").code()
+
+        for _ in range(2):
+            expect(lock_in(old), 0, "a run before the backup")
+            self.move("rsync -a --delete OLD/ NEW", "old", "backup")
+            self.move("rsync -a OLD/ NEW", "old", "control")
+        expect([lock_in(backup), lock_in(control)], [0, DAMAGED_RECORD], "runs in the backups with and without --delete")
+
+    def test_repair_by_hand_after_a_restore_keeps_jobs_and_batches(self):
+        store, folder = self.directory("restored"), self.first.folder / "restored"
+        self.fill(store)
+        self.first.run("leaselock", "--store", store, "run", "report", "--", "true")
+
+        listing = self.first.run("leaselock", "-q", "--store", store, "ls", "--once", "--json")
+        keys = [json.loads(line)["name"] for line in listing.splitlines()]
+        for record in list(folder.rglob("*.lock#")):
+            name = unquote(str(record.relative_to(folder))).removesuffix(".lock#")
+            if not (name in keys or name.startswith("=jobs/") or name.endswith("/=batch")):
+                shutil.rmtree(record)
+
+        def knows_the_job():
+            status = self.first.start("leaselock", "--store", store, "status")
+            status.code()
+            return "nightly" in status.printed()
+
+        expect(self.json_of(store, "show", "report")["state"], "absent", "a plain lock after the repair")
+        assert knows_the_job(), "status has lost the job"
+        assert "1 succeeded" in self.first.run("leaselock", "--store", store, "show", "import"), "the batch is lost"
+        expect(self.work_that_runs(store), ["expired"], "the work after the repair")
+
+        shutil.rmtree(folder / "=jobs")
+        assert not knows_the_job(), "status no longer needs the folder =jobs"
 
     def test_between_buckets(self):
         old, new = f"s3://{self.bucket}/old", f"s3://{self.bucket}/new"
