@@ -1,4 +1,4 @@
-# The emulators for Docker, with MinIO and LocalStack in addition:
+# Emulators in Docker, for the tests of your own programs:
 #   docker compose -f localstack/compose.yaml up -d
 # README.md has the variables to export. `localstack/check.sh` then creates the bucket `locks`.
 # All ports are on the loopback interface only. `down` deletes all data.
