@@ -267,6 +267,37 @@ def test_script_that_locks_itself(site):
     expect(host.lines(), ["two words held=report", "nested held=report"], "runs of the script")
 
 
+DAYS_IN_ORDER, CHANGING_FILES = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
+
+
+def test_days_keep_their_order_after_a_failure(site):
+    days = ["2027-01-01", "2027-01-02", "2027-01-03"]
+    control = f"printf '%s\\n' {shlex.join(days)} | leaselock each --max-failures 1 days -- ./load.sh"
+    for script, keeps_order in [(DAYS_IN_ORDER, True), (control, False)]:
+        host = HostWithStubs(site)
+        host.script("load.sh", f'[ "$1" != {days[1]} ] && echo "$1" >>ledger')
+        expect(host.exit_code(["sh", "-c", script]) != 0, True, "whether the failure reaches the caller")
+        host.script("load.sh", 'echo "$1" >>ledger')
+        host.run("sh", "-c", script)
+        expect(sorted(host.lines()), days, "the days that were loaded")
+        expect(host.lines() == days, keeps_order, f"whether {script} keeps the order")
+
+
+def test_only_a_file_that_has_changed_is_loaded_again(site):
+    control = "find in -type f | leaselock each arrivals -- ./load.sh"
+    for script, expected in [(CHANGING_FILES, ["in/a b.csv"]), (control, [])]:
+        host = HostWithStubs(site)
+        host.script("load.sh", 'ls "$1" >>ledger')
+        host.run("sh", "-c", "mkdir in && touch -d yesterday 'in/a b.csv' in/c.csv")
+        host.run("bash", "-c", script)
+        expect(sorted(host.lines()), ["in/a b.csv", "in/c.csv"], "the first files")
+
+        host.clear()
+        (host.folder / "in/a b.csv").write_text("corrected")
+        host.run("bash", "-c", script)
+        expect(host.lines(), expected, f"the files that {script} loads again")
+
+
 def exec_start(service):
     """The command of a service. As for systemd, a backslash continues a line."""
     return re.search(r"^ExecStart=(.*)$", service.replace("\\\n", " "), re.M).group(1)
