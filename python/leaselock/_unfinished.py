@@ -189,17 +189,11 @@ def _parts_of(result: Any, members_of: Callable[[Iterable[Any]], list[Any]] = li
 
 
 def _both_ends_of(collection: Iterable[Any]) -> list[Any]:
-    """Its first and its last members. A set has no order, so it gives as many arbitrary ones."""
-    import collections.abc
-    import itertools
-
-    members = iter(collection)
-    first = list(itertools.islice(members, MEMBERS_AT_EACH_END))
-    if len(first) < MEMBERS_AT_EACH_END:
-        return first
-    if isinstance(collection, collections.abc.Reversible):
-        members = reversed(collection)
-    return first + list(itertools.islice(members, MEMBERS_AT_EACH_END))
+    # A copy is made in one step. An iterator would raise if another thread changed a dict, set or deque meanwhile.
+    members = collection if type(collection) is list else list(collection)
+    if len(members) <= 2 * MEMBERS_AT_EACH_END:
+        return members.copy()
+    return members[:MEMBERS_AT_EACH_END] + members[-MEMBERS_AT_EACH_END:]
 
 
 def _is_instance(value: Any, module: str, name: str) -> bool:
