@@ -18,12 +18,13 @@ use crate::listener::{Listener, Notifier, notifier};
 
 /// The targets of the events that no error and no guard reports, each with its code in Node.js.
 /// The command prints the same ones.
-const CODES: [(&str, &str); 5] = [
+const CODES: [(&str, &str); 6] = [
     ("leaselock::store_check", "LEASELOCK_STORE_CHECK"),
     ("leaselock::schedule", "LEASELOCK_SCHEDULE"),
     ("leaselock::resized", "LEASELOCK_RESIZED"),
     ("leaselock::release", "LEASELOCK_RELEASE"),
     ("leaselock::unrecorded", "LEASELOCK_UNRECORDED"),
+    ("leaselock::proxy", "LEASELOCK_PROXY"),
 ];
 
 /// The inbox of each JavaScript thread that has loaded the addon.

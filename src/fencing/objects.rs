@@ -24,8 +24,6 @@ use crate::fencing::requests::{ObjectAccess, ObjectRequests, WriteResult};
 use crate::storage::RecordStore;
 use crate::storage::objects::{FencedObject, NewObject};
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The token of a writer without a lock. No holder has it. Such a writer is never fenced out, and
 /// leaves the object's token as it is.
 const NO_TOKEN: FencingToken = FencingToken::ZERO;
@@ -73,18 +71,22 @@ impl Objects {
             access: ObjectAccess {
                 client,
                 store,
-                timeout: DEFAULT_TIMEOUT,
+                timeout: None,
                 etags_are_unique: false,
                 allows_padding: false,
             },
         }
     }
 
-    /// How long a call retries after conflicts and failures of the store. Default: 60 s. One
-    /// request may take half of it, which must suffice for your largest object.
+    /// Limits the whole time of a call, with its uploads and downloads, and with its retries after
+    /// conflicts and failures of the store. An attempt that begins near the end still gets the time
+    /// of a small request, and so does the read that finds out whether a write was applied.
+    ///
+    /// Without this, a call retries for 60 s, and large objects get more time. An upload gets one
+    /// more second for each 10 kB, up to 15 minutes. A download goes on while bytes arrive.
     #[must_use]
     pub fn timeout(mut self, limit: Duration) -> Self {
-        self.access.timeout = limit;
+        self.access.timeout = Some(limit);
         self
     }
 

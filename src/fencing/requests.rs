@@ -15,12 +15,16 @@ use proto::record::WriteId;
 use proto::storage::{RetryPolicy, Version, WriteOutcome};
 use proto::types::backoff::Backoff;
 use proto::types::error::{Error, ErrorKind, Result};
+use tokio::sync::oneshot;
 
 use crate::driver::client::Client;
 use crate::fencing::errors::conflict;
-use crate::storage::RecordStore;
 use crate::storage::key;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, Padding};
+use crate::storage::{RecordStore, Transfers};
+
+/// How long an operation retries, not counting the transfer of a large object.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A store, and how to send requests for its objects.
 #[derive(Clone, Debug)]
@@ -29,8 +33,8 @@ pub(super) struct ObjectAccess {
     /// future.
     pub(super) client: Arc<Client>,
     pub(super) store: Arc<RecordStore>,
-    /// For a whole operation, with its retries.
-    pub(super) timeout: Duration,
+    /// The user's limit for a whole operation, with its retries and transfers.
+    pub(super) timeout: Option<Duration>,
     /// Whether the user has promised that equal bodies get different ETags.
     pub(super) etags_are_unique: bool,
     /// Whether the user allows padding for content other than JSON.
@@ -66,6 +70,7 @@ pub(super) struct ObjectRequests<'a> {
     /// The path from the root of the store.
     key: Path,
     retry: RetryPolicy,
+    transfers: Arc<Transfers>,
     backoff: Backoff,
     /// Whether to pad the body on a store whose ETags are digests. A claim rewrites the same
     /// content, so without padding it would keep the ETag that an earlier holder expects (hazard
@@ -83,16 +88,26 @@ impl<'a> ObjectRequests<'a> {
         key::check_unchanged(path)?;
         let key = store.prefix.parts().chain(path.parts()).collect();
 
+        let now = store.clock.now().boot;
+        let transfers = Arc::new(Transfers::new(timeout.map(|timeout| now.plus(timeout))));
+        let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT);
         // One request gets half of the time, to leave room for another if it hangs.
-        let until = store.clock.now().boot.plus(*timeout);
         let retry = RetryPolicy {
-            request: *timeout / 2,
-            until,
+            request: timeout / 2,
+            until: now.plus(timeout),
             attempts: u32::MAX,
             throttling_patience: Duration::ZERO,
         };
 
-        Ok(Self { access, path, key, retry, backoff: store.backoff(), padding: access.padding() })
+        Ok(Self {
+            access,
+            path,
+            key,
+            retry,
+            transfers,
+            backoff: store.backoff(),
+            padding: access.padding(),
+        })
     }
 
     /// Begins an operation that writes, and checks the store unless that was done before.
@@ -131,7 +146,19 @@ impl<'a> ObjectRequests<'a> {
         let store = Arc::clone(&self.access.store);
         let key = self.key.clone();
         let retry = self.retry;
-        self.access.client.call(async move { store.read_object(&key, retry).await }).boxed()
+        let transfers = Arc::clone(&self.transfers);
+        Box::pin(async move {
+            // A download that nobody waits for could otherwise fill the link for hours.
+            let (_dropped_with_caller, caller_gone) = oneshot::channel::<()>();
+            let read = async move {
+                tokio::select! {
+                    biased;
+                    _ = caller_gone => Err(Error::new(ErrorKind::Internal, "the reader has gone")),
+                    object = store.read_object(&key, retry, &transfers) => object,
+                }
+            };
+            self.access.client.call(read).await
+        })
     }
 
     /// Writes `new` if the object has the `expected` version, or is absent for `None`. A conflict
@@ -143,10 +170,13 @@ impl<'a> ObjectRequests<'a> {
     ) -> BoxFuture<'_, Result<WriteOutcome<ConflictingObject>>> {
         let store = Arc::clone(&self.access.store);
         let key = self.key.clone();
+        let transfers = Arc::clone(&self.transfers);
         let expected = expected.cloned();
         let Self { retry, padding, .. } = *self;
         let work = async move {
-            Ok(store.compare_and_swap_object(&key, expected.as_ref(), &new, padding, retry).await)
+            Ok(store
+                .compare_and_swap_object(&key, expected.as_ref(), &new, padding, retry, &transfers)
+                .await)
         };
         self.access.client.call(work).boxed()
     }
@@ -196,7 +226,7 @@ impl<'a> ObjectRequests<'a> {
         Box::pin(async move {
             let store = Arc::clone(&self.access.store);
             let retry_at = store.clock.now().boot.plus(self.backoff.next_delay());
-            if retry_at >= self.retry.until {
+            if retry_at >= self.transfers.extended(self.retry.until) {
                 return Err(conflict(format!("other writers kept changing {}", self.path)));
             }
 

@@ -10,6 +10,7 @@ use proto::storage::{RetryPolicy, Version};
 use crate::storage::check::verdict::Capabilities;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::transfers::Transfers;
 use crate::storage::version::to_condition;
 
 /// A write that may safely be sent any number of times.
@@ -22,6 +23,8 @@ pub(super) struct ConditionalWrite<'a> {
     pub(super) expected: Option<&'a Version>,
     pub(super) body: Bytes,
     pub(super) attributes: Attributes,
+    /// `None` for a record, whose lease limits its time whatever its size.
+    pub(super) transfers: Option<&'a Transfers>,
 }
 
 impl ConditionalWrite<'_> {
@@ -56,8 +59,9 @@ impl ConditionalWrite<'_> {
         // `If-Match` with the ETag in the form that this store wants, or else `If-None-Match: *`.
         let mode = capabilities.dialect().condition(self.expected.map(to_condition));
         let attributes = self.attributes.clone();
-        let result =
-            transport.put(self.key, self.body.clone(), mode, attributes, policy.request).await;
+        let result = transport
+            .put_with(self.key, self.body.clone(), mode, attributes, policy.request, self.transfers)
+            .await;
 
         if let Ok(version) = &result {
             capabilities.on_recent_write(transport, version);

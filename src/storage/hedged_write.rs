@@ -149,7 +149,13 @@ mod tests {
     fn hedge(store: &RecordStore, key: &str) -> Option<Hedge> {
         let (body, attributes) = Default::default();
         let key = &Path::from(key);
-        store.hedge_for(&ConditionalWrite { key, expected: None, body, attributes })
+        store.hedge_for(&ConditionalWrite {
+            key,
+            expected: None,
+            body,
+            attributes,
+            transfers: None,
+        })
     }
 
     #[test]

@@ -98,6 +98,7 @@ use crate::storage::transport::hedge::Class;
 pub(crate) use crate::storage::transport::patience::OnOutage;
 use crate::storage::transport::patience::Patience;
 pub(crate) use crate::storage::transport::queue::Priority;
+pub(crate) use crate::storage::transport::transfers::Transfers;
 use crate::storage::transport::{FetchedObject, Transport, uncached};
 use crate::storage::version::version_of;
 pub(crate) use crate::storage::version::{last_modified, to_condition};
@@ -296,8 +297,13 @@ impl RecordStore {
             // was sent, so the failure is certain.
             Err(error) => return WriteOutcome::Failed(error),
         };
-        let write =
-            ConditionalWrite { key, expected, body, attributes: uncached("application/json") };
+        let write = ConditionalWrite {
+            key,
+            expected,
+            body,
+            attributes: uncached("application/json"),
+            transfers: None,
+        };
         self.send_hedged(&write, record.nonce, policy).await
     }
 
@@ -350,8 +356,9 @@ impl RecordStore {
         &self,
         path: &Path,
         policy: RetryPolicy,
+        transfers: &Transfers,
     ) -> Result<Option<FencedObject>> {
-        objects::read(&self.transport, path, policy).await
+        objects::read(&self.transport, path, policy, transfers).await
     }
 
     /// Writes one of the user's fenced objects if it still has the `expected` version, or is absent
@@ -365,9 +372,11 @@ impl RecordStore {
         new: &NewObject,
         padding: Padding,
         policy: RetryPolicy,
+        transfers: &Transfers,
     ) -> WriteOutcome<ConflictingObject> {
         let write = ObjectWrite { path, expected, new, padding };
-        let outcome = write.compare_and_swap(&self.transport, &self.capabilities, policy).await;
+        let outcome =
+            write.compare_and_swap(&self.transport, &self.capabilities, policy, transfers).await;
 
         // This very write may have shown that the bucket has changed since its check. Unless it
         // passes again, the write may have replaced that of a later holder.
@@ -488,7 +497,13 @@ impl RecordStore {
         let record = self.empty_record(missing);
         let body = codec::encode(&self.transport, missing, &record, policy.request).await?;
         let attributes = uncached("application/json");
-        let write = ConditionalWrite { key: missing, expected: Some(version), body, attributes };
+        let write = ConditionalWrite {
+            key: missing,
+            expected: Some(version),
+            body,
+            attributes,
+            transfers: None,
+        };
 
         // Only the store's own refusal counts as a no. `compare_and_swap` would also report a conflict
         // if the request had been lost, because it assumes that no update can create an object.

@@ -24,6 +24,7 @@ use crate::storage::check::verdict::Capabilities;
 use crate::storage::conditional_write::ConditionalWrite;
 use crate::storage::retry::{Found, Retries};
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::transfers::Transfers;
 use crate::storage::transport::{FetchedObject, Transport};
 use crate::storage::version::version_of;
 
@@ -118,10 +119,11 @@ pub(super) async fn read(
     transport: &Transport,
     path: &Path,
     policy: RetryPolicy,
+    transfers: &Transfers,
 ) -> Result<Option<FencedObject>> {
-    let read = |timeout| read_once(transport, path, timeout);
+    let read = |timeout| read_once(transport, path, timeout, transfers);
     // Only an outage can end by itself. A denial or corrupt metadata would fail again.
-    Retries::new(transport, policy).read(read, is_transient).await
+    Retries::new(transport, policy).with_transfers(transfers).read(read, is_transient).await
 }
 
 /// One read of a whole object, without retries after an error, which callers add by their own
@@ -130,8 +132,9 @@ async fn read_once(
     transport: &Transport,
     path: &Path,
     timeout: Duration,
+    transfers: &Transfers,
 ) -> Result<Option<FencedObject>> {
-    match transport.get(path, None, usize::MAX, timeout).await {
+    match transport.get_with(path, None, usize::MAX, timeout, Some(transfers)).await {
         Ok(fetched) => FencedObject::from_fetched(path, fetched).map(Some),
         // Unlike the read of a record, this believes even a 404 that looks like a proxy's. A false
         // one can mislead a reader, but cannot let a former holder write: a write that relies on it
@@ -168,13 +171,20 @@ impl ObjectWrite<'_> {
         transport: &Transport,
         capabilities: &Capabilities,
         policy: RetryPolicy,
+        transfers: &Transfers,
     ) -> WriteOutcome<ConflictingObject> {
         let body = match self.body(transport.backend()) {
             Ok(body) => body,
             Err(error) => return WriteOutcome::Failed(error),
         };
         let attributes = self.attributes();
-        let write = ConditionalWrite { key: self.path, expected: self.expected, body, attributes };
+        let write = ConditionalWrite {
+            key: self.path,
+            expected: self.expected,
+            body,
+            attributes,
+            transfers: Some(transfers),
+        };
 
         let error = match write.send(transport, capabilities, policy).await {
             Ok(version) => return WriteOutcome::Applied(version),
@@ -182,8 +192,8 @@ impl ObjectWrite<'_> {
         };
 
         let our_id = self.new.fence_metadata.last_write();
-        let read = |timeout| read_once(transport, self.path, timeout);
-        let mut retries = Retries::new(transport, policy);
+        let read = |timeout| read_once(transport, self.path, timeout, transfers);
+        let mut retries = Retries::new(transport, policy).with_transfers(transfers);
         let outcome = retries.resolve(capabilities, &write, error, read, |found| match found {
             None => Found::Nothing,
             // Every write of ours has an id, so the first test is only defensive: with two missing

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::{StreamExt, future};
 use object_store::ObjectMeta;
 use object_store::path::Path;
-use proto::storage::USUAL_REQUEST;
 
 use crate::storage::backend::Backend;
 use crate::storage::check::cache::ALERT_TARGET;
@@ -58,7 +57,8 @@ impl ReplicaWatch {
         let records: Vec<ObjectMeta> = records.take(MAX_READ).collect().await;
 
         for ObjectMeta { location, .. } in records {
-            let read = transport.get(&location, None, 0, USUAL_REQUEST).await;
+            let read =
+                transport.get(&location, None, 0, transport.optional_request_timeout()).await;
             if read.is_ok_and(|record| is_replica(&record)) {
                 let seen = format!("{location} is a replica from another bucket");
                 let took = transport.now().since(began);

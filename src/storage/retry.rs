@@ -27,6 +27,7 @@ use crate::storage::check::verdict::Capabilities;
 use crate::storage::conditional_write::ConditionalWrite;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
+use crate::storage::transport::transfers::Transfers;
 
 /// What a read-back has found in the store.
 pub(super) enum Found<'a> {
@@ -66,6 +67,7 @@ pub(super) struct Retries<'a> {
     transport: &'a Transport,
     backoff: Backoff,
     policy: RetryPolicy,
+    transfers: Option<&'a Transfers>,
     /// When the first attempt had failed.
     failing_since: Option<BootTime>,
     /// See [`Self::were_all_rejected`].
@@ -78,8 +80,22 @@ impl<'a> Retries<'a> {
             transport,
             backoff: transport.backoff(),
             policy,
+            transfers: None,
             failing_since: None,
             all_rejected: true,
+        }
+    }
+
+    /// Lets the time of these `transfers` extend that of the policy.
+    pub(super) fn with_transfers(self, transfers: &'a Transfers) -> Self {
+        Self { transfers: Some(transfers), ..self }
+    }
+
+    /// After this time, no further attempt begins.
+    fn until(&self) -> BootTime {
+        match self.transfers {
+            Some(transfers) => transfers.extended(self.policy.until),
+            None => self.policy.until,
         }
     }
 
@@ -194,7 +210,7 @@ impl<'a> Retries<'a> {
 
             // A write that timed out may have used up all the time. Its read-back still gets a
             // useful timeout, or it would fail at once and leave the outcome unknown.
-            let time_left = self.policy.until.since(self.transport.now()).max(USUAL_REQUEST);
+            let time_left = self.until().since(self.transport.now()).max(USUAL_REQUEST);
             let error = match read(self.policy.request.min(time_left)).await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
@@ -223,7 +239,7 @@ impl<'a> Retries<'a> {
         // If the sleep would end after `until`, no attempt could follow it, so we give up now.
         // Callers whose clock cannot sleep allow one attempt and have no patience, and so never reach
         // the sleep, which would not end.
-        if !has_attempts_left || resume >= self.policy.until {
+        if !has_attempts_left || resume >= self.until() {
             return NextAttempt::Forbidden;
         }
 
@@ -231,7 +247,7 @@ impl<'a> Retries<'a> {
 
         // The process may have been frozen during the sleep. Without a second look at the clock, it
         // could send a write long after the time for which the caller meant it (hazard H7).
-        if self.transport.now() < self.policy.until {
+        if self.transport.now() < self.until() {
             NextAttempt::Allowed
         } else {
             NextAttempt::Forbidden

@@ -25,6 +25,8 @@ const UNRECORDED_TARGET: &str = "leaselock::unrecorded";
 const OUTAGE_TARGET: &str = "leaselock::outage";
 /// The target of its warning that says why the store has refused a release. `-q` hides this one too.
 const RELEASE_TARGET: &str = "leaselock::release";
+/// The target of its warning that `ALL_PROXY` is ignored, which `-q` hides as well.
+const PROXY_TARGET: &str = "leaselock::proxy";
 
 /// Starts the log if it is asked for, or else only the alerts.
 ///
@@ -63,7 +65,8 @@ fn start_alerts(is_quiet: bool) {
         .with_target(RESIZED_TARGET, LevelFilter::WARN)
         .with_target(UNRECORDED_TARGET, LevelFilter::WARN)
         .with_target(OUTAGE_TARGET, unless_quiet)
-        .with_target(RELEASE_TARGET, unless_quiet);
+        .with_target(RELEASE_TARGET, unless_quiet)
+        .with_target(PROXY_TARGET, unless_quiet);
     let layer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_level(false)

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use leaselock_check::Dialect;
 use object_store::path::Path;
-use proto::storage::{USUAL_REQUEST, Version};
+use proto::storage::Version;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::clock::BootTime;
@@ -181,7 +181,9 @@ impl Claim<'_> {
 
     /// Deletes the claim. A user who may not delete leaves it to age.
     pub(in crate::storage) async fn release(self) {
-        self.transport.delete_best_effort(&key(self.transport), USUAL_REQUEST).await;
+        self.transport
+            .delete_best_effort(&key(self.transport), self.transport.optional_request_timeout())
+            .await;
     }
 
     /// Frees the claim, and tells those who wait that the server of `origin` has failed the check.
@@ -241,7 +243,10 @@ struct Found {
 }
 
 async fn read(transport: &Transport) -> Result<Found, RequestError> {
-    let object = match transport.get(&key(transport), None, MAX_BYTES, USUAL_REQUEST).await {
+    let object = match transport
+        .get(&key(transport), None, MAX_BYTES, transport.optional_request_timeout())
+        .await
+    {
         Ok(object) => object,
         Err(RequestError::NotFound { .. }) => return Ok(Found::default()),
         Err(error) => return Err(error),
@@ -268,7 +273,13 @@ async fn write(
     let key = key(transport);
     let put = |dialect: Dialect| {
         let mode = dialect.condition(expected.as_ref().map(to_condition));
-        transport.put(&key, text.clone().into(), mode, uncached("text/plain"), USUAL_REQUEST)
+        transport.put(
+            &key,
+            text.clone().into(),
+            mode,
+            uncached("text/plain"),
+            transport.optional_request_timeout(),
+        )
     };
 
     let mut written = put(Dialect::default()).await;

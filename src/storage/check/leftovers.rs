@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::{StreamExt, future, stream};
 use leaselock_check::SCRATCH_PREFIX;
 use object_store::ObjectMeta;
-use proto::storage::USUAL_REQUEST;
 
 use crate::storage::clock;
 use crate::storage::key::SCRATCH;
@@ -30,7 +29,9 @@ pub(in crate::storage) async fn remove(transport: &Transport) {
     }
 
     // By our own clock, which may be hours ahead, the objects of a running check could look old.
-    let Ok(now) = clock::probe(transport, USUAL_REQUEST).await else { return };
+    let Ok(now) = clock::probe(transport, transport.optional_request_timeout()).await else {
+        return;
+    };
     let mut leftovers = Vec::new();
     for object in scratch_objects {
         if last_modified(&object).is_some_and(|written| now.at_least.since(written) >= MIN_AGE) {
@@ -39,7 +40,9 @@ pub(in crate::storage) async fn remove(transport: &Transport) {
     }
 
     let mut deletions = stream::iter(leftovers)
-        .map(|key| async move { transport.delete(&key, USUAL_REQUEST).await })
+        .map(
+            |key| async move { transport.delete(&key, transport.optional_request_timeout()).await },
+        )
         .buffer_unordered(CONCURRENT_DELETIONS);
     // After one failure, the other deletions would most likely be denied or throttled too.
     while let Some(Ok(())) = deletions.next().await {}

@@ -39,7 +39,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leaselock_check::{Depth, Failure};
-use proto::storage::{USUAL_REQUEST, Version};
+use proto::lease::DEFAULT_REQUEST_TIMEOUT;
+use proto::storage::Version;
 use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::Notify;
 
@@ -183,7 +184,7 @@ impl Capabilities {
         let mut claimant = Claimant::new(transport, claim::WAITER_PATIENCE);
         loop {
             // Even if a prefetch found nothing, another process may have filled the cache since.
-            self.consult_cache(transport, USUAL_REQUEST).await;
+            self.consult_cache(transport, transport.optional_request_timeout()).await;
             if self.is_verified() {
                 return Ok(());
             }
@@ -247,7 +248,7 @@ impl Capabilities {
 
     /// Repeats the full check, unless another process does so or has done so.
     async fn try_refresh(&self, transport: &Transport) -> Refresh {
-        match cache::look_up(transport, USUAL_REQUEST).await {
+        match cache::look_up(transport, transport.optional_request_timeout()).await {
             Some(Entry::Pass { hit: CacheHit::Fresh(_), .. }) => return Refresh::Done,
             Some(Entry::Proof(proof)) => {
                 alert_failure(&proof.to_error());
@@ -297,7 +298,7 @@ impl Capabilities {
         }
 
         let _turn = self.check_turn.lock().await;
-        Box::pin(self.consult_cache(transport, USUAL_REQUEST)).await;
+        Box::pin(self.consult_cache(transport, transport.optional_request_timeout())).await;
         if self.knowledge.lock().has_passed_basic_check() {
             return Ok(());
         }
@@ -313,8 +314,11 @@ impl Capabilities {
         transport: &Transport,
     ) -> Result<()> {
         // An earlier check or a cached result may have shown it already, which saves the requests.
-        // This check comes first, because it can refuse a store with three requests instead of
-        // hundreds. A failure is not remembered, so the next call tries again.
+        // This read may be the first of the process, and then has to connect and to get credentials.
+        Box::pin(self.consult_cache(transport, DEFAULT_REQUEST_TIMEOUT)).await;
+
+        // The metadata check comes first, because it can refuse a store with three requests instead
+        // of hundreds. A failure is not remembered, so the next call tries again.
         if !self.knowledge.lock().keeps_metadata {
             // This check has a single step.
             let (mut diagnosis, _) = self.run(transport, Depth::Metadata, None).await;
@@ -382,7 +386,7 @@ impl Capabilities {
         // We look before the check begins. A proof that comes later may be from after the repair, so
         // this check must not lift it.
         if self.uses_cache {
-            self.read_cache(transport, USUAL_REQUEST).await;
+            self.read_cache(transport, transport.optional_request_timeout()).await;
         }
         let lifts = match purpose {
             Purpose::Routine => None,

@@ -58,6 +58,9 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
         source = Some(Box::new(command));
     }
     let connector = CredentialConnector::new(options.clock.clone(), HttpClients::new(options)?);
+    if settings.get("azure_msi_endpoint").is_some() {
+        connector.on_metadata_service_named();
+    }
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
 

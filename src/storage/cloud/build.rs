@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::error::Error as StdError;
 use std::time::Duration;
 
+use object_store::RetryConfig;
 use object_store::client::HttpClient;
-use object_store::{ClientOptions, RetryConfig};
 use proto::types::error::{Error, ErrorKind, Result, with_causes};
 
 use crate::storage::cloud::credentials::refusal::Reauthenticating;
@@ -16,10 +16,6 @@ use crate::storage::cloud::credentials::without_quoted_input;
 use crate::storage::cloud::http_clients::NO_ROOTS;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::transport::hints;
-
-/// This is long, because a connection over a slow link takes several round trips. The timeout of
-/// the request usually ends an attempt to connect much sooner.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The hint if the program's own credentials fail.
 pub(super) const OWN_CREDENTIAL_HELP: &str = "check the credential provider of this program";
@@ -33,7 +29,8 @@ pub(super) struct BuiltStore<C> {
 /// Makes a builder of the given type, with our defaults and then the user's [`Settings`].
 macro_rules! configured_builder {
     ($builder:ty, $settings:expr) => {{
-        use $crate::storage::cloud::build::{client_options, no_retries};
+        use $crate::storage::cloud::build::no_retries;
+        use $crate::storage::cloud::http_options::client_options;
 
         let mut builder =
             <$builder>::new().with_retry(no_retries()).with_client_options(client_options());
@@ -171,13 +168,6 @@ fn without_values<K>(error: &(dyn StdError + 'static), settings: &Settings<K>) -
         text = text.replace(value, "…");
     }
     text
-}
-
-/// Our defaults for the HTTP client, which the user's settings may override. It has no timeout for
-/// requests, because the transport gives each its own, which follows the TTL and the store's
-/// latency. The fixed 30 seconds of `object_store` would cut off a request that may take longer.
-pub(super) fn client_options() -> ClientOptions {
-    ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIMEOUT)
 }
 
 /// Turns off the retries of `object_store`. It would retry for three minutes, which is far longer

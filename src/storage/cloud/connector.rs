@@ -37,7 +37,7 @@ use crate::storage::cloud::http_clients::HttpClients;
 use crate::storage::time_bounds::DateMonitor;
 use crate::storage::transport::error::NOT_FROM_THE_STORE;
 use crate::storage::transport::hedge::Leg;
-use crate::storage::transport::hints::{self, NoConnection, UnusableResponse};
+use crate::storage::transport::hints::{self, ExplainedFailure, NoConnection};
 use crate::storage::transport::response::{
     Exchange, ObservedResponse, ResponseShape, SharedExchange, UsualShape,
 };
@@ -87,8 +87,6 @@ impl HttpConnector for StoreConnector {
                 self.max_in_flight,
                 Arc::clone(&self.clock),
             )?,
-            clients: self.clients.clone(),
-            configured_proxy: options.get_config_value(&ClientConfigKey::ProxyUrl),
             clock: Arc::clone(&self.clock),
             dates: DateMonitor::default(),
             has_responded: AtomicBool::new(false),
@@ -108,10 +106,6 @@ impl HttpConnector for StoreConnector {
 #[derive(Debug)]
 struct ObservingClient {
     connections: Connections,
-    clients: HttpClients,
-    /// The proxy in the options. Without one, that of the environment applies. We keep it only to
-    /// explain failures, since the client finds its proxy by itself.
-    configured_proxy: Option<String>,
     clock: Arc<dyn Clock>,
     /// Withholds the store's time once its `Date` headers have contradicted each other.
     dates: DateMonitor,
@@ -131,6 +125,10 @@ struct ObservingClient {
 #[async_trait]
 impl HttpService for ObservingClient {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if let Err(unusable_proxy) = self.connections.proxy_for(request.uri()) {
+            return Err(HttpError::new(HttpErrorKind::Unknown, ExplainedFailure(unusable_proxy)));
+        }
+
         // The request is signed already, but the clouds only insist on that for their own headers.
         if Leg::current().is_some_and(|leg| leg.is_copy()) {
             request.headers_mut().insert(HEDGE_HEADER, HeaderValue::from_static("1"));
@@ -155,7 +153,7 @@ impl HttpService for ObservingClient {
 
         let responded_before = self.has_responded.load(Ordering::Relaxed);
         match explain_unusable(&request, &response, responded_before) {
-            Some(why) => Err(HttpError::new(HttpErrorKind::Unknown, UnusableResponse(why))),
+            Some(why) => Err(HttpError::new(HttpErrorKind::Unknown, ExplainedFailure(why))),
             None => self.refuse_other_server(&request, response).await,
         }
     }
@@ -195,7 +193,7 @@ impl ObservingClient {
                 && text.contains("<Code>NoSuchKey<")
                 && self.has_succeeded.load(Ordering::Relaxed);
             if !is_about_object {
-                let error = UnusableResponse(hints::missing_place(&text));
+                let error = ExplainedFailure(hints::missing_place(&text));
                 return Err(HttpError::new(HttpErrorKind::Unknown, error));
             }
         }
@@ -204,7 +202,7 @@ impl ObservingClient {
         }
 
         if !self.has_met_store.load(Ordering::Relaxed) {
-            let error = UnusableResponse(no_store_at(request.uri(), status));
+            let error = ExplainedFailure(no_store_at(request.uri(), status));
             Err(HttpError::new(HttpErrorKind::Unknown, error))
         } else if status == StatusCode::NOT_FOUND {
             // The address is right. A gateway says this while the store behind it restarts.
@@ -327,7 +325,7 @@ impl ObservingClient {
 
         // Without the proxy, we would blame the store's URL when the proxy is down, and fail at once
         // instead of trying again.
-        let proxy = self.configured_proxy.clone().or_else(|| self.clients.proxy_for(uri));
+        let proxy = self.connections.proxy_for(uri).unwrap_or_default();
         NoConnection {
             store: uri.authority().map(|store| without_user(store.as_str())).unwrap_or_default(),
             proxy: proxy.as_deref().map(without_user),

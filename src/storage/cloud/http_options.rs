@@ -17,6 +17,17 @@ use crate::storage::cloud::settings::means_on;
 
 const USER_AGENT: &str = concat!("leaselock/", env!("CARGO_PKG_VERSION"));
 
+/// This is long, because a connection over a slow link takes several round trips, and each silent
+/// name server adds five seconds. boto3 waits as long.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Our defaults for the HTTP client, which the user's settings may override. It has no timeout for
+/// requests, because the transport gives each its own, which follows the TTL and the store's
+/// latency. The fixed 30 seconds of `object_store` would cut off a request that may take longer.
+pub(super) fn client_options() -> ClientOptions {
+    ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIMEOUT)
+}
+
 /// Returns `builder` with the `options`.
 ///
 /// # Errors

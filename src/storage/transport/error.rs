@@ -31,7 +31,7 @@ use crate::storage::backend::Delivery;
 use crate::storage::transport::answers::{self, Outlook};
 use crate::storage::transport::error_text::ErrorText;
 use crate::storage::transport::hints;
-use crate::storage::transport::hints::{NoConnection, UnusableResponse};
+use crate::storage::transport::hints::{ExplainedFailure, NoConnection};
 use crate::storage::transport::response::Exchange;
 
 pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
@@ -432,7 +432,7 @@ fn outlook(error: &(dyn StdError + 'static)) -> Option<Outlook> {
 
 /// The kind for the caller, if the store's answer is one that no retry can change.
 fn permanent_kind(error: &(dyn StdError + 'static)) -> Option<ErrorKind> {
-    if let Some(UnusableResponse(explanation)) = chain(error).find_map(|cause| cause.downcast_ref())
+    if let Some(ExplainedFailure(explanation)) = chain(error).find_map(|cause| cause.downcast_ref())
     {
         return Some(explanation.kind());
     }

@@ -37,12 +37,12 @@ pub(in crate::storage) struct NoConnection {
     pub(in crate::storage) source: Box<dyn StdError + Send + Sync>,
 }
 
-/// The headers of a response show that the request can never succeed. Our connector makes this error
-/// in place of the response, because `object_store` would drop those headers.
+/// Our connector knows why the request cannot succeed, from its proxy or from the headers of its
+/// response. It makes this error in place of the response, because `object_store` would drop those.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 #[cfg_attr(not(feature = "__http"), allow(dead_code))]
-pub(in crate::storage) struct UnusableResponse(pub(in crate::storage) Error);
+pub(in crate::storage) struct ExplainedFailure(pub(in crate::storage) Error);
 
 /// Explains a failed request, or returns `None` if we do not recognise the cause.
 ///
@@ -58,7 +58,7 @@ fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
     if let Some(error) = cause.downcast_ref::<NoConnection>() {
         return Some(explain_no_connection(error));
     }
-    if let Some(UnusableResponse(explanation)) = cause.downcast_ref() {
+    if let Some(ExplainedFailure(explanation)) = cause.downcast_ref() {
         return Some(explanation.clone());
     }
     #[cfg(unix)]
@@ -256,6 +256,13 @@ fn explain_no_connection(error: &NoConnection) -> Error {
     } else if says(&["InvalidContentType", "corrupt message"]) {
         let hint = "use http:// in the endpoint, with the option allow_http=true, or another port";
         (address_error, format!("{store} does not speak TLS"), hint)
+    } else if proxy.is_some() && says(&["unsupported scheme"]) {
+        let message = "the option proxy_url names no proxy that leaselock can use".to_owned();
+        (
+            ErrorKind::InvalidUrl,
+            message,
+            "use a proxy whose address begins with http:// or https://",
+        )
     } else if let Some(proxy) = proxy {
         let message = if says(&["tunnel error: unsuccessful"]) {
             format!("the proxy {proxy} does not connect to {store}")

@@ -3,7 +3,8 @@
 //! [`Transport`] knows nothing about records. It adds five things to the client of `object_store`:
 //!
 //! - **Timeouts.** The caller says how long it can wait in all. One attempt may get less than that,
-//!   so that a lost packet leaves time for another. [`rtt`] adapts this to the store's latency.
+//!   so that a lost packet leaves time for another. [`rtt`] adapts this to the store's latency,
+//!   and [`transfers`] to the size of the user's own objects.
 //! - **A bound on the requests in flight.** Further ones wait in a [`queue`], before their timeouts
 //!   begin.
 //! - **Copies of slow requests.** Callers that ask for it get a [`hedge`] long before the timeout.
@@ -28,6 +29,7 @@ pub(super) mod patience;
 pub(super) mod queue;
 pub(super) mod response;
 pub(super) mod rtt;
+pub(super) mod transfers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,14 +42,15 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use http::Extensions;
 use object_store::path::{Path, PathPart};
 use object_store::{
-    Attribute, Attributes, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
+    Attribute, Attributes, GetOptions, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
+    PutOptions,
 };
 use proto::storage::{StoreTimeBounds, USUAL_REQUEST, Version};
 use proto::types::backoff::{Backoff, RETRYING, THROTTLING_PATIENCE};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::rng::Randomness;
 
-use crate::runtime::clock::{self, BootTime, Clock};
+use crate::runtime::clock::{self, BootTime, Clock, TimedOut};
 use crate::runtime::mutex::Mutex;
 use crate::storage::backend::{Backend, BucketListing, Delivery, OpenedStore};
 use crate::storage::conditional_delete::{DeleteTarget, Deleter, unsupported};
@@ -60,6 +63,9 @@ use crate::storage::transport::patience::{OnOutage, Patience};
 use crate::storage::transport::queue::{Access, RequestQueue, Slot};
 use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
 use crate::storage::transport::rtt::RttEstimator;
+use crate::storage::transport::transfers::{
+    LARGE_DOWNLOAD, StreamLargeBody, Transfers, is_large_upload,
+};
 use crate::storage::version::{created_version, version_of};
 
 /// The timeout of each request with which we check a store, or cache the result. It is generous,
@@ -72,6 +78,8 @@ const MAX_READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a listing waits for its next page. A page is large, so
 /// it is several times the usual timeout of a request.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+/// After a timeout, that time doubles up to this one, which is how long boto3 waits.
+const MAX_LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many `Server` headers we tell apart. A store that has more puts something else into them.
 const MAX_SERVERS: usize = 8;
 
@@ -130,6 +138,21 @@ impl FetchedObject {
     pub(super) fn is_suspect(&self) -> bool {
         self.response.as_ref().is_some_and(|response| !response.looks_authentic())
     }
+}
+
+/// A request that has ended.
+struct Attempt<T> {
+    /// A success comes with the HTTP response if our connector has observed one.
+    result: Result<(T, Option<ObservedResponse>), RequestError>,
+    latency: Duration,
+}
+
+/// The body of an object at the end of its request.
+enum Body<'a> {
+    Received(Bytes),
+    /// It is large, and still has to be downloaded.
+    Pending(Box<GetResult>, &'a Transfers),
+    AboveLimit,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -258,18 +281,41 @@ impl Transport {
         attributes: Attributes,
         timeout: Duration,
     ) -> Result<Version, RequestError> {
+        self.put_with(key, body, mode, attributes, timeout, None).await
+    }
+
+    /// As [`put`](Self::put). With `transfers`, a large body gets more time.
+    pub(super) async fn put_with(
+        &self,
+        key: &Path,
+        body: Bytes,
+        mode: PutMode,
+        attributes: Attributes,
+        timeout: Duration,
+        transfers: Option<&Transfers>,
+    ) -> Result<Version, RequestError> {
         let kind = if mode == PutMode::Create { RequestKind::Create } else { RequestKind::Update };
         let options = PutOptions { attributes: attributes.clone(), ..mode.into() };
         let request = |extensions| {
             self.objects.put_opts(key, body.clone().into(), PutOptions { extensions, ..options })
         };
 
+        let began = self.now();
         let slot = self.wait_for_slot(Access::Write, timeout).await?;
-        let answer = self.send(kind, timeout, request).await;
+        let large_upload = transfers.filter(|_| is_large_upload(body.len()));
+        let mut attempt_timeout = self.attempt_timeout(kind, timeout);
+        if let Some(transfers) = large_upload {
+            attempt_timeout = transfers.upload_timeout(body.len(), attempt_timeout, self.now());
+        }
+        let attempt = self.attempt(kind, attempt_timeout, request).await;
+        match large_upload {
+            Some(transfers) => transfers.on_upload_ended(self.now().since(began)),
+            None => self.learn_latency(kind, &attempt),
+        }
         // The read below needs a slot too. If all writes kept theirs, none would get one.
         drop(slot);
 
-        let (result, response) = match answer {
+        let (result, response) = match attempt.result {
             Ok(acknowledged) => acknowledged,
             // S3 answers 404 instead of 412 if the object to update was deleted (hazard H5). Both
             // mean that the condition does not hold, so callers get one error for both.
@@ -300,8 +346,8 @@ impl Transport {
             // If we believed a login page, we would hold a lease that is not in the record (hazard
             // H30). But the store itself may have changed its headers, so we look before we fail.
             if !response.looks_authentic() {
-                let found = Box::pin(self.find_written(key, body, &attributes, timeout)).await;
-                version = found.ok_or_else(RequestError::not_from_the_store)?;
+                let found = self.find_written(key, body, &attributes, timeout, transfers);
+                version = Box::pin(found).await.ok_or_else(RequestError::not_from_the_store)?;
             }
             // Either it looked right, or the write is really there. From now on, a response with
             // these headers costs no read.
@@ -347,10 +393,11 @@ impl Transport {
         body: Bytes,
         attributes: &Attributes,
         timeout: Duration,
+        transfers: Option<&Transfers>,
     ) -> Option<Version> {
         // This read is part of one attempt at a write, and gets no more time than that had.
         let timeout = self.attempt_timeout(RequestKind::Update, timeout);
-        let object = self.get(key, None, body.len(), timeout).await.ok()?;
+        let object = self.get_with(key, None, body.len(), timeout, transfers).await.ok()?;
 
         // A fenced write may change nothing but metadata, so an equal body does not prove it. We
         // compare no other attributes, since a store may rewrite or drop a content type, and our
@@ -381,29 +428,57 @@ impl Transport {
         max_bytes: usize,
         timeout: Duration,
     ) -> Result<FetchedObject, RequestError> {
+        self.get_with(key, if_none_match, max_bytes, timeout, None).await
+    }
+
+    /// As [`get`](Self::get). With `transfers`, a large body only fails after `timeout` without a byte.
+    pub(super) async fn get_with(
+        &self,
+        key: &Path,
+        if_none_match: Option<String>,
+        max_bytes: usize,
+        timeout: Duration,
+        transfers: Option<&Transfers>,
+    ) -> Result<FetchedObject, RequestError> {
         let kind = if if_none_match.is_some() { RequestKind::Poll } else { RequestKind::Get };
         let options = &GetOptions { if_none_match, ..GetOptions::default() };
-        // The download is part of the request, so that the timeout covers a body that stalls.
-        let request = |extensions| async move {
+        // A small body is part of the request, so that the timeout covers one that stalls.
+        let request = |mut extensions: Extensions| async move {
+            if transfers.is_some() {
+                extensions.insert(StreamLargeBody);
+            }
             let options = GetOptions { extensions, ..options.clone() };
             let mut found = self.objects.get_opts(key, options).await?;
             let meta = found.meta.clone();
             let attributes = std::mem::take(&mut found.attributes);
-            let fits = meta.size <= max_bytes as u64;
-            let body = if fits { Some(found.bytes().await?) } else { None };
+            let body = if meta.size > max_bytes as u64 {
+                Body::AboveLimit
+            } else if let Some(transfers) = transfers
+                && meta.size > LARGE_DOWNLOAD
+            {
+                Body::Pending(Box::new(found), transfers)
+            } else {
+                Body::Received(found.bytes().await?)
+            };
             Ok((meta, attributes, body))
         };
 
+        let began = self.now();
         let _slot = self.wait_for_slot(Access::Read, timeout).await?;
         let deadline = self.now().plus(timeout);
         let ((meta, attributes, body), response) = loop {
             let time_left = deadline.since(self.now());
-            let error = match self.send(kind, time_left, request).await {
+            let attempt = self.attempt(kind, self.attempt_timeout(kind, time_left), request).await;
+            let is_large = matches!(attempt.result, Ok(((_, _, Body::Pending(..)), _)));
+            if !is_large {
+                self.learn_latency(kind, &attempt);
+            }
+            let error = match attempt.result {
                 Ok(fetched) => break fetched,
                 Err(error) => error,
             };
-            // `send` gave up before the caller's time was over, and has raised its timeout for the
-            // next attempt. All other errors are for the caller to retry, with a backoff.
+            // The attempt gave up before the caller's time was over, and the next one gets longer.
+            // All other errors are for the caller to retry, with a backoff.
             if error.is_timeout() && self.now() < deadline {
                 continue;
             }
@@ -436,7 +511,44 @@ impl Transport {
         }
         self.has_read_object.store(true, Ordering::Relaxed);
         let now = response.as_ref().and_then(|response| response.now);
+        let body = match body {
+            Body::Received(bytes) => Some(bytes),
+            Body::AboveLimit => None,
+            Body::Pending(found, transfers) => {
+                let deadline = transfers.download_deadline(deadline);
+                let downloaded = Box::pin(self.download(*found, timeout, deadline)).await;
+                transfers.on_download_ended(self.now().since(began));
+                Some(downloaded?)
+            }
+        };
         Ok(FetchedObject { meta, attributes, body, response, now })
+    }
+
+    /// Receives a large body. It fails after `max_silence` without a byte, or at the `deadline`.
+    async fn download(
+        &self,
+        found: GetResult,
+        max_silence: Duration,
+        deadline: Option<BootTime>,
+    ) -> Result<Bytes, RequestError> {
+        let clock = &*self.clock;
+        let unanswered = |timed_out: TimedOut| RequestError::Indeterminate(timed_out.into());
+        let size = found.meta.size;
+        let pieces = stream::try_unfold(found.into_stream(), |mut pieces| async move {
+            let piece =
+                clock::timeout(clock, max_silence, pieces.try_next()).await.map_err(unanswered)?;
+            let piece =
+                piece.map_err(|error| RequestError::classify(error, None, self.delivery))?;
+            // The requests that wait behind long downloads must not take the store for dead.
+            if let Some(queue) = &self.queue {
+                queue.on_finished_in_time();
+            }
+            Ok(piece.map(|piece| (piece, pieces)))
+        });
+
+        let whole = object_store::collect_bytes(pieces.fuse().boxed(), Some(size));
+        let Some(deadline) = deadline else { return whole.await };
+        clock::timeout(clock, deadline.since(self.now()), whole).await.map_err(unanswered)?
     }
 
     /// As [`get`](Self::get), with a copy if the read is slow.
@@ -621,6 +733,7 @@ impl Transport {
             pages: pages::list(&self.objects, &self.backend, bucket, folder, start, offset),
             folder: folder.clone(),
             on_outage,
+            timeout: LISTING_TIMEOUT,
             clock: Arc::clone(&self.clock),
             patience: self.patience.clone(),
             queue: self.queue.clone(),
@@ -717,18 +830,27 @@ impl Transport {
         wait_for_slot(self.queue.as_deref(), access, &*self.clock, timeout).await
     }
 
-    /// Sends one request, counts it, and learns the store's latency from it.
-    ///
-    /// `request` should attach the extensions that it is given to its HTTP request. The result
-    /// comes with the HTTP response if our connector has observed one.
+    /// Sends one request for a caller that can wait for `timeout`, and learns the store's latency.
     async fn send<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         kind: RequestKind,
         timeout: Duration,
         request: impl FnOnce(Extensions) -> F,
     ) -> Result<(T, Option<ObservedResponse>), RequestError> {
-        let timeout = self.attempt_timeout(kind, timeout);
+        let attempt = self.attempt(kind, self.attempt_timeout(kind, timeout), request).await;
+        self.learn_latency(kind, &attempt);
+        attempt.result
+    }
 
+    /// Sends one request with exactly this `timeout`, and counts it.
+    ///
+    /// `request` should attach the extensions that it is given to its HTTP request.
+    async fn attempt<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        kind: RequestKind,
+        timeout: Duration,
+        request: impl FnOnce(Extensions) -> F,
+    ) -> Attempt<T> {
         // Only our connector fills in an exchange. With another backend it would stay empty, which
         // would read as "never sent", and a write that was applied could be reported as failed. The
         // same goes for a plain deletion, for which `object_store` takes no extensions.
@@ -772,18 +894,23 @@ impl Transport {
         )
         .increment(1);
 
+        Attempt { result, latency }
+    }
+
+    /// Takes in how long an attempt has taken. Those for large objects must be left out, or the locks
+    /// of this store would poll too rarely and hedge too late.
+    fn learn_latency<T>(&self, kind: RequestKind, attempt: &Attempt<T>) {
         let rtt = if kind.is_read() { &self.read_rtt } else { &self.write_rtt };
-        match &result {
+        match &attempt.result {
             // The store may have become slow, so the next attempt gets twice as long. With the same
             // timeout, it would fail too.
-            Err(error) if error.is_timeout() => rtt.lock().on_timeout(timeout),
+            Err(error) if error.is_timeout() => rtt.lock().on_timeout(attempt.latency),
             // A refused connection or a proxy's error comes back quickly without the store having
             // done any work, and would make it seem faster than it is.
             Err(RequestError::Indeterminate(_) | RequestError::NotApplied { .. }) => {}
             // A success, or a clear answer such as 304, 404, 412 or 403, took a real round trip.
-            _ => rtt.lock().on_response(latency),
+            _ => rtt.lock().on_response(attempt.latency),
         }
-        result
     }
 
     /// The timeout of one attempt, for a caller that can wait for `available` in all.
@@ -805,6 +932,12 @@ impl Transport {
     /// because the caller's next attempt has time of its own.
     pub(super) fn read_attempt_timeout(&self, available: Duration) -> Duration {
         available.min(self.read_rtt.lock().timeout())
+    }
+
+    /// The timeout of a request that we can do without, and do not repeat. With a fixed one, such a
+    /// request would always fail on a slow store.
+    pub(super) fn optional_request_timeout(&self) -> Duration {
+        self.attempt_timeout(RequestKind::Update, CHECK_REQUEST_TIMEOUT)
     }
 
     /// How long a read usually takes. Zero before the first.
@@ -845,6 +978,8 @@ struct PageReader {
     pages: Pages,
     folder: Path,
     on_outage: OnOutage,
+    /// For each page.
+    timeout: Duration,
     clock: Arc<dyn Clock>,
     patience: Patience,
     /// Only the first page waits for a slot, or a listing in a busy process would wait once more just
@@ -874,9 +1009,12 @@ impl PageReader {
         let clock = &*self.clock;
         let _slot =
             wait_for_slot(self.queue.as_deref(), Access::Read, clock, LISTING_TIMEOUT).await?;
-        match clock::timeout(clock, LISTING_TIMEOUT, self.pages.next()).await {
+        match clock::timeout(clock, self.timeout, self.pages.next()).await {
             Ok(answer) => answer.map_err(RequestError::classify_unobserved),
-            Err(timed_out) => Err(RequestError::Indeterminate(timed_out.into())),
+            Err(timed_out) => {
+                self.timeout = (self.timeout * 2).min(MAX_LISTING_TIMEOUT);
+                Err(RequestError::Indeterminate(timed_out.into()))
+            }
         }
     }
 }

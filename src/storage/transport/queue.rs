@@ -171,7 +171,8 @@ impl RequestQueue {
         }
     }
 
-    /// Takes in that a request has ended before its timeout, with any result.
+    /// Takes in that a request has ended before its timeout, with any result, or that a part of a
+    /// large download has arrived.
     pub(super) fn on_finished_in_time(&self) {
         self.finished.lock().in_time += 1;
     }

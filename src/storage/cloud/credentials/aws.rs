@@ -8,6 +8,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,18 +16,17 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use object_store::aws::{AmazonS3ConfigKey, AwsCredential};
-use proto::types::error::chain;
 use reqsign_aws_v4 as aws;
 use reqsign_core::{Context, Error, FileRead, HttpSend, ProvideCredential, Result, StaticEnv};
 use serde::Deserialize;
 
-use crate::runtime::clock::{Clock, TimedOut, timeout};
+use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::aws_profile::{self, Profile, ProfileChoice};
 use crate::storage::cloud::credentials::aws::token_service::{
     IssuedKeys, Proof, Role, TokenService,
 };
-use crate::storage::cloud::credentials::client::CredentialConnector;
+use crate::storage::cloud::credentials::client::{CredentialConnector, is_silence};
 use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
 use crate::storage::cloud::credentials::{Fetched, Source};
 use crate::storage::cloud::settings::Settings;
@@ -60,7 +60,8 @@ pub(in crate::storage::cloud) struct AwsSources {
     metadata_endpoint: Option<String>,
     /// The variables and the I/O with which `reqsign` works.
     context: Context,
-    allows_imdsv1: bool,
+    /// Becomes false when the metadata service refuses a request without a token.
+    allows_imdsv1: Arc<AtomicBool>,
 }
 
 #[async_trait]
@@ -99,10 +100,10 @@ impl AwsSources {
     ) -> Self {
         // Version 1 of the metadata protocol has no session token, and is less safe. As in
         // `object_store`, the user has to ask for it.
-        let allows_imdsv1 = settings.is_on("aws_imdsv1_fallback");
+        let allows_imdsv1 = Arc::new(AtomicBool::new(settings.is_on("aws_imdsv1_fallback")));
         let http = HopLimitAware {
             http: Http::new(connector, settings),
-            allows_imdsv1,
+            allows_imdsv1: Arc::clone(&allows_imdsv1),
             clock: Arc::clone(clock),
         };
         let variables = settings.variables().clone();
@@ -110,6 +111,9 @@ impl AwsSources {
         let of_profile = profile.get("ec2_metadata_service_endpoint").filter(|url| !url.is_empty());
         let metadata_endpoint = context.env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         let metadata_endpoint = metadata_endpoint.or(of_profile.map(str::to_owned));
+        if metadata_endpoint.is_some() {
+            connector.on_metadata_service_named();
+        }
         let token_service = TokenService::new(settings, profile);
         Self { choice, variables, token_service, metadata_endpoint, context, allows_imdsv1 }
     }
@@ -142,7 +146,7 @@ impl AwsSources {
         }
         // The host's metadata service comes last, since only a timeout may show that there is none.
         // It returns `None` only if a variable has turned it off.
-        let of_host = self.ask(self.metadata_service()).await?;
+        let of_host = self.of_host().await?;
         of_host.ok_or_else(|| Error::config_invalid("no source has credentials"))
     }
 
@@ -233,7 +237,7 @@ impl AwsSources {
             }
             (None, Some("Environment")) => self.ask(aws::EnvCredentialProvider::new()).await,
             (None, Some("EcsContainer")) => self.ask(aws::ECSCredentialProvider::new()).await,
-            (None, Some("Ec2InstanceMetadata")) => self.ask(self.metadata_service()).await,
+            (None, Some("Ec2InstanceMetadata")) => self.of_host().await,
             (None, Some(_)) => Err(fault(
                 profile,
                 "needs Environment, EcsContainer or Ec2InstanceMetadata as its credential_source",
@@ -310,12 +314,23 @@ impl AwsSources {
         self.token_service.as_ref().map_err(|fault| Error::config_invalid(fault.as_str()))
     }
 
+    /// The credentials of the host's role.
+    async fn of_host(&self) -> Result<Option<aws::Credential>> {
+        let allowed_imdsv1 = self.allows_imdsv1.load(Ordering::Relaxed);
+        let result = self.ask(self.metadata_service()).await;
+        // We have given up on a slow token, but the service insists on one. This time we wait for it.
+        if allowed_imdsv1 && !self.allows_imdsv1.load(Ordering::Relaxed) {
+            return self.ask(self.metadata_service()).await;
+        }
+        result
+    }
+
     fn metadata_service(&self) -> aws::IMDSv2CredentialProvider {
         let mut service = aws::IMDSv2CredentialProvider::new();
         if let Some(endpoint) = &self.metadata_endpoint {
             service = service.with_endpoint(endpoint.trim_end_matches('/'));
         }
-        if self.allows_imdsv1 {
+        if self.allows_imdsv1.load(Ordering::Relaxed) {
             service = service.with_imdsv1_fallback();
         }
         service
@@ -478,19 +493,24 @@ impl FileRead for SsoConfig {
 #[derive(Debug)]
 struct HopLimitAware {
     http: Http,
-    allows_imdsv1: bool,
+    allows_imdsv1: Arc<AtomicBool>,
     clock: Arc<dyn Clock>,
 }
 
 impl HttpSend for HopLimitAware {
     async fn http_send(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>> {
         let asks_for_token = request.uri().path().ends_with("/latest/api/token");
+        let asks_for_role = request.uri().path().contains("/latest/meta-data/");
         let response = self.http.http_send(request);
         if !asks_for_token {
-            return response.await;
+            let response = response.await?;
+            if asks_for_role && response.status() == http::StatusCode::UNAUTHORIZED {
+                self.allows_imdsv1.store(false, Ordering::Relaxed);
+            }
+            return Ok(response);
         }
 
-        if !self.allows_imdsv1 {
+        if !self.allows_imdsv1.load(Ordering::Relaxed) {
             return match response.await {
                 Err(error) if is_silence(&error) => Err(Error::unexpected(HOP_LIMIT)),
                 result => result,
@@ -502,10 +522,4 @@ impl HttpSend for HopLimitAware {
             Err(_timed_out) => Ok(http::Response::builder().status(403).body(Bytes::new())?),
         }
     }
-}
-
-/// Whether our time for the response has run out. Where there is no service at all, the attempt to
-/// connect fails before that, with another error.
-fn is_silence(error: &Error) -> bool {
-    chain(error).any(|cause| cause.is::<TimedOut>())
 }

@@ -226,6 +226,7 @@ impl<C: PartialEq> Fetcher<C> {
         };
         Err(match outcome {
             Some(Outcome::Outage) => outage(reason),
+            Some(Outcome::UnusableProxy(error)) => error,
             Some(Outcome::Refused { explanation }) if !reason.contains(&explanation) => {
                 missing(format!("{reason}: {explanation}"))
             }

@@ -7,31 +7,35 @@
 //! Silence needs the most care. A service that the user or the platform has configured exists, so
 //! its silence is an outage. The *metadata service* of a virtual machine is different: we try its
 //! well-known address when nothing else is configured, and on a laptop nobody is there. Its silence
-//! is only an outage once it has responded to us. Until then it gets a few seconds, whether it is
-//! silent or refuses connections.
+//! is only an outage if a setting names its address, or once it has responded to us. Otherwise it gets
+//! a few seconds. So does an address that refuses connections, whether a setting names it or not.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::{HeaderValue, StatusCode};
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::{HeaderValue, Response, StatusCode};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use proto::types::error::with_causes;
+use proto::types::error::{Error, chain, with_causes};
 
-use crate::platform::CONNECTION_REFUSED;
-use crate::runtime::clock::{Clock, timeout};
+use crate::platform::{CONNECTION_REFUSED, UNKNOWN_HOST};
+use crate::runtime::clock::{Clock, TimedOut, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::certificates::SystemRoots;
 use crate::storage::cloud::http_clients::{HttpClients, Route};
+use crate::storage::cloud::http_options::CONNECT_TIMEOUT;
 
-/// How long a service that exists may take. It leaves time for another attempt within the 30
-/// seconds for which an acquisition waits out an outage.
-const SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a service that exists may take before we send it a copy of the request. It leaves time
+/// for the copy within the 30 seconds for which an acquisition waits out an outage.
+const COPY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long we wait for a connection to a metadata service that may not exist. It runs on the
 /// host, so this is ample. Where there is none, its address often swallows all packets.
 const PROBE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,13 +55,15 @@ const TRANSIENT_CODES: [&str; 4] =
 const IDENTITY_SECRET: &str = "x-identity-header";
 
 /// What has become of a request to a credential service.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum Outcome {
     /// The service is slow, busy or not up yet, so a later request may succeed.
     Outage,
     /// The service has said no, and why. Some sources leave that out of their errors.
     Refused { explanation: String },
-    /// A metadata service that may not exist has not responded in time.
+    /// It was not sent, because we cannot use its proxy.
+    UnusableProxy(Error),
+    /// A metadata service that may not exist has accepted the connection, but not responded in time.
     Silent,
     /// It has succeeded, was refused without a reason, or has found no connection to such a service.
     Final,
@@ -74,6 +80,7 @@ pub(in crate::storage::cloud) struct CredentialConnector {
 #[derive(Debug, Default)]
 struct Observations {
     last_outcome: Option<Outcome>,
+    metadata_service_is_named: bool,
     metadata_service_has_responded: bool,
     /// Counts for all requests together, so that a host without that service waits only once.
     startup_retries: u32,
@@ -97,6 +104,11 @@ impl CredentialConnector {
 
     pub(in crate::storage::cloud) fn clients(&self) -> &HttpClients {
         &self.clients
+    }
+
+    /// Takes in that a setting names the address of the metadata service, so that we wait for it.
+    pub(in crate::storage::cloud) fn on_metadata_service_named(&self) {
+        self.observed.lock().metadata_service_is_named = true;
     }
 
     /// A client with these options. Bad ones only show at the first request.
@@ -142,52 +154,118 @@ impl HttpService for CredentialClient {
 }
 
 impl CredentialClient {
-    /// Sends the request once, receives the whole response, and notes the outcome.
+    /// Sends the request, receives the whole response, and notes the outcome.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let CredentialConnector { clock, clients, observed } = &self.connector;
+        let CredentialConnector { clients, observed, .. } = &self.connector;
+        if !is_direct(&request)
+            && let Err(error) = clients.proxy_for(&self.options, request.uri())
+        {
+            observed.lock().last_outcome = Some(Outcome::UnusableProxy(error.clone()));
+            return Err(HttpError::new(HttpErrorKind::Connect, error));
+        }
+
         let is_metadata_service = is_for_metadata_service(&request);
         let may_be_absent = is_metadata_service && !observed.lock().metadata_service_has_responded;
-
-        let mut options = self.options.clone();
-        if may_be_absent {
-            options = options.with_connect_timeout(PROBE_CONNECT_TIMEOUT);
-        }
-        // These requests are rare, so each can have a new client. It then cannot meet a connection
-        // that a NAT has forgotten, or outdated certificates (hazards H50, H51).
-        let is_https = request.uri().scheme_str() == Some("https");
-        let is_direct = is_metadata_service || is_local(request.uri().host().unwrap_or_default());
-        let roots = if is_https { SystemRoots::All } else { SystemRoots::None };
-        let client = clients
-            .make(&options, Route { is_https, is_direct, roots })
-            .map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
-
-        let exchange = async {
-            let (head, body) = client.execute(request).await?.into_parts();
-            Ok((head, body.bytes().await?))
-        };
-        let limit = if !may_be_absent {
-            SERVICE_TIMEOUT
-        } else if observed.lock().last_outcome == Some(Outcome::Silent) {
-            // Google's service is tried by its name and then by its address. It has had its time.
-            PROBE_CONNECT_TIMEOUT
+        let is_probe = may_be_absent && !observed.lock().metadata_service_is_named;
+        let client = self.client_for(&request, is_probe)?;
+        let result = if is_probe {
+            self.probe(&client, request).await
         } else {
-            PROBE_TIMEOUT
-        };
-        let result = match timeout(&**clock, limit, exchange).await {
-            Ok(result) => result,
-            Err(timed_out) => Err(HttpError::new(HttpErrorKind::Timeout, timed_out)),
+            self.wait_for_response(&client, request).await
         };
 
         let mut observed = observed.lock();
         observed.metadata_service_has_responded |= is_metadata_service && result.is_ok();
         observed.last_outcome = Some(match &result {
-            Ok((head, body)) => outcome_of(head.status, body),
-            Err(_) if !may_be_absent => Outcome::Outage,
-            Err(error) if error.kind() == HttpErrorKind::Timeout => Outcome::Silent,
-            Err(_) => Outcome::Final,
+            Ok(response) => outcome_of(response.status(), response.body()),
+            Err(error) if is_probe && is_silence(error) => Outcome::Silent,
+            Err(_) if is_probe => Outcome::Final,
+            Err(error) if may_be_absent && shows_absence(error) => Outcome::Final,
+            Err(_) => Outcome::Outage,
         });
-        result.map(|(head, body)| HttpResponse::from_parts(head, body.into()))
+        result.map(|response| response.map(Into::into))
     }
+
+    /// These requests are rare, so each can have a new client. It then cannot meet a connection that
+    /// a NAT has forgotten, or outdated certificates (hazards H50, H51).
+    fn client_for(&self, request: &HttpRequest, is_probe: bool) -> Result<HttpClient, HttpError> {
+        let mut options = self.options.clone();
+        if is_probe {
+            options = options.with_connect_timeout(PROBE_CONNECT_TIMEOUT);
+        } else if request.headers().contains_key("metadata") {
+            // `object_store` gives Azure's managed identities one second, even if they surely exist.
+            options = options.with_connect_timeout(CONNECT_TIMEOUT);
+        }
+        let is_https = request.uri().scheme_str() == Some("https");
+        let roots = if is_https { SystemRoots::All } else { SystemRoots::None };
+        let route = Route { is_https, is_direct: is_direct(request), roots };
+        let client = self.connector.clients.make(&options, route);
+        client.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))
+    }
+
+    /// Asks a metadata service that may not exist, and soon gives up.
+    async fn probe(
+        &self,
+        client: &HttpClient,
+        request: HttpRequest,
+    ) -> Result<Response<Bytes>, HttpError> {
+        // Google's service is tried by its name and then by its address. If it was silent, it has had
+        // its time. If only the look-up of its name was too slow, it has not been asked yet.
+        let limit = match self.connector.observed.lock().last_outcome {
+            Some(Outcome::Silent) => PROBE_CONNECT_TIMEOUT,
+            _ => PROBE_TIMEOUT,
+        };
+        match timeout(&*self.connector.clock, limit, exchange(client, request)).await {
+            Ok(result) => result,
+            Err(timed_out) => Err(HttpError::new(HttpErrorKind::Timeout, timed_out)),
+        }
+    }
+
+    /// Asks a service that exists, until there is a result or the cache gives up on the whole fetch.
+    ///
+    /// We cannot tell a lost request from a slow one. So we send copies, but keep waiting for the
+    /// earlier ones too. If we began again instead, a service that is always slow would never succeed.
+    async fn wait_for_response(
+        &self,
+        client: &HttpClient,
+        request: HttpRequest,
+    ) -> Result<Response<Bytes>, HttpError> {
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            in_flight.push(exchange(client, request.clone()));
+            let first = timeout(&*self.connector.clock, COPY_INTERVAL, in_flight.next()).await;
+            if let Ok(Some(result)) = first {
+                return result;
+            }
+            if in_flight.len() == 1 {
+                let host = request.uri().host().unwrap_or_default();
+                tracing::warn!(target: "leaselock::outage", "still waiting for the credential service {host}");
+            }
+        }
+    }
+}
+
+/// Sends a request once, and receives the whole response.
+async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
+    let (head, body) = client.execute(request).await?.into_parts();
+    Ok(Response::from_parts(head, body.bytes().await?))
+}
+
+/// Whether our time for the response to a probe has run out. Where there is no service at all, the
+/// attempt to connect fails before that, with another error.
+pub(super) fn is_silence(error: &(dyn std::error::Error + 'static)) -> bool {
+    chain(error).any(|cause| cause.is::<TimedOut>())
+}
+
+/// Whether nobody is at the address. People name such an address to turn the metadata service off.
+fn shows_absence(error: &HttpError) -> bool {
+    let text = with_causes(error);
+    text.contains(CONNECTION_REFUSED) || UNKNOWN_HOST.iter().any(|phrase| text.contains(phrase))
+}
+
+/// Whether the request must avoid every proxy.
+fn is_direct(request: &HttpRequest) -> bool {
+    is_for_metadata_service(request) || is_local(request.uri().host().unwrap_or_default())
 }
 
 /// Gives a request for a managed identity of Azure the secret in the store's `variables`.

@@ -26,6 +26,9 @@ use crate::storage::credentials::Occasion;
 /// The values of `type` in the files that we read here.
 const TYPES: [&str; 2] = ["external_account", "impersonated_service_account"];
 
+/// The metadata service's name, and then its address, for hosts whose resolver does not know the name.
+const USUAL_METADATA_HOSTS: [&str; 2] = ["metadata.google.internal", "169.254.169.254"];
+
 /// The server that a service account's key names. The builder reports a key that is not valid.
 pub(in crate::storage::cloud) fn base_url_in(key: &str) -> Option<String> {
     let key: serde_json::Value = serde_json::from_str(key).ok()?;
@@ -80,8 +83,8 @@ impl Source<GcpCredential> for TokenExchange {
 
 /// The service account of this host.
 pub(in crate::storage::cloud) struct MetadataService {
-    /// The service's name, and then its address, for hosts whose resolver does not know the name.
-    hosts: [String; 2],
+    /// The hosts that variables name, or else [`USUAL_METADATA_HOSTS`].
+    hosts: Vec<String>,
     http: Http,
     clock: Arc<dyn Clock>,
 }
@@ -102,10 +105,13 @@ impl MetadataService {
         let variables = settings.variables();
         let name = variables.get("GCE_METADATA_HOST").or(variables.get("GCE_METADATA_ROOT"));
         let address = variables.get("GCE_METADATA_IP");
-        let hosts =
-            [name.unwrap_or("metadata.google.internal"), address.unwrap_or("169.254.169.254")];
-        let http = Http::new(connector, settings);
-        Self { hosts: hosts.map(str::to_owned), http, clock: Arc::clone(clock) }
+        let mut hosts: Vec<String> = name.into_iter().chain(address).map(str::to_owned).collect();
+        if hosts.is_empty() {
+            hosts = USUAL_METADATA_HOSTS.map(str::to_owned).into();
+        } else {
+            connector.on_metadata_service_named();
+        }
+        Self { hosts, http: Http::new(connector, settings), clock: Arc::clone(clock) }
     }
 
     async fn ask(&self, host: &str) -> Result<IssuedToken, String> {
@@ -130,10 +136,9 @@ impl MetadataService {
 impl Source<GcpCredential> for MetadataService {
     async fn fetch(&self, _: Occasion) -> Result<Fetched<GcpCredential>, String> {
         let asked = self.clock.now().wall;
-        let [name, address] = &self.hosts;
-        let issued = match self.ask(name).await {
-            Ok(issued) => issued,
-            Err(_) => self.ask(address).await?,
+        let issued = match (self.ask(&self.hosts[0]).await, self.hosts.get(1)) {
+            (Err(_), Some(second)) => self.ask(second).await?,
+            (result, _) => result?,
         };
         Ok(Fetched {
             credentials: Arc::new(GcpCredential { bearer: checked_token(issued.access_token)? }),

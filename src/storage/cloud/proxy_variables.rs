@@ -1,0 +1,150 @@
+//! Chooses the proxy of a request by `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`.
+//!
+//! The HTTP client passes over an address that it cannot parse. The request would then go past the
+//! proxy without a word, and in a company's network fail like an outage. So we refuse it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use http::Uri;
+use hyper_util::client::proxy::matcher::Matcher;
+use proto::types::error::{Error, ErrorKind, Result};
+use url::Url;
+
+use crate::runtime::variables::Variables;
+
+const HINT: &str = "write it as http://USER:PASSWORD@HOST:PORT, and percent-encode special \
+     characters in the user and the password, such as %5C for a backslash; SOCKS is not supported; \
+     list hosts that need no proxy in NO_PROXY";
+
+/// Each request looks at the variables, and would otherwise repeat the warning.
+static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+
+/// The variable that names the proxy for one scheme.
+pub(super) struct ProxyVariable<'a> {
+    name: &'static str,
+    /// `None` if we cannot use its value.
+    pub(super) address: Option<String>,
+    /// The value of `NO_PROXY`.
+    pub(super) excluded_hosts: &'a str,
+}
+
+impl<'a> ProxyVariable<'a> {
+    pub(super) fn for_scheme(variables: &'a Variables, is_https: bool) -> Option<Self> {
+        // In a CGI program, whoever sends the header `Proxy` sets HTTP_PROXY.
+        if variables.exact("REQUEST_METHOD").is_some() {
+            return None;
+        }
+        let names = if is_https {
+            ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]
+        } else {
+            ["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"]
+        };
+        let (name, value) =
+            names.into_iter().find_map(|name| Some((name, variables.get(name)?)))?;
+        let excluded_hosts = variables.get("NO_PROXY").or(variables.get("no_proxy"));
+        Some(Self {
+            name,
+            address: usable_address(value),
+            excluded_hosts: excluded_hosts.unwrap_or_default(),
+        })
+    }
+
+    fn applies_to(&self, uri: &Uri) -> bool {
+        // Any valid proxy will do to ask whether the host is excluded.
+        let matcher = Matcher::builder().all("http://proxy.invalid").no(self.excluded_hosts);
+        matcher.build_lossy().intercept(uri).is_some()
+    }
+}
+
+/// The host and port of the proxy that the `variables` choose for `uri`, or `None` for a direct
+/// connection.
+///
+/// # Errors
+/// We cannot use that proxy. The error leaves out the variable's value, which may have a password.
+pub(super) fn proxy_for(variables: &Variables, uri: &Uri) -> Result<Option<String>> {
+    let variable = ProxyVariable::for_scheme(variables, uri.scheme_str() == Some("https"));
+    let Some(ProxyVariable { name, address, .. }) = variable.filter(|it| it.applies_to(uri)) else {
+        return Ok(None);
+    };
+    if let Some(address) = address {
+        return Ok(server_of(&address));
+    }
+
+    let message = format!("the variable {name} names no proxy that leaselock can use");
+    // boto3 does not read ALL_PROXY, so it works on hosts that have a SOCKS proxy there.
+    if !name.eq_ignore_ascii_case("ALL_PROXY") {
+        return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(HINT));
+    }
+    if !HAS_WARNED.swap(true, Ordering::Relaxed) {
+        tracing::warn!(target: "leaselock::proxy", "{message}, and is ignored");
+    }
+    Ok(None)
+}
+
+/// The `value` of a variable as a URL, if the HTTP client would use the proxy that its author means.
+fn usable_address(value: &str) -> Option<String> {
+    let address = if value.contains("://") { value.to_owned() } else { format!("http://{value}") };
+    let url = Url::parse(&address).ok()?;
+    // A `/`, `?` or `#` in a password ends the host early, so the user would be taken for the proxy.
+    let has_split_password = url[url::Position::BeforePath..].contains('@');
+    let is_http = matches!(url.scheme(), "http" | "https");
+    if is_http && !has_split_password && server_of(&address).is_some() {
+        Some(address)
+    } else {
+        None
+    }
+}
+
+/// The host and port in `address`, without a user and a password.
+fn server_of(address: &str) -> Option<String> {
+    let uri: Uri = address.parse().ok()?;
+    uri.authority()?.as_str().rsplit('@').next().map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxy(uri: &'static str, variables: &[(&str, &str)]) -> Result<String> {
+        let variables = variables.iter().map(|&(name, value)| (name.into(), value.into()));
+        proxy_for(&Variables::new(variables), &Uri::from_static(uri)).map(Option::unwrap_or_default)
+    }
+
+    #[test]
+    fn variables_choose_the_proxy_by_scheme_and_host() {
+        let secure = ("https_proxy", "CORP%5Cana:secret@secure:1");
+        let any = ("ALL_PROXY", "http://any:2");
+        let socks = ("HTTP_PROXY", "socks5://socks:3");
+        for (uri, variables, expected) in [
+            ("https://store", [secure, any], "secure:1"),
+            ("https://store", [secure, ("HTTPS_PROXY", "")], "secure:1"),
+            ("https://store", [secure, socks], "secure:1"),
+            ("http://store", [secure, any], "any:2"),
+            ("http://store", [secure, ("HTTP_PROXY", " ")], ""),
+            ("http://store", [secure, ("all_proxy", "socks5://socks:3")], ""),
+            ("http://a.store", [("no_proxy", "store"), any], ""),
+            ("http://a.store", [("NO_PROXY", "store"), socks], ""),
+            ("http://127.0.0.1:9", [("NO_PROXY", "*"), socks], ""),
+            ("http://store", [("REQUEST_METHOD", "GET"), any], ""),
+        ] {
+            assert_eq!(proxy(uri, &variables).unwrap(), expected, "{uri} with {variables:?}");
+        }
+    }
+
+    #[test]
+    fn unusable_proxy_is_refused_without_its_value() {
+        for value in [
+            "http://ana:HUSH^@proxy:3128",
+            r"http://CORP\ana:HUSH@proxy:3128",
+            "http://ana:1/HUSH@proxy:3128",
+            "ana:#HUSH@proxy:3128",
+            "http://proxy:HUSH",
+            "socks5://HUSH:1080",
+            "ftp://HUSH",
+        ] {
+            let variables = [("https_proxy", value), ("ALL_PROXY", "http://any:2")];
+            let text = format!("{:?}", proxy("https://store", &variables).expect_err(value));
+            assert!(text.contains("https_proxy") && !text.contains("HUSH"), "{text}");
+        }
+    }
+}
