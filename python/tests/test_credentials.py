@@ -366,16 +366,70 @@ def test_busy_token_service_is_asked_again(hiccup, serve, home, export):
     assert "pod_for_identity" in key_of(proxy.seen[-1])
 
 
-def test_slow_agent_is_waited_for(serve, export):
-    def slowly(_):
-        threading.Event().wait(2.5)
-        return keys("agent")
+def after(seconds, response):
+    threading.Event().wait(seconds)
+    return response
 
-    server = serve(lambda _: error(403, "AccessDenied"))
-    export(AWS_CONTAINER_CREDENTIALS_FULL_URI=serve(slowly).url)
+
+def bearer_token():
+    """An answer that suits the token services and the metadata services of Azure and Google."""
+    fields = {"access_token": "issued", "token_type": "Bearer", "expires_in": 3600, "expires_on": "4000000000"}
+    return 200, json.dumps(fields)
+
+
+def login_at_store(url, serve, token_service=None):
+    """Tries to take a lock, and returns the header `Authorization` that has arrived at the store."""
+    proxy = serve(lambda request: token_service(request) if request.method == "POST" else error(403, "AccessDenied"))
     with pytest.raises(leaselock.PermissionDenied):
-        at(server).lock("x").acquire()
-    assert key_of(server.seen[-1]) == "agent"
+        through(proxy, url).lock("x").acquire()
+    return next(request.headers["Authorization"] for request in proxy.seen if request.method == "GET")
+
+
+def test_agent_that_has_lost_a_request_gets_a_copy(serve, export):
+    export(AWS_CONTAINER_CREDENTIALS_FULL_URI=serve(one_after_another(None, lambda _: keys("agent"))).url)
+    assert "agent" in login_at_store("s3://lake", serve)
+
+
+@pytest.fixture
+def token_logins(home, export):
+    """A login for each cloud that needs its token service."""
+    (home / "token").write_text("identity")
+    export(**{name: value.format(home=home) for name, value in WEB_IDENTITY.items()})
+    export(AZURE_CLIENT_ID="id", AZURE_TENANT_ID="tenant", AZURE_CLIENT_SECRET="secret")
+    user = {"type": "authorized_user", "client_id": "id", "client_secret": "secret", "refresh_token": "token"}
+    (home / "user.json").write_text(json.dumps(user))
+    export(GOOGLE_APPLICATION_CREDENTIALS=home / "user.json")
+
+
+@pytest.mark.parametrize("url", ["s3://lake", "gs://lake", "az://lake?account_name=team"])
+def test_token_service_that_is_always_slow_is_waited_for(url, token_logins, serve):
+    def answer(request):
+        return after(12, token_service(request) if url == "s3://lake" else bearer_token())
+
+    assert re.search("pod_for_identity|Bearer issued", login_at_store(url, serve, answer))
+
+
+def test_unusable_proxy_of_a_token_service_is_refused(token_logins, serve, export):
+    export(HTTPS_PROXY="socks5://127.0.0.1:1", AWS_ENDPOINT_URL_STS="https://sts.invalid")
+    with pytest.raises(leaselock.InvalidUrl, match="variable HTTPS_PROXY"):
+        at(serve(amazon)).lock("x").acquire()
+
+
+@pytest.mark.parametrize("url", ["s3://lake", "s3://lake?aws_imdsv1_fallback=true", "gs://lake", "az://lake?account_name=team"])
+def test_named_metadata_service_that_is_always_slow_is_waited_for(url, serve, export):
+    def answer(request):
+        if not url.startswith("s3:"):
+            return after(6, bearer_token())
+        if request.method == "PUT":
+            return after(6, (200, "token"))
+        if "x-aws-ec2-metadata-token" not in request.headers:
+            return 401, ""
+        return (200, "role") if request.url.endswith("security-credentials/") else keys("issued")
+
+    service = serve(answer)
+    export(AWS_EC2_METADATA_DISABLED="false", AWS_METADATA_ENDPOINT=service.url)
+    export(GCE_METADATA_HOST=service.url.removeprefix("http://"), IDENTITY_ENDPOINT=service.url)
+    assert "issued" in login_at_store(url, serve)
 
 
 @pytest.mark.parametrize("url", ["s3://lake", "gs://lake", "az://lake?account_name=team"])
@@ -440,10 +494,10 @@ def behind_hop_limit(serve, export):
     export(AWS_EC2_METADATA_SERVICE_ENDPOINT=serve(answer).url + "/")
 
 
-def test_hop_limit_is_named(behind_hop_limit, serve, export):
+def test_silence_of_a_named_metadata_service_is_an_outage(behind_hop_limit, serve, export):
     export(AWS_IMDSV1_FALLBACK="0")
-    with pytest.raises(leaselock.MissingCredentials, match="hop limit"):
-        at(serve(amazon)).lock("x").acquire()
+    with pytest.raises(leaselock.Unavailable, match="credentials"):
+        at(serve(amazon)).lock("x", timeout=7).acquire()
 
 
 def test_hop_limit_is_overcome_with_the_fallback(behind_hop_limit, serve, export):

@@ -78,13 +78,6 @@ fn exchange(client: TcpStream, answer: &str, note: impl FnOnce(String)) -> Optio
     reader.into_inner().write_all(answer.as_bytes()).ok()
 }
 
-/// An address that accepts connections but never answers.
-fn silence() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    (listener, address)
-}
-
 /// `leaselock` for a user with only a home, in a cloud without a metadata service.
 fn newcomer(home: &TempDir, url: &str, variables: &[(&str, &str)]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_leaselock"));
@@ -164,13 +157,52 @@ fn unreachable_proxy_is_reported_as_such() {
 }
 
 #[test]
+fn unusable_proxy_is_refused_before_anything_is_sent() {
+    let server = Server::answering(403, "");
+    let home = TempDir::new().unwrap();
+    for address in ["http://ana:HUSH^@127.0.0.1:1", "socks5://ana:HUSH@127.0.0.1:1"] {
+        for arguments in [&RUN[..], &["ls"]] {
+            let output = finish(
+                newcomer(&home, &server.url(KEYS), &[("HTTP_PROXY", address)]).args(arguments),
+            );
+            assert_code(&output, 64);
+            let printed = stderr(&output);
+            assert!(
+                printed.contains("variable HTTP_PROXY") && !printed.contains("HUSH"),
+                "{printed}"
+            );
+        }
+    }
+    let option = format!("{KEYS}&proxy_url=socks5://127.0.0.1:1");
+    assert_code(&soon(&server.url(&option), &[]), 64);
+    assert!(server.heads.lock().unwrap().is_empty());
+}
+
+#[test]
+fn unusable_proxy_that_does_not_apply_is_passed_over() {
+    let server = Server::answering(403, "");
+    let socks = "socks5://127.0.0.1:1";
+    let own_proxy = format!("{KEYS}&proxy_url=http://{}", server.address);
+    for (options, variables, warnings) in [
+        (KEYS, [("HTTP_PROXY", ""), ("HTTPS_PROXY", socks)], 0),
+        (KEYS, [("HTTP_PROXY", socks), ("NO_PROXY", "127.0.0.1")], 0),
+        (&own_proxy, [("HTTP_PROXY", socks), ("ALL_PROXY", socks)], 0),
+        (KEYS, [("HTTP_PROXY", ""), ("ALL_PROXY", socks)], 1),
+    ] {
+        let output = soon(&server.url(options), &variables);
+        assert_code(&output, 77);
+        assert_eq!(stderr(&output).matches("_PROXY").count(), warnings, "{}", stderr(&output));
+    }
+}
+
+#[test]
 fn missing_credentials_are_reported_soon_with_their_variables() {
-    let (_listener, silent) = silence();
-    let metadata = format!("http://{silent}");
+    let nobody = "127.0.0.1:1";
+    let metadata = format!("http://{nobody}");
     let s3 =
         [("AWS_EC2_METADATA_DISABLED", "false"), ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &metadata)];
     let azure = [("AZURE_STORAGE_ACCOUNT", "account"), ("IDENTITY_ENDPOINT", &metadata)];
-    let google = [("GCE_METADATA_HOST", silent.as_str()), ("GCE_METADATA_IP", &silent)];
+    let google = [("GCE_METADATA_HOST", nobody), ("GCE_METADATA_IP", nobody)];
     for (url, variables, read) in [
         ("s3://bucket", s3, "AWS_PROFILE"),
         ("az://container", azure, "AZURE_STORAGE_ACCOUNT_KEY"),

@@ -27,6 +27,7 @@ mod readers;
 mod renewal;
 mod restored_bucket;
 mod shutdown;
+mod slow_links;
 mod takeover;
 mod ticket_holders;
 mod waiters;

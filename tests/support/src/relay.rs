@@ -1,12 +1,15 @@
-//! A relay of TCP connections that can forget them, like a NAT or a balancer. It can also end TLS.
+//! A relay of TCP connections that can forget them, like a NAT or a balancer. It can also end TLS,
+//! and be slow.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
+use leaselock::clock::{Clock, SystemClock};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -18,6 +21,14 @@ pub struct Relay {
     pub address: SocketAddr,
     forgotten: watch::Sender<()>,
     tls: Arc<Mutex<Option<Arc<rustls::ServerConfig>>>>,
+    link: Arc<Mutex<Link>>,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    handshake_delay: Duration,
+    time_per_byte: Duration,
+    traffic: usize,
 }
 
 impl Relay {
@@ -25,17 +36,25 @@ impl Relay {
     pub async fn start(upstream: SocketAddr) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let address = listener.local_addr().expect("has an address");
-        let relay = Self { address, forgotten: watch::Sender::new(()), tls: Arc::default() };
+        let relay = Self {
+            address,
+            forgotten: watch::Sender::new(()),
+            tls: Arc::default(),
+            link: Arc::default(),
+        };
         let this = relay.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let tls = this.tls.lock().expect("is not poisoned").clone().map(TlsAcceptor::from);
                 let forgotten = this.forgotten.subscribe();
+                let this = this.clone();
                 tokio::spawn(async move {
-                    match tls {
-                        Some(tls) => forward(tls.accept(client).await?, upstream, forgotten).await,
-                        None => forward(client, upstream, forgotten).await,
-                    }
+                    let Some(tls) = tls else {
+                        return this.forward(client, upstream, forgotten).await;
+                    };
+                    let delay = this.link().handshake_delay;
+                    pause(delay).await;
+                    this.forward(tls.accept(client).await?, upstream, forgotten).await
                 });
             }
         });
@@ -57,18 +76,66 @@ impl Relay {
         let tls = crate::test_store::tls_server().with_single_cert(chain, key);
         *self.tls.lock().expect("is not poisoned") = Some(Arc::new(tls.expect("they match")));
     }
+
+    /// Lets each later handshake of TLS take this much longer.
+    pub fn delay_handshakes(&self, delay: Duration) {
+        self.link().handshake_delay = delay;
+    }
+
+    /// Limits each direction of each connection.
+    pub fn limit_rate(&self, bytes_per_second: u32) {
+        self.link().time_per_byte = Duration::from_secs(1) / bytes_per_second;
+    }
+
+    /// The bytes that it has forwarded, in both directions.
+    pub fn traffic(&self) -> usize {
+        self.link().traffic
+    }
+
+    fn link(&self) -> MutexGuard<'_, Link> {
+        self.link.lock().expect("is not poisoned")
+    }
+
+    async fn forward(
+        &self,
+        client: impl AsyncRead + AsyncWrite,
+        upstream: SocketAddr,
+        mut forgotten: watch::Receiver<()>,
+    ) -> std::io::Result<()> {
+        let (mut from_client, mut to_client) = tokio::io::split(client);
+        let (mut from_server, mut to_server) = TcpStream::connect(upstream).await?.into_split();
+        let requests = self.copy(&mut from_client, &mut to_server);
+        let responses = self.copy(&mut from_server, &mut to_client);
+        tokio::select! {
+            biased;
+            _ = forgotten.changed() => drop(forgotten),
+            copied = futures::future::try_join(requests, responses) => return copied.map(drop),
+        }
+        tokio::io::copy(&mut from_client, &mut tokio::io::sink()).await.map(drop)
+    }
+
+    async fn copy(
+        &self,
+        from: &mut (impl AsyncRead + Unpin),
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> std::io::Result<()> {
+        let mut buffer = vec![0; 16 << 10];
+        loop {
+            let length = from.read(&mut buffer).await?;
+            if length == 0 {
+                return to.shutdown().await;
+            }
+            let time = self.link().time_per_byte * length as u32;
+            pause(time).await;
+            self.link().traffic += length;
+            to.write_all(&buffer[..length]).await?;
+            to.flush().await?;
+        }
+    }
 }
 
-async fn forward(
-    mut client: impl AsyncRead + AsyncWrite + Unpin,
-    upstream: SocketAddr,
-    mut forgotten: watch::Receiver<()>,
-) -> std::io::Result<()> {
-    let mut server = TcpStream::connect(upstream).await?;
-    tokio::select! {
-        biased;
-        _ = forgotten.changed() => drop(forgotten),
-        copied = copy_bidirectional(&mut client, &mut server) => return copied.map(drop),
+async fn pause(time: Duration) {
+    if !time.is_zero() {
+        SystemClock.sleep_until(SystemClock.now().boot.plus(time)).await;
     }
-    tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop)
 }

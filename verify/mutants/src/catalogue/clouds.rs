@@ -34,6 +34,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "redirect::Policy::default()",
         )],
     },
+    Mutant {
+        name: "upload-is-timed-like-a-record",
+        mistake: "a large upload is begun again after the few seconds that a record may take",
+        caught_by: Rust("it", "faults::slow_links::transfers_may_take_minutes"),
+        edits: &[replace("src/storage/transport/mod.rs", "is_large_upload(body.len())", "false")],
+    },
+    Mutant {
+        name: "download-is-timed-like-a-record",
+        mistake: "a large download is begun again although its bytes keep arriving",
+        caught_by: Rust("it", "faults::slow_links::transfers_may_take_minutes"),
+        edits: &[replace("src/storage/transport/mod.rs", "meta.size > LARGE_DOWNLOAD", "false")],
+    },
     // Undoes 89ed5fc5.
     Mutant {
         name: "login-page-is-wrong-address",
