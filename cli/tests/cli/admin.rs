@@ -217,3 +217,23 @@ fn record_with_an_impossible_token_is_never_replaced() {
     assert_eq!(sandbox.record("a").text(), record.to_string());
     assert!(!sandbox.file("ran").exists());
 }
+
+#[test]
+fn huge_record_in_a_directory_is_unreadable_but_a_large_object_is_read() {
+    let sandbox = Sandbox::new();
+    let content = "0123456789".repeat(300_000);
+    sandbox.object("large").write(&content);
+    sandbox.record("a").write(&content);
+    // The record's version becomes a sparse file of a terabyte.
+    let files = fs::read_dir(sandbox.directory().join("a.lock#")).unwrap();
+    let mut paths = files.map(|file| file.unwrap().path());
+    let version = paths.find(|path| path.file_stem().is_some_and(|stem| stem == "v")).unwrap();
+    fs::remove_file(&version).unwrap();
+    fs::File::create(&version).unwrap().set_len(1 << 40).unwrap();
+
+    let listing = sandbox.output(&["ls"]);
+
+    assert!(stdout(&listing).contains("unreadable"), "{listing:?}");
+    assert_code(&sandbox.output(&["run", "-n", "a", "--", "true"]), 78);
+    assert!(sandbox.object("large").text() == content);
+}

@@ -5,10 +5,10 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use futures::future;
+use futures::future::{self, FutureExt};
 use futures::stream::{self, StreamExt};
 use object_store::path::Path;
 use object_store::{
@@ -28,6 +28,9 @@ const SWEEP_EVERY_SECONDS: u64 = 60;
 const MAX_SWEPT_DIRECTORIES: usize = 1024;
 /// How often a write makes its directories, if other processes keep removing them while they are empty.
 const MAX_PUT_ATTEMPTS: u32 = 5;
+/// A longer body is read only when the caller asks for it, so that the caller can refuse a huge object by its size.
+/// A shorter one is read at once, which saves a second trip to our threads.
+const MAX_EAGER_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -87,7 +90,11 @@ impl Directory {
         Err(abandoned())
     }
 
-    pub(crate) fn get(&self, location: &Path, options: &GetOptions) -> Result<GetResult> {
+    pub(crate) fn get(
+        self: &Arc<Self>,
+        location: &Path,
+        options: &GetOptions,
+    ) -> Result<GetResult> {
         let object = self.object(location, false)?;
         let failed = |error| file_error(&object.path, error);
         let Some((tag, version)) = object.current().map_err(failed)? else {
@@ -99,14 +106,23 @@ impl Directory {
             Some(range) => range.as_range(meta.size).map_err(generic)?,
             None => 0..meta.size,
         };
+        let attributes = version.attributes();
+
         let body = if options.head {
-            Bytes::new()
+            future::ok(Bytes::new()).boxed()
+        } else if range.end - range.start <= MAX_EAGER_BYTES {
+            future::ok(version.body(range.clone()).map_err(failed)?).boxed()
         } else {
-            version.body(range.clone()).map_err(failed)?
+            // The file stays open, so we never read the body of a later version.
+            let directory = Arc::clone(self);
+            let path = object.path;
+            let range = range.clone();
+            let read = move || version.body(range).map_err(|error| file_error(&path, error));
+            async move { directory.threads.run(|_| read()).await }.boxed()
         };
         Ok(GetResult {
-            payload: GetResultPayload::Stream(stream::once(future::ready(Ok(body))).boxed()),
-            attributes: version.attributes(),
+            payload: GetResultPayload::Stream(stream::once(body).boxed()),
+            attributes,
             meta,
             range,
             extensions: Default::default(),

@@ -345,7 +345,8 @@ impl ObjectStore for DirectoryStore {
     /// [`Error::NotFound`], also for directories and the store's own files.
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let location = location.clone();
-        self.run(move |inner, _| inner.get(&location, &options)).await
+        let directory = Arc::clone(&self.0);
+        self.0.threads.run(move |_| directory.get(&location, &options)).await
     }
 
     /// Yields [`Error::NotFound`] for an object that does not exist.

@@ -173,7 +173,11 @@ impl StoredVersion {
         if let Some(read) = self.read.get(to_usize(start)?..to_usize(end)?) {
             return Ok(read.to_vec().into());
         }
-        let mut body = vec![0; to_usize(end - start)?];
+        // A plain allocation would abort the process if the system refuses it.
+        let length = to_usize(end - start)?;
+        let mut body = Vec::new();
+        body.try_reserve_exact(length)?;
+        body.resize(length, 0);
         let file = self.file.as_ref().ok_or(io::ErrorKind::UnexpectedEof)?;
         file.read_exact_at(&mut body, start)?;
         Ok(body.into())
