@@ -25,7 +25,8 @@ pub(crate) use crate::storage::options::OpenOptions;
 use crate::storage::redact::{self, before_query};
 use crate::storage::transport::Transport;
 use crate::storage::urls::{
-    azure_domain, invalid_url, option_name, options_in, prefix_in, remove_secrets, with_prefix,
+    azure_domain, invalid_url, looks_like_azurite, option_name, options_in, prefix_in,
+    remove_secrets, with_prefix,
 };
 #[cfg(feature = "__http")]
 use crate::storage::{cloud, shared_clients};
@@ -321,6 +322,11 @@ fn scheme_of(text: &str, url: &Url) -> Result<ObjectStoreScheme> {
 /// The error for a kind of store that `object_store` knows, but that this build cannot use.
 fn unsupported(url: &Url, scheme: &ObjectStoreScheme) -> Error {
     let missing = match scheme {
+        ObjectStoreScheme::Http if looks_like_azurite(url) => {
+            let hint = "for Azurite, write az://CONTAINER/PREFIX?azure_storage_use_emulator=true, and \
+                        unless it is at 127.0.0.1:10000, set AZURITE_BLOB_STORAGE_URL=http://HOST:PORT";
+            return invalid_url(url.as_str(), "its host is not recognised").with_hint(hint);
+        }
         ObjectStoreScheme::Http => {
             let hint = "for an S3-compatible store, write \
                         s3://BUCKET/PREFIX?aws_endpoint=https://HOST&aws_region=REGION, \

@@ -71,6 +71,18 @@ pub(super) fn azure_domain(url: &Url) -> Option<&'static str> {
     domains.into_iter().find(|known| *known == domain)
 }
 
+/// Whether a web address has the default port of the emulator Azurite, its default account in the
+/// host or the path, or its name as the host.
+pub(super) fn looks_like_azurite(url: &Url) -> bool {
+    const ACCOUNT: &str = "devstoreaccount1";
+
+    let first_label = url.host_str().and_then(|host| host.split('.').next());
+    let first_segment = url.path_segments().and_then(|mut segments| segments.next());
+    url.port() == Some(10_000)
+        || matches!(first_label, Some(ACCOUNT | "azurite"))
+        || first_segment == Some(ACCOUNT)
+}
+
 /// How a message refers to an option: by its name in quotes, and never by its value. A name without
 /// a value is not shown either, because in `s3://bucket?SECRET` the "name" is a secret whose real
 /// name was forgotten, and the message would put it into a log.

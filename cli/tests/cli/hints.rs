@@ -198,6 +198,19 @@ fn address_of_an_unknown_provider_leads_to_the_endpoint() {
 }
 
 #[test]
+fn address_of_azurite_leads_to_its_option() {
+    for address in [
+        "http://127.0.0.1:10000",
+        "https://localhost:4711/devstoreaccount1/locks",
+        "http://devstoreaccount1.blob.localhost:4711/locks",
+        "http://azurite:4711/team/locks",
+    ] {
+        let line = format!("--store {address} show x");
+        says(&Sandbox::new(), &line, 64, "az://CONTAINER/PREFIX?azure_storage_use_emulator=true");
+    }
+}
+
+#[test]
 fn url_with_one_slash_is_corrected() {
     says(&Sandbox::new(), "--store s3:/locks/demo show x", 64, "write s3://locks/demo\n");
 }
