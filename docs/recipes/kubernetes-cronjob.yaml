@@ -17,7 +17,8 @@ spec:
         spec:
           restartPolicy: Never
           serviceAccountName: nightly
-          # Longer than --kill-grace, so that leaselock can release the lock.
+          # Time for the job to stop after SIGTERM, and for leaselock to release the lock. To use that time, a shell script
+          # must start its program with exec, or needs options such as --ttl 150s --kill-grace 50s.
           terminationGracePeriodSeconds: 60
           containers:
             - name: nightly

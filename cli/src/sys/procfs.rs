@@ -20,6 +20,8 @@ use nix::unistd::{Pid, getpid};
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 
+use crate::sys::shell;
+
 /// The process name of watchdogs. It does not contain `leaselock`, because `pkill leaselock` would
 /// then end both the supervisor and the watchdog, and nobody would be left to stop the child.
 pub(crate) const WATCHDOG_NAME: &CStr = c"lease-watchdog";
@@ -94,6 +96,15 @@ impl ProcessInfo {
     /// it to such a process to continue its own tree, which depends on another lease.
     pub(crate) fn is_watchdog(&self) -> bool {
         self.name.as_bytes() == WATCHDOG_NAME.to_bytes()
+    }
+
+    /// Whether its `argv[0]` names a shell. Its `name` would not tell, because a shell that runs
+    /// `./job` is called `job`.
+    pub(crate) fn is_shell(&self) -> bool {
+        let command_line = read(&format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
+        let program = command_line.split('\0').next().unwrap_or_default();
+        // A login shell has a dash before its name.
+        shell::is_shell(program.trim_start_matches('-'))
     }
 
     /// Whether this is a stand-in from [`hidden`](Self::hidden), whose children we cannot list.

@@ -22,6 +22,8 @@
 //! children in its own way. Once the child has ended, every other process gets it as soon as its
 //! own parent has ended too, which makes it an *orphan* that we adopt. After three quarters of the
 //! grace period, all that were there at the start get it, whether or not their parents have ended.
+//! But after a TERM from outside the lease is healthy, and a program may need its helpers to save
+//! its work. So then only the commands of a shell get that delayed TERM.
 //!
 //! **Invariant.** From the deadline of KILL on, every process is stopped or killed. Only later
 //! deadlines, which come from an acknowledged renewal, let it continue (hazard H41). One exception
@@ -84,6 +86,8 @@ pub(crate) struct Enforcer {
     /// The processes that have got a TERM.
     term_sent_to: BTreeSet<ProcessIdentity>,
     pending_term: Option<PendingTerm>,
+    /// The processes that a TERM from outside has left for the child to end.
+    helpers: Vec<ProcessInfo>,
     /// When we last continued the tree, unless that is more than [`RESUME_SETTLE_TIME`] ago.
     resumed_at: Option<Timestamp>,
     unstoppable: UnstoppableProcesses,
@@ -143,6 +147,7 @@ impl Enforcer {
             child_term_at: None,
             term_sent_to: BTreeSet::new(),
             pending_term: None,
+            helpers: Vec::new(),
             resumed_at: None,
             unstoppable: UnstoppableProcesses::new(Timestamp::now()),
             events: Vec::new(),
@@ -249,7 +254,16 @@ impl Enforcer {
         if self.child_term_at.is_some_and(|sent| !sent.plus(SIGNAL_DEBOUNCE).reached(now)) {
             return;
         }
-        self.schedule_term(now, self.policy.grace());
+
+        let processes = self.tree.without_nested_runs();
+        if self.is_ending() {
+            // KILL is on its way, and no process may lose the TERM that comes before it.
+            self.schedule_term(processes, now, self.policy.grace());
+        } else {
+            let (commands, helpers) = split_off_shell_commands(self.child, processes);
+            self.helpers = helpers;
+            self.schedule_term(commands, now, self.policy.grace());
+        }
         self.send_term_to_child(now);
         self.resume_all(now);
     }
@@ -594,7 +608,7 @@ impl Enforcer {
             return;
         }
 
-        self.schedule_term(now, self.deadlines.kill.left(now));
+        self.schedule_term(self.tree.without_nested_runs(), now, self.deadlines.kill.left(now));
         // A child that has had its TERM is cleaning up, and one that has ended has lost its pid.
         if self.child_term_at.is_none() && self.child_exit.is_none() {
             self.send_term_to_child(now);
@@ -602,19 +616,19 @@ impl Enforcer {
         self.resume_all(now);
     }
 
-    /// Schedules TERM for all current processes, after three quarters of `grace`.
+    /// Schedules TERM for `processes`, after three quarters of `grace`.
     ///
     /// A shell runs its trap only when its foreground command has ended, so that command needs a
-    /// TERM of its own. The last quarter is left for the trap. We list the processes now, because
+    /// TERM of its own. The last quarter is left for the trap. Callers list them now, because
     /// those that start later may be the clean-up itself. Those below a nested `leaselock run` are
     /// left out, since they get their TERM from its watchdog.
-    fn schedule_term(&mut self, now: Timestamp, grace: Duration) {
+    fn schedule_term(&mut self, processes: Vec<ProcessInfo>, now: Timestamp, grace: Duration) {
         let mut at = now.plus(grace / 4 * 3);
         // Repeated requests must not postpone it.
         if let Some(pending) = &self.pending_term {
             at = at.earlier(pending.at);
         }
-        self.pending_term = Some(PendingTerm { at, processes: self.tree.without_nested_runs() });
+        self.pending_term = Some(PendingTerm { at, processes });
     }
 
     /// Sends TERM to the child alone, and notes that, so that it gets no second one of our own
@@ -628,7 +642,7 @@ impl Enforcer {
     /// otherwise send it another, which could cut its clean-up short.
     fn on_term_sent_to_child(&mut self, now: Timestamp) {
         self.child_term_at = Some(now);
-        // The child is among the processes of `pending_term`, and must be skipped there.
+        // The child may be among the processes of `pending_term`, and must be skipped there.
         // If it cannot be read, it has been reaped or is not visible in `/proc`.
         if let Some(child) = ProcessInfo::read(self.child.as_raw()) {
             self.term_sent_to.insert(child.identity());
@@ -658,6 +672,9 @@ impl Enforcer {
                 self.tree.signal_group(Signal::SIGTERM);
             }
             due = pending.processes;
+        }
+        if all_are_due {
+            due.append(&mut self.helpers);
         }
         if orphans_are_due {
             // These are our own children, so no parent is left to end them.
@@ -702,6 +719,32 @@ impl Enforcer {
         let names = self.tree.all().into_iter().map(|process| format::printable(&process.name));
         self.events.push(FromWatchdog::Warning(with_names(text, &names.collect())));
     }
+}
+
+/// Divides `processes`, which lists parents first, into the commands of a shell and all others.
+///
+/// A shell counts only if it gets TERM from us, because it is the `child` or such a command itself.
+/// One that another program has started has no trap to run, and its commands are that program's
+/// helpers.
+fn split_off_shell_commands(
+    child: Pid,
+    processes: Vec<ProcessInfo>,
+) -> (Vec<ProcessInfo>, Vec<ProcessInfo>) {
+    let mut shells = BTreeSet::new();
+    let mut commands = Vec::new();
+    let mut others = Vec::new();
+    for process in processes {
+        let is_command = shells.contains(&process.parent);
+        if (is_command || process.pid == child.as_raw()) && process.is_shell() {
+            shells.insert(process.pid);
+        }
+        if is_command {
+            commands.push(process);
+        } else {
+            others.push(process);
+        }
+    }
+    (commands, others)
 }
 
 /// Appends the first few `names` to `text`, so that a large tree still makes one short line. There

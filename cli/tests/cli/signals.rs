@@ -1,5 +1,6 @@
 //! Signals to `leaselock run`.
 
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
@@ -66,6 +67,73 @@ fn term_reaches_the_child_of_a_shell_that_waits() {
     run.signal(Signal::SIGTERM);
     assert_code(&run.output(), 4);
     assert!(sandbox.file("grandchild").exists());
+}
+
+/// Runs one step through a shell, and says how that has ended. TERM does not interrupt it.
+const FINISHES_ITS_STEP: &str = "import signal, subprocess
+signal.signal(signal.SIGTERM, lambda *_: print(file=open('term', 'w'), flush=True))
+signal.signal(signal.SIGUSR1, lambda *_: print(file=open('usr1', 'w'), flush=True))
+step = subprocess.run('{ echo > ready; while [ -e ready ]; do sleep 0.05; done; } | cat', shell=True)
+print('step', step.returncode)";
+
+#[test]
+#[ignore = "needs python3"]
+fn program_keeps_its_helpers_after_term_from_outside() {
+    require("python3");
+    let below_a_shell = "trap : TERM; trap 'echo > usr1' USR1; \"$@\" & until wait; do :; done";
+    for script in ["exec \"$@\"", below_a_shell] {
+        let sandbox = Sandbox::new();
+        let run = ["run", "--kill-grace=0s", "a", "--", "sh", "-c", script, "sh"];
+        let run =
+            Running::start(sandbox.leaselock(&run).args(["python3", "-c", FINISHES_ITS_STEP]));
+        line_of(&sandbox.file("ready"));
+
+        run.signal(Signal::SIGTERM);
+        line_of(&sandbox.file("term"));
+        // Without a grace period, the watchdog sends the delayed TERM before it passes this on.
+        run.signal(Signal::SIGUSR1);
+        line_of(&sandbox.file("usr1"));
+        std::fs::remove_file(sandbox.file("ready")).unwrap();
+
+        assert_eq!(stdout(&run.output()), "step 0\n", "{script}");
+    }
+}
+
+#[test]
+fn nested_scripts_run_their_traps_after_term_from_outside() {
+    let sandbox = Sandbox::new();
+    for (name, command) in [("outer", "./inner"), ("inner", "sh -c 'echo > ready; exec sleep 600'")]
+    {
+        let script = format!("#!/bin/sh\ntrap 'echo {name}; exit' TERM\n{command}\n");
+        std::fs::write(sandbox.file(name), script).unwrap();
+        std::fs::set_permissions(sandbox.file(name), PermissionsExt::from_mode(0o755)).unwrap();
+    }
+    let run =
+        Running::start(&mut sandbox.leaselock(&["run", "--kill-grace=1s", "a", "--", "./outer"]));
+    line_of(&sandbox.file("ready"));
+
+    run.signal(Signal::SIGTERM);
+
+    assert_eq!(stdout(&run.output()), "inner\nouter\n");
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn helpers_end_with_a_program_that_dies_of_term() {
+    require("python3");
+    let program = "import os; os.system('sleep 600 & echo $! > helper; wait')";
+    for on_lost in ["--on-lost=term", "--on-lost=warn"] {
+        let sandbox = Sandbox::new();
+        let run = Running::start(
+            &mut sandbox.leaselock(&["run", on_lost, "a", "--", "python3", "-c", program]),
+        );
+        let helper = pid_in(&sandbox.file("helper"));
+
+        run.signal(Signal::SIGTERM);
+
+        wait_until(on_lost, || !lives(helper));
+        assert_code(&run.output(), 143);
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use crate::output::exit::{self, CliError};
 use crate::supervisor::job::PLACEHOLDER;
+use crate::sys::shell::is_shell;
 
 /// What GNU parallel and rush allow between braces, to stand for a part of the item. A number may
 /// come first, or stand alone.
@@ -15,9 +16,6 @@ const PARTS_OF_ITEMS: [&str; 15] =
 const NUMBERS_OF_JOBS: [&str; 5] = ["#", "##", "0#", "%", "0%"];
 /// After these, GNU parallel expects items, or files of items.
 const LIST_SEPARATORS: [&str; 4] = [":::", ":::+", "::::", "::::+"];
-
-const SHELLS: [&str; 12] =
-    ["sh", "ash", "bash", "csh", "dash", "fish", "ksh", "mksh", "rbash", "tcsh", "yash", "zsh"];
 
 /// The words of the command for `item`. Without a placeholder, the item is the last argument.
 pub(super) fn command_for(item: &str, template: &[OsString]) -> Vec<OsString> {
@@ -67,13 +65,6 @@ fn puts_item_into_script(template: &[OsString]) -> bool {
     let shells = (0..words.len()).filter(|&position| is_shell(words[position]));
     let mut scripts = shells.filter_map(|position| script_among(&words[position + 1..]));
     scripts.any(|script| script.contains(PLACEHOLDER))
-}
-
-/// Whether `word` names a shell, perhaps by its path or with its version, as `/bin/ksh93` does.
-fn is_shell(word: &str) -> bool {
-    let name = word.rsplit('/').next().unwrap_or(word);
-    let is_in_version = |it: char| it.is_ascii_digit() || it == '.' || it == '-';
-    SHELLS.contains(&name.trim_end_matches(is_in_version))
 }
 
 /// The script among the `arguments` of a shell. That is the first operand, if an option before it has
