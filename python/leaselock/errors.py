@@ -158,7 +158,8 @@ class UnfitStore(LeaselockError):
 
     From `Store.prune`, it only means that the store cannot delete safely.
     Locks may work on it all the same. From `Store.once_per`, it can also mean
-    that the clocks of the store and the host disagree about the period.
+    that the clocks of the store and the host disagree about the period, or that
+    two hosts do, because they have different rules for the time zone.
     """
 
 

@@ -134,6 +134,28 @@ fn hosts_with_different_zone_rules_share_one_period_and_its_spelling() {
 }
 
 #[test]
+fn no_option_hides_a_period_that_other_zone_rules_would_skip() {
+    let sandbox = Sandbox::new();
+    let script = r#"date -u -d "$LEASELOCK_PERIOD - 1 second" +%FT%TZ; date -u +%FT%TZ"#;
+    let times = stdout(&run(&sandbox, &IN_UTC, script));
+    let (earlier_start, now) = times.trim().split_once('\n').unwrap();
+    // As if the period had begun earlier by the rules of its host, and had just ended.
+    let record = sandbox.object("a.lock");
+    let mut json: Value = serde_json::from_str(&record.text()).unwrap();
+    json["period"]["start"] = earlier_start.into();
+    json["period"]["end"] = now.into();
+    record.write(json.to_string());
+
+    for options in [&[][..], &["--skip-if-busy"], &["-n", "-E", "0"]] {
+        let output = run(&sandbox, &[&IN_UTC, options].concat(), JOB);
+
+        assert_code(&output, 78);
+        assert!(stderr(&output).contains("same release of the time zone database"));
+        assert_eq!(stdout(&output), "");
+    }
+}
+
+#[test]
 fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
     let sandbox = Sandbox::new();
     assert_code(&run(&sandbox, &IN_UTC, "exit 3"), 3);

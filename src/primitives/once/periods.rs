@@ -142,8 +142,8 @@ impl<'a> PeriodCall<'a> {
     /// move it on to the call's period.
     ///
     /// # Errors
-    /// The call is late, or the record is ahead, belongs to work without a schedule, or cannot be
-    /// read or written.
+    /// The call is late, or the record is ahead, has an outdated success, belongs to work without a
+    /// schedule, or cannot be read or written.
     pub(super) async fn enter(&mut self, may_advance: bool) -> Result<Entered> {
         loop {
             let wait = if self.is_late { Wait::Try } else { self.wait() };
@@ -159,6 +159,7 @@ impl<'a> PeriodCall<'a> {
                     return Err(wrong_kind(&self.target.name, Kind::Once, record.kind));
                 }
                 self.refuse_future(record)?;
+                self.refuse_outdated_success(record)?;
                 self.warn_of_other_zone_rules(record);
                 if let Some(done) = period::success_in(record, &self.own) {
                     self.warn_of_other_schedule(done);
@@ -300,8 +301,7 @@ impl<'a> PeriodCall<'a> {
         self.has_warned_of_zone_rules = true;
 
         let (name, zone, own) = (&self.target.name, self.schedule.zone(), &self.period);
-        let recorded = Period::from_record(&PeriodInfo::from_entry(recorded))
-            .map_or_else(|| to_text(recorded.start), |period| period.start_text());
+        let recorded = start_text(recorded);
         tracing::warn!(
             target: WARNINGS,
             "{name}: the period of {recorded} was begun with other rules for {zone}, so this call counts for \
@@ -428,6 +428,33 @@ impl<'a> PeriodCall<'a> {
         Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint))
     }
 
+    /// Refuses to count the call for a success whose period was over when the call began.
+    ///
+    /// A scheduler with the other host's rules for the zone has then probably fired for the next
+    /// period, which has not begun by ours. If we answered "done", no worker would run that period,
+    /// and the scheduler would not know (hazard H78).
+    fn refuse_outdated_success(&self, record: &Record) -> Result<()> {
+        let Some(recorded) = &record.period else { return Ok(()) };
+        let allowance = early_allowance(recorded.end.since(recorded.start));
+        let was_over = self.began_at.plus(allowance) >= recorded.end;
+        let is_outdated = record.done.is_some() && self.own.lags_behind(recorded) && was_over;
+        if !is_outdated {
+            return Ok(());
+        }
+
+        let message = format!(
+            "{:?} was not run: the period of {} was begun with other rules for {}, by which the next \
+             one is due, but by this host's rules that starts only at {}",
+            self.target.name,
+            start_text(recorded),
+            self.schedule.zone(),
+            self.period.end_text(),
+        );
+        let hint = "give all hosts the same release of the time zone database; to run this period, \
+                    call again on another host, or after that time";
+        Err(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
+    }
+
     fn period_over_error(&self, snapshot: &Snapshot) -> Error {
         let mut info = *snapshot.info(&self.target.name);
         info.ended_period = Some(self.period.start_text());
@@ -506,10 +533,21 @@ fn agreed_time(
 fn period_of_call(schedule: &Schedule, time: WallTime) -> Result<Period> {
     let current = schedule.period_at(time.into())?;
     let left = WallTime::from(current.end()).since(time);
-    if left <= MAX_EARLY_START.min(length_of(&current) / 10) {
+    if left <= early_allowance(length_of(&current)) {
         return schedule.period_at(current.end());
     }
     Ok(current)
+}
+
+/// How long before the end of a period of this `length` a call is already meant for the next.
+fn early_allowance(length: Duration) -> Duration {
+    MAX_EARLY_START.min(length / 10)
+}
+
+/// The start of a recorded period, as the host that has begun it would write it.
+fn start_text(recorded: &PeriodEntry) -> String {
+    Period::from_record(&PeriodInfo::from_entry(recorded))
+        .map_or_else(|| to_text(recorded.start), |period| period.start_text())
 }
 
 fn own_period(schedule: &Schedule, period: &Period) -> OwnPeriod {

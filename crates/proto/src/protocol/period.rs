@@ -40,6 +40,12 @@ impl OwnPeriod {
         self.schedule == recorded.schedule
     }
 
+    /// Whether this period counts as `recorded` only because it starts in the first half of that.
+    /// That never happens between hosts with equal rules for the zone.
+    pub fn lags_behind(&self, recorded: &PeriodEntry) -> bool {
+        recorded.start < self.span.start && self.span.start < self.earliest_start_after(recorded)
+    }
+
     /// The earliest start of a period of ours that counts as later than `recorded`.
     fn earliest_start_after(&self, recorded: &PeriodEntry) -> WallTime {
         // The middle itself still belongs to the recorded period. Otherwise hosts that are an hour

@@ -38,7 +38,8 @@ pub enum ErrorKind {
     /// succeed, unless the store is full: see [`Error::is_transient`].
     Unavailable,
     /// The store does not honour conditional writes, so a lock on it could have several holders.
-    /// For work with a schedule, also: the store's clock and the host's disagree about the period.
+    /// For work with a schedule, also: the store's clock and the host's disagree about the period,
+    /// or two hosts do, because they have different rules for the time zone.
     UnfitStore,
     /// The lock's record is corrupt, too large, or from a newer version. The lock counts as held,
     /// and the record stays unchanged. A `Break` can replace it, so first make sure that no newer

@@ -96,6 +96,27 @@ async fn two_hosts_run_each_period_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn worker_whose_rules_fire_later_is_refused_once_the_recorded_period_is_over() {
+    // The new rules fire at 10:00 UTC, and the old ones at 11:00.
+    let world = world_at("2027-01-04T10:00:00Z");
+    let [old, new] = [OLD, NEW].map(|release| schedule("0 3 * * *", VANCOUVER, release));
+    call(&world, &new, true).await.expect("runs");
+
+    pass_until(&world, time("2027-01-05T09:59:20Z")).await;
+    assert_eq!(call(&world, &old, true).await, None);
+
+    for at in ["09:59:40", "10:00:00", "10:59:00"] {
+        pass_until(&world, time(&format!("2027-01-05T{at}Z"))).await;
+        let error = job(&world, &old).await.start().await.expect_err(at);
+        assert_eq!(error.kind(), ErrorKind::UnfitStore);
+        assert!(error.message().ends_with("only at 2027-01-05T03:00:00-08:00"), "{error}");
+    }
+
+    pass_until(&world, time("2027-01-05T11:00:00Z")).await;
+    assert_eq!(call(&world, &old, true).await.expect("runs").missed, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn hosts_that_take_turns_every_hour_run_a_two_hourly_job_every_two_hours() {
     // This is a firing time by the old rules.
     let world = world_at("2027-01-04T10:00:00Z");
