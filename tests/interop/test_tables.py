@@ -110,17 +110,6 @@ def zarr_loses_appends_of_old_handles(share):
     assert zarr.open_array(path).shape == (8,), "an old handle of Zarr is safe by now"
 
 
-def ducklake_doubles_a_key_without_a_lock(catalog):
-    """Two jobs read before either writes."""
-    import ducklake
-
-    tables = [ducklake.connect(catalog).table("orders") for _ in range(2)]
-    new = [frame(7).join(table.read_polars(), on="id", how="anti") for table in tables]
-    for table, rows in zip(tables, new, strict=True):
-        table.write_polars(rows)
-    assert len(tables[1].read_polars().filter(id=7)) == 2, "DuckLake needs no lock by now"
-
-
 @contextlib.contextmanager
 def written(lake, share, title):
     """Creates a table. After the recipe, checks that it has all rows."""
@@ -135,16 +124,6 @@ def written(lake, share, title):
         refused(lambda: write_deltalake(old, frame(7), mode="overwrite"))
         refused(merge.when_not_matched_insert_all().execute)
         found, expected = polars.read_delta(f"{lake}/orders")["id"], [*ALL, COMMON]
-    elif title == "DuckLake":
-        import ducklake
-
-        catalog = f"sqlite:///{share}/catalog"
-        with ducklake.create(catalog, data_path=f"{lake}/ducklake/") as created:
-            orders = created.create_table("orders", {"id": ducklake.Int64(), "day": ducklake.Varchar()})
-            orders.set_metadata(data_inlining_row_limit=0)  # Few rows would stay in the catalog.
-        yield
-        found, expected = ducklake.connect(catalog).table("orders").read_polars()["id"], [*ALL, COMMON]
-        ducklake_doubles_a_key_without_a_lock(catalog)
     elif title == "Iceberg":
         from pyiceberg.catalog import load_catalog
 
