@@ -323,6 +323,7 @@ has_package() { # package
         default-jre-headless) program=java ;;
         gcc-mingw-w64-x86-64-win32) program=x86_64-w64-mingw32-gcc ;;
         iproute2) program=ip ;;
+        mariadb-server-core) program=/usr/sbin/mariadbd ;;
         musl-tools) program=musl-gcc ;;
         openssh-server) program=sshd ;;
         procps) program='ps' ;;

@@ -1,6 +1,7 @@
 """What all tests of this folder use. It needs no packages, because some run in the environment of another tool."""
 
 import os
+import re
 import time
 from pathlib import Path
 
@@ -23,6 +24,12 @@ def wait_for(what, condition, every=0.1):
 def expect(found, expected, what):
     __tracebackhide__ = True
     assert found == expected, f"{what}: expected {expected!r}, found {found!r}"
+
+
+def changed(code, pattern, replacement):
+    code, changes = re.subn(pattern, replacement, code)
+    assert changes == 1, f"{changes} matches of {pattern} in the recipe"
+    return code
 
 
 def lines(path):

@@ -16,7 +16,7 @@ from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, urlsplit
 
-from checks import PATIENCE, expect, wait_for
+from checks import PATIENCE, changed, expect, wait_for
 
 
 class Relay(ThreadingHTTPServer):
@@ -137,12 +137,6 @@ def job(code, variables):
     except Exception as error:
         # The errors of some tools cannot be pickled.
         raise RuntimeError(f"{type(error).__name__}: {error}") from error
-
-
-def changed(code, pattern, replacement):
-    code, changes = re.subn(pattern, replacement, code)
-    assert changes == 1, f"{changes} matches of {pattern} in the recipe"
-    return code
 
 
 def elsewhere(code, name):
