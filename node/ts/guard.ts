@@ -29,6 +29,9 @@ export interface Guard {
   /**
    * The hold before this one. Unless it has `ended` as "released", check whether its work is half done. It is null for
    * the first holder, and after a hand-off within this process.
+   *
+   * It tells of only one hold, so a reader or the holder of another permit can hide a failure. If you have to know, take
+   * a plain lock inside this one, and ask its guard.
    */
   readonly previous: PastHolder | null;
   /**

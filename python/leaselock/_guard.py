@@ -138,6 +138,10 @@ class Guard(Leased):
         "failed" or "interrupted" (see `mark_failed`), "expired" (it stopped
         renewing) or "broken" (somebody took the lock away). `reason` says more,
         such as the class of an exception.
+
+        It tells of only one hold, so a reader or the holder of another permit
+        can hide a failure. If you have to know, take a plain lock inside this
+        one, and ask its guard.
         """
         previous: Optional[dict[str, Any]] = from_json(self._handle.previous)
         return previous

@@ -304,6 +304,8 @@ impl LockGuard {
 
     /// The hold before this one, and how it [ended](PastHolder::ended). Check whether its work
     /// [may be half done](crate::inspect::EndReason::may_be_half_done) before you build on it.
+    /// It tells of only one hold, so a reader or the holder of another permit can hide a failure.
+    /// If you have to know, take a plain lock inside this one, and ask its guard.
     ///
     /// `None` for the first holder, and for a lock that was handed off within this process, where
     /// the last holder released it.
