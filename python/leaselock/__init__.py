@@ -107,7 +107,8 @@ def open(  # noqa: A001 (leaselock.open)
 
     `url` is `s3://bucket/prefix`, `gs://bucket/prefix`,
     `az://container/prefix`, `file:///directory`, or `memory:///` for tests.
-    It can also be a store of the package `obstore`.
+    It can also be a store of the package `obstore`. Keep the locks outside
+    every folder that a tool overwrites, such as that of a table or dataset.
 
     leaselock looks for credentials where your cloud's own tools do. On AWS, for
     example, these are environment variables such as `AWS_PROFILE`, the files in
