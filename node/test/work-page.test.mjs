@@ -2,6 +2,8 @@
 import assert from "node:assert/strict";
 import { once as event } from "node:events";
 import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { gate, twoProcesses, withCode } from "./support.mjs";
 
@@ -9,19 +11,25 @@ const PAGE = readFileSync(new URL("../../docs/concepts/work.md", import.meta.url
 const [, PATTERN] = PAGE.match(/```js\n(.*?)```/s);
 const AsyncFunction = (async () => {}).constructor;
 
+/** Starts `code` with a time limit that the test ends. `ending` resolves to its error, if it has one. */
+function call(code, store, download, upload, tables = ["slow", "other"]) {
+  const timeLimit = new AbortController();
+  const run = new AsyncFunction("store", "tables", "download", "upload", "AbortSignal", code);
+  const ending = run(store, tables, download, upload, { timeout: () => timeLimit.signal }).catch((error) => error);
+  return { timeLimit, ending };
+}
+
 /** Runs `code` until its slow part has begun. That part works until `mayEnd` opens, even after an abort. */
 async function start(t, code, otherPart) {
   const [store, other] = twoProcesses(t);
   const [hasBegun, mayEnd] = [gate(), gate()];
-  const timeLimit = new AbortController();
-  const load = (table, signal) => {
+  const download = (table, signal) => {
     if (table === "other") return otherPart(signal);
     hasBegun.open();
     return mayEnd;
   };
 
-  const run = new AsyncFunction("store", "tables", "load", "AbortSignal", code);
-  const ending = run(store, ["slow", "other"], load, { timeout: () => timeLimit.signal }).catch((error) => error);
+  const { timeLimit, ending } = call(code, store, download, () => {});
   await hasBegun;
   return { rival: other.lock("orders"), mayEnd, timeLimit, ending };
 }
@@ -72,4 +80,62 @@ test("without the last Promise.all, a failure counts as a success", async (t) =>
   mayEnd.open();
 
   assert.equal(await ending, undefined);
+});
+
+/** A server that receives the first holder's upload whole, but applies it only when `mayArrive` opens. */
+async function slowStorage(t) {
+  const [isSent, mayArrive, hasArrived] = [gate(), gate(), gate()];
+  const writes = [];
+  const server = createServer(async (request, response) => {
+    const body = await text(request);
+    if (body === "first") {
+      isSent.open();
+      await mayArrive;
+      hasArrived.open();
+    }
+    writes.push(body);
+    response.end();
+  });
+  await event(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+
+  const url = `http://127.0.0.1:${server.address().port}`;
+  const upload = (table, body, signal) => fetch(`${url}/${table}`, { method: "PUT", body, signal });
+  return { isSent, mayArrive, hasArrived, writes, upload };
+}
+
+/** The time limit ends while an upload is on its way. Returns the order in which the two holders' uploads arrive. */
+async function writesAfterLateUpload(t, code, rivalTimeoutMs) {
+  const [store, other] = twoProcesses(t);
+  const { isSent, mayArrive, hasArrived, writes, upload } = await slowStorage(t);
+  const rival = (timeoutMs) => other.lock("orders").run(() => upload("slow", "second"), { timeoutMs });
+  const { timeLimit, ending } = call(code, store, () => "first", upload, ["slow"]);
+  await isSent;
+
+  timeLimit.abort(error);
+  const early = await rival(rivalTimeoutMs).catch((refusal) => refusal);
+  mayArrive.open();
+  await Promise.all([hasArrived, ending]);
+  if (early.code === "Busy") await rival(60_000);
+  return writes;
+}
+
+test("a late upload arrives before that of the next holder", async (t) => {
+  assert.deepEqual(await writesAfterLateUpload(t, PATTERN, 500), ["first", "second"]);
+});
+
+test("with the signal, a late upload overwrites that of the next holder", async (t) => {
+  const code = PATTERN.replace("upload(table, rows)", "upload(table, rows, signal)");
+
+  assert.deepEqual(await writesAfterLateUpload(t, code, 60_000), ["second", "first"]);
+});
+
+test("no upload begins after the time limit", async (t) => {
+  const [store] = twoProcesses(t);
+  const upload = t.mock.fn();
+
+  const { timeLimit, ending } = call(PATTERN, store, () => timeLimit.abort(error), upload);
+
+  assert.equal(await ending, error);
+  assert.equal(upload.mock.callCount(), 0);
 });

@@ -36,7 +36,7 @@ export interface Guard {
   readonly previous: PastHolder | null;
   /**
    * Aborts with a `LostError` when the lease is lost or released, and with the reason of the caller's signal when that
-   * aborts. Pass it to `fetch` and the like.
+   * aborts. Pass it to whatever waits or reads, but not to a write, which could then still land after the release.
    *
    * Its `aborted` and `throwIfAborted` read the clock, so they are right even after the process was frozen. Signals that
    * are derived from it are not, nor is `fetch` in Bun and Deno. So call `check()` before a step that must not happen

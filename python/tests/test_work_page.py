@@ -19,7 +19,8 @@ def load_all_from(code, store, load, **names):
     names = {"asyncio": asyncio, "ThreadPoolExecutor": concurrent.futures.ThreadPoolExecutor, **names}
     names.update(store=store, load=load, tables=["other", "slow"])
     exec(code, names)
-    return names["load_all"]
+    # Only the pattern for asyncio has a handler around its work.
+    return names.get("handle_request", names["load_all"])
 
 
 def does_rival_get_in(store, is_expected):
@@ -47,14 +48,6 @@ class Parts:
         if self.fails:
             raise ConnectionError
 
-    async def load_async(self, table):
-        try:
-            await asyncio.to_thread(self.load, table)
-        finally:
-            # Like an upload that is aborted, the slow part takes its time to end after a cancellation.
-            if table == "slow":
-                await asyncio.to_thread(self.may_end.wait, PATIENCE)
-
 
 async def play(store, parts, call, is_control):
     """Look for a second holder while the slow part works. Without a failing part, the caller gives up."""
@@ -67,7 +60,7 @@ async def play(store, parts, call, is_control):
     finally:
         parts.may_end.set()
 
-    with pytest.raises((ConnectionError, ExceptionGroup) if parts.fails else asyncio.CancelledError):
+    with pytest.raises(ConnectionError if parts.fails else asyncio.CancelledError):
         await caller
     assert await asyncio.to_thread(does_rival_get_in, store, True)
 
@@ -96,20 +89,83 @@ def test_control_with_the_lock_outside_the_thread_lets_a_rival_in(store):
     asyncio.run(play(store, parts, load_all(), is_control=True))
 
 
+class SlowStorage:
+    """A server that receives the slow part's upload whole, but applies it only when the test says so."""
+
+    def __init__(self):
+        self.is_sent, self.may_arrive, self.has_arrived = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self.writes = []
+
+    async def serve(self, reader, writer):
+        with contextlib.closing(writer):
+            body = await reader.read()
+            self.is_sent.set()
+            await self.may_arrive.wait()
+            self.writes.append(body)
+            self.has_arrived.set()
+
+
+async def upload(server, body):
+    reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
+    with contextlib.closing(writer):
+        writer.write(body)
+        writer.write_eof()
+        await reader.read()
+
+
+async def writes_after_late_upload(store, code, fails, is_control):
+    """The other part fails, or the caller gives up, while an upload is on its way. A rival writes as soon as it can."""
+    storage = SlowStorage()
+    server = await asyncio.start_server(storage.serve, "127.0.0.1", 0)
+
+    async def load(table):
+        if table == "slow":
+            await upload(server, b"first")
+        elif fails:
+            await storage.is_sent.wait()
+            raise ConnectionError
+
+    async def write_as_rival():
+        async with store.lock("orders", timeout=PATIENCE):
+            storage.writes.append(b"second")
+
+    async with asyncio.timeout(PATIENCE), server:
+        caller = asyncio.create_task(load_all_from(code, store, load)())
+        await storage.is_sent.wait()
+        if not fails:
+            caller.cancel()
+        rival = asyncio.create_task(write_as_rival())
+        await asyncio.wait([rival], timeout=None if is_control else 0.5)
+
+        storage.may_arrive.set()
+        await storage.has_arrived.wait()
+        await rival
+        with pytest.raises((ConnectionError, ExceptionGroup) if fails else asyncio.CancelledError):
+            await caller
+    return storage.writes
+
+
 @pytest.mark.parametrize("fails", [True, False], ids=["a part fails", "the caller gives up"])
-def test_tasks_end_under_the_lock(store, fails):
-    parts = Parts(fails)
-    load_all = load_all_from(WITH_TASKS, store, parts.load_async)
-    asyncio.run(play(store, parts, load_all(), is_control=False))
+def test_late_upload_of_a_task_arrives_under_the_lock(store, fails):
+    assert asyncio.run(writes_after_late_upload(store, WITH_TASKS, fails, is_control=False)) == [b"first", b"second"]
+
+
+TASK_GROUP = "async with asyncio.TaskGroup() as group: results = [group.create_task(load(table)) for table in tables]"
 
 
 @pytest.mark.parametrize(
-    ("fails", "wait"), [(True, "asyncio.gather(*parts)"), (False, "asyncio.shield(asyncio.gather(*parts))")], ids=["gather", "shield"]
+    ("fails", "precaution", "replacement"),
+    [
+        pytest.param(True, ", return_exceptions=True", "", id="plain gather"),
+        pytest.param(True, "results = .*", TASK_GROUP, id="task group"),
+        pytest.param(False, r"asyncio\.shield", "", id="no shield"),
+        pytest.param(False, r"(?s)(asyncio\.gather.*?True\))(.*)asyncio\.shield", r"asyncio.shield(\1)\2", id="shield inside"),
+    ],
 )
-def test_control_without_the_task_group_lets_a_rival_in(store, fails, wait):
-    parts = Parts(fails)
-    code = WITH_TASKS.partition("    async with")[0] + f"    parts = map(load, tables)\n    await {wait}\n"
-    asyncio.run(play(store, parts, load_all_from(code, store, parts.load_async)(), is_control=True))
+def test_control_lets_a_late_upload_overwrite_the_next_holder(store, fails, precaution, replacement):
+    code = re.sub(precaution, replacement, WITH_TASKS)
+
+    assert asyncio.run(writes_after_late_upload(store, code, fails, is_control=True)) == [b"second", b"first"]
 
 
 @unix_only
