@@ -12,7 +12,7 @@ from checks import ROOT
 sys.path.insert(0, str(ROOT / "scripts/docs"))
 from markdown_blocks import blocks_of
 
-PAGES = ["concepts/fencing.md", "tasks/tables.md", "tasks/job-runners.md"]
+PAGES = ["tasks/tables.md", "tasks/job-runners.md"]
 BLOCKS = [block for page in PAGES for block in blocks_of(ROOT / "docs" / page)]
 PIP = "# pip install "
 #: What the scenes of table_scenes.py need besides the packages that a recipe names.
@@ -20,7 +20,6 @@ SCENE_PACKAGES = {
     # polars cleans up after a failed commit only if pyarrow is installed.
     "Delta": ["pyarrow==26.0.1"],
     "Iceberg": ["boto3==1.43.117"],
-    "Writers": ["adlfs==2026.8.0", "gcsfs==2026.12.0", "opendal==0.47.12", "pyarrow==26.0.1"],
 }
 
 

@@ -4,17 +4,15 @@ Each scene runs a block of the page twice. The *naive* run lacks one precaution 
 shows that the scene has reached the harmful order, and that the precaution is still needed.
 """
 
-import asyncio
 import contextlib
 import http.client
 import json
-import os
 import re
 import sys
 import threading
 from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import urlsplit
 
 from checks import PATIENCE, changed, expect, wait_for
 
@@ -152,20 +150,6 @@ def on_table(code, name):
 def kind_of(error):
     """The name of the exception that a job has raised, or None."""
     return error and str(error).split(":")[0]
-
-
-def emulated_file_system(protocol, use_listings_cache):
-    """A file system of fsspec for the emulator of `gs` or `az`. As in another process, it has a cache of its own."""
-    import fsspec
-
-    url = os.environ["LEASELOCK_TEST_GCS" if protocol == "gs" else "LEASELOCK_TEST_AZURITE"]
-    settings = dict(parse_qsl(urlsplit(url).query))
-    if protocol == "gs":
-        options = {"token": "anon", "endpoint_url": json.loads(settings["google_service_account_key"])["gcs_base_url"]}
-    else:
-        account = "AccountName={azure_storage_account_name};AccountKey={azure_storage_account_key}".format(**settings)
-        options = {"connection_string": f"{account};BlobEndpoint={settings['azure_storage_endpoint']}"}
-    return fsspec.filesystem(protocol, skip_instance_cache=True, use_listings_cache=use_listings_cache, **options)
 
 
 class Scenes:
@@ -545,92 +529,6 @@ class Scenes:
         expect(outcome(code, "alone", is_followed=False), (None, [1]), "a lost answer under the lock")
         naive = changed(code, "write_lock", "read_lock")
         expect(outcome(naive, "followed", is_followed=True), ("ConflictError", [1, 2]), "a lost answer without turns")
-
-    def writers_that_are_interrupted(self, code):
-        """A job loses its lock in the middle of its file or just after it, and the next holder writes the whole one."""
-        import leaselock
-        import s3fs
-
-        bucket = urlsplit(self.lake).netloc
-
-        def content_after(code, name, rest=(b" a file",)):
-            """The job loses its lock after its first batch. `rest` are its other batches."""
-            code = code.replace("report", name)
-            variables = {}
-
-            def batches():
-                yield b"half"
-                self.break_lease(lambda store: store.lock(name))
-                self.workers[0].submit(job, code, {"batches": [b"whole ", b"file"]}).result()
-                # Otherwise the job would learn of its loss only at its next renewal.
-                with contextlib.suppress(leaselock.Lost):
-                    variables["guard"].confirm()
-                yield from rest
-
-            variables["batches"] = batches()
-            with contextlib.suppress(leaselock.Lost):
-                exec(code, variables)
-                raise AssertionError("the job has not lost its lock")
-            return s3fs.S3FileSystem().cat_file(f"{bucket}/{name}.csv")
-
-        arrow = f"pyarrow.fs.S3FileSystem(endpoint_override={self.relay.url!r})"
-        with_pyarrow = changed(code, r"files = .*", f"import pyarrow.fs; files = {arrow}")
-        with_pyarrow = changed(with_pyarrow, r'open\(draft, "wb"\)', "open_output_stream(draft)")
-        # The paths of OpenDAL do not begin with the bucket.
-        with_opendal = code.replace(f'"{bucket}/', '"').replace(".move(", ".copy(")
-        operator = f'opendal.Operator("s3", bucket="{bucket}")'
-        with_opendal = changed(with_opendal, r"files = .*", f"import opendal; files = {operator}")
-        for name, safe in [("s3fs", code), ("pyarrow", with_pyarrow), ("opendal", with_opendal)]:
-            expect(content_after(safe, name), b"whole file", f"a draft in {name}")
-            naive = changed(safe, r"drafts/report/\{guard\.token\}", "report")
-            naive = changed(naive, r"files\.(move|copy)\(.*", "")
-            expect(content_after(naive, f"naive-{name}"), b"half", f"no draft in {name}")
-
-        expect(content_after(code, "finished", rest=()), b"whole file", "a loss after the last batch")
-        naive = changed(code, r"guard\.check\(\)(?=\n +files)", "pass")
-        expect(content_after(naive, "naive-finished", rest=()), b"half", "no check before the move")
-
-    def writers_that_are_cancelled(self, code):
-        """`run_async` cancels an upload when the lock is lost. This only shows the damage, and ignores `code`."""
-        import leaselock
-        import opendal
-
-        files = opendal.AsyncOperator("s3", bucket=urlsplit(self.lake).netloc)
-
-        async def write():
-            async with await files.open("cancelled.csv", "wb") as file:
-                await file.write(b"half")
-                await asyncio.to_thread(self.break_lease, lambda store: store.lock("cancelled"))
-                await asyncio.Event().wait()
-
-        async def content_after():
-            await files.write("cancelled.csv", b"whole file")
-            with contextlib.suppress(leaselock.Lost):
-                async with leaselock.open(f"{self.lake}/locks").lock("cancelled") as guard:
-                    await guard.run_async(write())
-            return bytes(await files.read("cancelled.csv"))
-
-        expect(asyncio.run(content_after()), b"half", "a cancelled upload")
-
-    def writers_on_the_other_clouds(self):
-        """Shows that the warnings about fsspec hold for gcsfs and adlfs, and that the option for listings helps."""
-        for protocol in ("gs", "az"):
-            folder = f"locks/{urlsplit(self.lake).netloc}"
-            path = f"{folder}/days"
-            for use_listings_cache, expected in [(True, b"mon wed "), (False, b"mon tue wed ")]:
-                first, second = (emulated_file_system(protocol, use_listings_cache) for _ in range(2))
-                first.pipe_file(path, b"mon ")
-                first.ls(folder)
-                for files, day in [(second, b"tue "), (first, b"wed ")]:
-                    with files.open(path) as file:
-                        days = file.read()
-                    files.pipe_file(path, days + day)
-                expect(second.cat_file(path), expected, f"turns on {protocol} with {use_listings_cache=}")
-
-            with contextlib.suppress(InterruptedError), first.open(path, "wb") as file:
-                file.write(b"half")
-                raise InterruptedError
-            expect(second.cat_file(path), b"half", f"an interrupted upload to {protocol}")
 
     def zarr_remembered_listing(self, append, assign):
         """A worker asks for the array's size, which lists its chunks. The other worker then begins a new chunk."""

@@ -1,4 +1,4 @@
-"""Runs the recipes for tables and files, and the one for Airflow, in the real tools.
+"""Runs the recipes for tables, and the one for Airflow, in the real tools.
 
 They use an S3 emulator, and those that also take a path run again in a directory. Only the names of their bucket and
 directory are replaced. A recipe is named by the first word of its heading. Their packages do not fit into one
@@ -28,7 +28,7 @@ from markdown_blocks import blocks_tested_by
 from checks import ROOT
 from table_scenes import Relay, Scenes
 
-BLOCKS = blocks_tested_by(__file__, "concepts/fencing.md", "tasks/tables.md", "tasks/job-runners.md")
+BLOCKS = blocks_tested_by(__file__, "tasks/tables.md", "tasks/job-runners.md")
 #: The blocks below each heading.
 RECIPES = {}
 for block in BLOCKS:
@@ -53,11 +53,6 @@ SCENES = {
     "Iceberg": [(Scenes.iceberg_lost_answer_of_glue, 0), (Scenes.iceberg_late_commit, 0)],
     "Icechunk": [(Scenes.icechunk_lost_answer, 0), (Scenes.icechunk_lost_lock, 0)],
     "Lance": [(Scenes.lance_lost_answer, 0), (Scenes.lance_late_commit, 0, 1), (Scenes.lance_first_appends, 2)],
-    "Writers": [
-        (Scenes.writers_that_are_interrupted, 0),
-        (Scenes.writers_that_are_cancelled, 0),
-        (Scenes.writers_on_the_other_clouds,),
-    ],
     "Zarr": [
         (Scenes.zarr_consolidated_metadata, 0),
         (Scenes.zarr_chunks_of_one_shard, 1),
@@ -199,8 +194,8 @@ def table(title, blocks, lake, share, relay, subtests):
                 for job in [worker.submit(work, code, number) for number, worker in enumerate(workers)]:
                     job.result()
 
-        # These two get their data from a source, which only their scenes have.
-        if title not in ("dlt", "Writers"):
+        # dlt gets its data from a source, which only its scene has.
+        if title != "dlt":
             run_at_once(blocks[0], lake, share)
         if title in IN_A_DIRECTORY:
             folder = stack.enter_context(tempfile.TemporaryDirectory())
@@ -269,8 +264,6 @@ def test_recipe(title, subtests):
             AIRFLOW__LOGGING__LOGGING_LEVEL="WARNING",
             DLT_DATA_DIR=share,
             DO_NOT_TRACK="1",
-            # Otherwise gcsfs would ask for the kind of the bucket by gRPC, which the emulator lacks.
-            GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT="false",
             PYICEBERG_CATALOG__DEFAULT__TYPE="sql",
             PYICEBERG_CATALOG__DEFAULT__URI=f"sqlite:///{share}/catalog",
             PYICEBERG_CATALOG__DEFAULT__WAREHOUSE=f"s3://{bucket}/warehouse",
@@ -290,7 +283,7 @@ def test_recipe(title, subtests):
 
         def placed(code):
             code = code.replace("s3://lake", lake).replace("/mnt/share", share)
-            return code.replace('bucket="lake"', f'bucket="{bucket}"').replace('"lake/', f'"{bucket}/')
+            return code.replace('bucket="lake"', f'bucket="{bucket}"')
 
         if title == "Airflow":
             airflow(title, placed(RECIPES[title][0]), lake, share)

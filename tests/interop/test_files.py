@@ -1,0 +1,464 @@
+"""Writes in each way of docs/tools/fences.md on MinIO, and reads the results without leaselock.
+
+The page's own blocks run, with other names for their bucket and directory. A control lacks one precaution of its block,
+and must show the damage. `./test data-tools` installs the programs.
+"""
+
+import asyncio
+import contextlib
+import json
+import os
+import pickle
+import shutil
+import sqlite3
+import sys
+import threading
+from urllib.parse import parse_qsl, urlsplit
+
+import botocore.session
+import duckdb
+import fsspec
+import opendal
+import polars
+import pyarrow.csv
+import pyarrow.fs
+import pyarrow.json
+import pyarrow.parquet
+import pytest
+import s3fs
+from google.auth.credentials import AnonymousCredentials
+from google.cloud import storage
+from markdown_blocks import blocks_of, blocks_tested_by
+
+import leaselock
+from checks import PATIENCE, ROOT, changed
+from two_hosts import ENDPOINT, MINIO, TwoHosts
+
+MANIFEST = blocks_of(ROOT / "docs/tools/fences.md")[0].code
+#: Its first lines open the store, which the later blocks use too.
+BEGINNING = MANIFEST.partition("with store")[0]
+DATA_FILE, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
+    block.code for block in blocks_tested_by(__file__, "tools/fences.md")
+]
+[POLICY] = [block.code for block in blocks_tested_by(__file__, "operate/aws.md")]
+
+ROWS = [{"id": number, "city": f"city {number}"} for number in range(1000)]
+REPORT = polars.DataFrame(ROWS).write_csv()
+#: A client that finds no keys would ask its cloud's metadata service.
+NO_METADATA = {"AWS_EC2_METADATA_DISABLED": "true", "GCE_METADATA_HOST": "127.0.0.1:1", "GCE_METADATA_IP": "127.0.0.1:1"}
+
+
+class Lake(TwoHosts):
+    """Gives this process the bucket of the two hosts too."""
+
+    def prepare(self):
+        self.export(AWS_ENDPOINT_URL=ENDPOINT, PYTHONPATH=os.environ["PYTHONPATH"], **NO_METADATA)
+        self.patch = self.site.enter_context(pytest.MonkeyPatch.context())
+        for name, value in self.first.env.items():
+            if name.startswith(("AWS_", "GCE_", "LEASELOCK_")):
+                self.patch.setenv(name, value)
+        self.store = leaselock.open(os.environ["LEASELOCK_STORE"])
+        self.files = s3fs.S3FileSystem(use_listings_cache=False)
+
+    def placed(self, code):
+        for before in ("s3://", '"', "--bucket ", ":::"):
+            code = code.replace(f"{before}lake", f"{before}{self.bucket}")
+        return code.replace("/mnt/share", str(self.folder))
+
+    def expect_rows(self, paths, kind, rows):
+        """Each reader fetches the files from the bucket. `kind` is "csv", "parquet" or "ndjson"."""
+        paths = [f"{self.bucket}/{path}" for path in paths]
+        urls = [f"s3://{path}" for path in paths]
+        # DuckDB would download its own extension for S3.
+        with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
+            database.register_filesystem(self.files)
+            found = database.execute(f"FROM read_{kind}(?)", [urls]).fetchall()
+            assert found == [tuple(row.values()) for row in rows]
+
+        assert getattr(polars, f"scan_{kind}")(urls).collect().to_dicts() == rows
+
+        read = {"csv": pyarrow.csv.read_csv, "ndjson": pyarrow.json.read_json, "parquet": pyarrow.parquet.read_table}[kind]
+        tables = [read(arrow_files().open_input_file(path)) for path in paths]
+        assert pyarrow.concat_tables(tables).to_pylist() == rows
+
+    def files_in(self, manifest):
+        state = json.loads(self.request("GET", manifest))
+        self.expect_rows([manifest], "ndjson", [state])
+        return state["files"]
+
+
+def arrow_files():
+    return pyarrow.fs.S3FileSystem(endpoint_override=ENDPOINT, region=MINIO["aws_region"])
+
+
+class TestFencedObjects(Lake):
+    def test_manifest_and_its_files(self):
+        for _ in range(2):
+            exec(MANIFEST, {})
+
+        parts = [f"locks/{part}" for part in self.files_in("locks/events/manifest.json")]
+        self.expect_rows(parts, "csv", [{"id": 1, "city": "Rome"}] * 2)
+
+    def test_data_files_of_the_usual_client(self):
+        for rows in ROWS[:500], ROWS[500:]:
+            exec(self.placed(BEGINNING + DATA_FILE), {"orders": polars.DataFrame(rows)})
+
+        self.expect_rows(self.files_in("orders/manifest.json"), "parquet", ROWS)
+
+    @pytest.mark.parametrize(("between", "end"), [("\n", ""), ("\n", "\n"), ("\r\n", "\r\n")])
+    def test_json_lines(self, between, end):
+        content = (between.join(map(json.dumps, ROWS)) + end).encode()
+
+        with self.store.lock("rows") as guard:
+            guard.fence().put_fenced("rows.jsonl", content)
+
+        stored = self.request("GET", "locks/rows.jsonl")
+        assert len(stored) == len(content) + 64
+        assert [json.loads(line) for line in stored.splitlines()] == ROWS
+        self.expect_rows(["locks/rows.jsonl"], "ndjson", ROWS)
+
+    def test_csv_is_refused_and_stays_readable(self):
+        self.request("PUT", "locks/report.csv", REPORT.encode())
+
+        with self.store.lock("report") as guard:
+            with pytest.raises(leaselock.InvalidOptions, match="JSON"):
+                guard.fence().claim("report.csv")
+            with pytest.raises(leaselock.InvalidOptions, match="JSON"):
+                guard.fence().put_fenced("report.csv", b"id,city\n")
+
+        self.expect_rows(["locks/report.csv"], "csv", ROWS)
+
+    def test_pickle_and_sqlite_tolerate_allowed_padding(self):
+        file = self.folder / "state.db"
+        with contextlib.closing(sqlite3.connect(file)) as database:
+            database.execute("CREATE TABLE state AS SELECT 7")
+
+        with self.store.lock("state") as guard:
+            fence = guard.fence(self.store.objects(allow_padding=True))
+            fence.put_fenced("state.pickle", pickle.dumps(ROWS))
+            fence.put_fenced("state.db", file.read_bytes())
+
+        assert pickle.loads(self.request("GET", "locks/state.pickle")) == ROWS
+        file.write_bytes(self.request("GET", "locks/state.db"))
+        with contextlib.closing(sqlite3.connect(file)) as database:
+            assert database.execute("SELECT * FROM state").fetchall() == [(7,)]
+
+    def test_claim_leaves_a_blank_object_unless_it_was_created_first(self):
+        with self.store.lock("state") as guard:
+            guard.fence().put_new("created.json", b'{"files": []}')
+            guard.fence().claim("created.json")
+            guard.fence().claim("missing.json")
+
+        assert json.loads(self.request("GET", "locks/created.json")) == {"files": []}
+        assert self.request("GET", "locks/missing.json").isspace()
+
+    def test_claim_keeps_headers_and_replaces_tags(self):
+        path = f"{self.bucket}/state.json"
+        self.files.pipe_file(path, b"{}", ContentType="application/json", Tagging="from=upload")
+        lake = leaselock.open(f"s3://{self.bucket}", aws_tagging="from=store", check=False)
+
+        with self.store.lock("state") as guard:
+            guard.fence(lake.objects()).claim("state.json")
+
+        assert self.files.info(path)["ContentType"] == "application/json"
+        assert self.files.get_tags(path) == {"from": "store"}
+
+    def test_permissions_for_a_second_store(self):
+        """MinIO enforces the policy of docs/operate/aws.md on temporary keys."""
+        policy = json.loads(self.placed(POLICY))
+        without_scratch = {**policy, "Statement": policy["Statement"][:-1]}
+        sts = botocore.session.Session().create_client("sts", MINIO["aws_region"], endpoint_url=ENDPOINT)
+
+        def write(policy, check):
+            role = {"RoleArn": "arn:aws:iam::123456789012:role/etl", "RoleSessionName": "etl"}
+            keys = sts.assume_role(Policy=json.dumps(policy), **role)["Credentials"]
+            options = {"key": keys["AccessKeyId"], "secret": keys["SecretAccessKey"], "token": keys["SessionToken"]}
+            lake = leaselock.open(f"s3://{self.bucket}", storage_options=options, check=check)
+            with self.store.lock("orders") as guard:
+                guard.fence(lake.objects()).claim(f"orders/{guard.token}.json").put(b"{}")
+
+        with pytest.raises(leaselock.PermissionDenied, match=r"\.leaselock"):
+            write(without_scratch, check=True)
+        write(without_scratch, check=False)
+        write(policy, check=True)
+        assert self.files.exists(f"{self.bucket}/.leaselock/checked-1")
+
+    @pytest.mark.parametrize("place", ["bucket", "directory"])
+    def test_repair_after_a_claim_of_the_wrong_lock(self, place):
+        folder = self.first.folder / "store"
+        store = self.store if place == "bucket" else leaselock.open(f"file://{folder}")
+        with store.lock("one") as one, store.lock("other") as other:
+            right, wrong = sorted([one, other], key=lambda guard: guard.token)
+        # Two locks can begin with the same token.
+        with store.lock(wrong.name):
+            pass
+        with store.lock(wrong.name) as guard:
+            guard.fence().put_fenced("state.json", b"[1]")
+        with pytest.raises(leaselock.Fenced), store.lock(right.name) as guard:
+            guard.fence().claim("state.json")
+
+        content = store.objects().read("state.json")
+        if place == "bucket":
+            self.request("PUT", "locks/state.json", content)
+        else:
+            shutil.rmtree(folder / "state.json#")
+            store.objects().put_new("state.json", content)
+
+        with store.lock(right.name) as guard:
+            assert guard.fence().claim("state.json").data == b"[1]"
+
+    def test_starting_over_helps_where_put_stays_unconfirmed(self):
+        lock = self.store.lock("state", timeout=PATIENCE)
+        former = leaselock.open(os.environ["LEASELOCK_STORE"]).lock("state", ttl=3600)
+        with pytest.raises(leaselock.Lost), former as frozen:
+            claimed = frozen.fence().claim("state.json")
+            lock.break_lease(force=True, now=True)
+            for _ in range(12):
+                with lock as guard:
+                    guard.fence().claim("state.json").put(b'["later"]')
+            for _ in range(2):
+                with pytest.raises(leaselock.Unconfirmed):
+                    claimed.put(b'["former"]')
+            frozen.confirm()
+
+        with former as guard:
+            assert guard.fence().claim("state.json").data == b'["later"]'
+
+
+class Drafts(Lake):
+    """The tests of each recipe for drafts. A subclass has its `CODE`, and patterns for three of its steps.
+
+    A job that calls `freeze` stands still until the test lets it go on. Its TTL is so long that no renewal tells it of
+    its loss in the meantime.
+    """
+
+    def prepare(self):
+        super().prepare()
+        self.root = self.bucket
+
+    def start(self, host, code, report, *options):
+        programs = {
+            "publish": self.placed(code),
+            "write-report": "#!/bin/sh\ncat rows\n",
+            "freeze": "#!/bin/sh\ntouch frozen\nuntil [ -e thawed ]; do sleep 0.1; done\n",
+        }
+        for name, text in programs.items():
+            (host.folder / name).write_text(text)
+            (host.folder / name).chmod(0o755)
+        (host.folder / "rows").write_text(report)
+        return host.start(*self.command(*options))
+
+    def published(self):
+        return self.files.cat_file(f"{self.root}/report.csv").decode()
+
+    def take_over(self, code):
+        self.store.lock("report").break_lease(force=True, now=True)
+        assert self.start(self.second, code, REPORT).code() == 0
+        assert self.published() == REPORT
+
+    def overtake(self, code, step):
+        """Freezes a job before the line with `step`, while the next holder publishes. Returns its exit code."""
+        frozen = changed(code, rf"(?m)^( *)(.*{step})", rf"\1{self.FREEZE}\n\1\2")
+        former = self.start(self.first, frozen, "outdated\n")
+        former.runs_until("its freeze", (self.first.folder / "frozen").exists)
+        self.take_over(code)
+        (self.first.folder / "thawed").touch()
+        return former.code()
+
+    def test_file_is_readable_and_only_earlier_drafts_are_deleted(self):
+        drafts = f"{self.root}/drafts/report"
+        others = {f"{drafts}/{name}" for name in ["9007199254740991.csv", "my notes.csv", "v7.csv", "7.txt", "eu/7.csv"]}
+        self.files.pipe({path: b"" for path in [f"{drafts}/7.csv", f"{drafts}/8.csv", *others]})
+
+        assert self.start(self.first, self.CODE, REPORT).code() == 0
+
+        assert set(self.files.find(drafts)) == others
+        assert self.published() == REPORT
+        if self.root == self.bucket:
+            self.expect_rows(["report.csv"], "csv", ROWS)
+
+    def test_draft_that_has_gone_is_ignored(self):
+        draft = f"{self.root}/drafts/report/7.csv"
+        self.files.pipe_file(draft, b"")
+
+        assert self.start(self.first, changed(self.CODE, self.DELETION, r"\g<0>; \g<0>"), REPORT).code() == 0
+
+        assert not self.files.exists(draft)
+
+    def test_job_that_freezes_after_its_last_check_publishes_nothing(self):
+        assert self.overtake(self.CODE, self.MOVE) != 0
+        assert self.published() == REPORT
+
+    def test_control_without_the_deletion(self):
+        self.overtake(changed(self.CODE, self.DELETION, self.NOTHING), self.MOVE)
+        assert self.published() == "outdated\n"
+
+    def test_job_that_freezes_before_its_draft_publishes_nothing(self):
+        assert self.overtake(self.CODE, "draft ?=") != 0
+        assert self.published() == REPORT
+
+    def test_control_that_does_not_ask_the_store(self):
+        self.overtake(changed(self.CODE, self.CONFIRMATION, self.NOTHING), "draft ?=")
+        assert self.published() == "outdated\n"
+
+
+class TestDraftsInPython(Drafts):
+    WORK = "def write_report(file): file.write(open('rows', 'rb').read())\n"
+    CODE = BEGINNING + WORK + changed(IN_PYTHON, r'lock\("report"', r"\g<0>, ttl=3600")
+    DELETION, CONFIRMATION, MOVE = r"files\.rm_file\(path\)", r"guard\.confirm\(\)", r"files\.move"
+    FREEZE = "os.system('./freeze')"
+    #: With this in place of a step, the controls also show that `check` does not help.
+    NOTHING = "guard.check()"
+
+    def command(self):
+        return [sys.executable, "publish"]
+
+    def test_copy_that_arrives_late_is_refused(self):
+        is_sent, may_arrive = threading.Event(), threading.Event()
+
+        def hold_up(request):
+            if b"x-amz-copy-source" in request.lower():
+                is_sent.set()
+                may_arrive.wait(PATIENCE)
+
+        link = self.link_to_minio(hold_up)
+        delayed = changed(self.CODE, r"S3FileSystem\(", rf"\g<0>endpoint_url='{link}', ")
+        former = self.start(self.first, delayed, "outdated\n").runs_until("its copy", is_sent.is_set)
+        self.take_over(self.CODE)
+        may_arrive.set()
+
+        assert former.code() != 0
+        assert "FileNotFoundError" in former.output()
+        assert self.published() == REPORT
+
+    def test_work_that_fails_publishes_nothing(self):
+        job = self.start(self.first, changed(self.CODE, r"\.read\(\)\)", r"\g<0>; 1 / 0"), "half")
+
+        assert job.code() != 0
+        assert self.files.glob(f"{self.root}/drafts/report/*.csv")
+        assert not self.files.exists(f"{self.root}/report.csv")
+
+    def test_under_once(self):
+        for day, report, expected in [(1, "one", "one"), (1, "again", "one"), (2, "two", "two")]:
+            code = self.CODE.partition("with store")[0] + f"day = {day}\n" + UNDER_ONCE
+            assert self.start(self.first, code, report).code() == 0
+            assert self.published() == expected
+
+
+class DraftsInTheShell(Drafts):
+    CONFIRMATION, FREEZE, NOTHING = "leaselock show .*", "./freeze", "true"
+
+    def command(self, *options):
+        return ["leaselock", "run", "--ttl=1h", *options, "report", "--", "./publish"]
+
+    def test_work_that_fails_publishes_nothing(self):
+        job = self.start(self.first, changed(self.CODE, r"\./write-report", "(echo half; exit 3)"), "")
+
+        assert job.code() == 3
+        assert not self.files.exists(f"{self.root}/report.csv")
+
+    @pytest.mark.parametrize("options", ["--once-per=1d --zone=UTC", "--once reports/1 -- leaselock run"])
+    def test_under_once(self, options):
+        assert self.start(self.first, self.CODE, REPORT, *options.split()).code() == 0
+        assert self.published() == REPORT
+
+
+class TestDraftsInABucket(DraftsInTheShell):
+    CODE, DELETION, MOVE = IN_A_BUCKET, r'aws s3 rm .*old"', "copy-object"
+
+
+class TestDraftsInADirectory(DraftsInTheShell):
+    CODE, DELETION, MOVE = IN_A_DIRECTORY, "rm -f .*", "mv "
+
+    def prepare(self):
+        super().prepare()
+        self.root = self.folder
+        self.files = fsspec.filesystem("file", auto_mkdir=True)
+
+
+def settings_of(emulator):
+    return dict(parse_qsl(urlsplit(os.environ[f"LEASELOCK_TEST_{emulator}"]).query))
+
+
+GOOGLE = json.loads(settings_of("GCS")["google_service_account_key"])["gcs_base_url"]
+
+
+def emulated_file_system(protocol, use_listings_cache=False):
+    """A file system of fsspec for the emulator of `gs` or `az`. As in another process, it has a cache of its own."""
+    if protocol == "gs":
+        options = {"token": "anon", "endpoint_url": GOOGLE}
+    else:
+        settings = settings_of("AZURITE")
+        account = "AccountName={azure_storage_account_name};AccountKey={azure_storage_account_key}".format(**settings)
+        options = {"connection_string": f"{account};BlobEndpoint={settings['azure_storage_endpoint']}"}
+    return fsspec.filesystem(protocol, skip_instance_cache=True, use_listings_cache=use_listings_cache, **options)
+
+
+def interrupt(writer, half=b"half"):
+    with contextlib.suppress(InterruptedError), writer as file:
+        file.write(half)
+        raise InterruptedError
+
+
+class TestWarnings(Lake):
+    """Shows that writers still do what docs/concepts/fencing.md and docs/tasks/tables.md say of them."""
+
+    def prepare(self):
+        super().prepare()
+        # Otherwise gcsfs would ask for the kind of the bucket by gRPC, which the emulator lacks.
+        self.patch.setenv("GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT", "false")
+
+    def test_writers_for_s3_publish_half_a_file(self):
+        interrupt(self.files.open(f"{self.bucket}/s3fs", "wb"))
+        interrupt(arrow_files().open_output_stream(f"{self.bucket}/pyarrow"))
+        interrupt(opendal.Operator("s3", bucket=self.bucket).open("opendal", "wb"))
+
+        assert [self.request("GET", name) for name in ("s3fs", "pyarrow", "opendal")] == [b"half"] * 3
+
+    @pytest.mark.parametrize("protocol", ["gs", "az"])
+    def test_fsspec_publishes_half_a_file(self, protocol):
+        files = emulated_file_system(protocol)
+
+        interrupt(files.open(f"locks/{self.bucket}", "wb"))
+
+        assert files.cat_file(f"locks/{self.bucket}") == b"half"
+
+    def test_client_of_google_publishes_half_a_text_file(self):
+        client = storage.Client("test", AnonymousCredentials(), client_options={"api_endpoint": GOOGLE})
+
+        interrupt(client.bucket("locks").blob(self.bucket).open("w"), "half")
+
+        assert emulated_file_system("gs").cat_file(f"locks/{self.bucket}") == b"half"
+
+    def test_cancellation_after_a_loss_publishes_half_a_file(self):
+        files = opendal.AsyncOperator("s3", bucket=self.bucket)
+
+        async def write():
+            async with await files.open("report.csv", "wb") as file:
+                await file.write(b"half")
+                await asyncio.to_thread(self.first.run, "leaselock", "break", "--force", "--now", "report")
+                await asyncio.Event().wait()
+
+        async def job():
+            async with self.store.lock("report") as guard:
+                await guard.run_async(write())
+
+        with pytest.raises(leaselock.Lost):
+            asyncio.run(job())
+        assert self.request("GET", "report.csv") == b"half"
+
+    @pytest.mark.parametrize("protocol", ["gs", "az"])
+    @pytest.mark.parametrize(("use_listings_cache", "expected"), [(True, b"mon wed "), (False, b"mon tue wed ")])
+    def test_remembered_listing_loses_a_turn(self, protocol, use_listings_cache, expected):
+        folder = f"locks/{self.bucket}"
+        path = f"{folder}/days"
+        first, second = (emulated_file_system(protocol, use_listings_cache) for _ in range(2))
+        first.pipe_file(path, b"mon ")
+        first.ls(folder)
+
+        for files, day in [(second, b"tue "), (first, b"wed ")]:
+            with files.open(path) as file:
+                days = file.read()
+            files.pipe_file(path, days + day)
+
+        assert second.cat_file(path) == expected
