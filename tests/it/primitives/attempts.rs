@@ -305,7 +305,7 @@ async fn grant_that_nobody_has_received_is_no_attempt() {
     // The call waits for the key. The library then acquires it, but nobody polls the call again.
     let mut call = Box::pin(once.run(async |_| failed::<()>("must not begin")));
     for _ in 0..10 {
-        assert!(futures::future::poll_immediate(&mut call).await.is_none());
+        assert!(futures::poll!(&mut call).is_pending());
         run_ready_tasks().await;
     }
     running.release_unused().await.expect("releases");

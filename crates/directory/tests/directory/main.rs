@@ -359,11 +359,8 @@ async fn writes_survive_the_removal_of_their_empty_folders() {
 
     for _ in 0..200 {
         // Each runs on a thread of the store, so the removal meets the write at varying points.
-        let (put, removed) = futures::future::join(
-            store.put(&path, "x".into()),
-            store.remove_empty_folders(&top, None),
-        )
-        .await;
+        let (put, removed) =
+            futures::join!(store.put(&path, "x".into()), store.remove_empty_folders(&top, None));
         put.unwrap();
         removed.unwrap();
         assert_eq!(read(&store, &path).await.0, "x");
