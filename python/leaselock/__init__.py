@@ -33,7 +33,7 @@ import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # The import of typing would take longer than all others.
-    from typing import Any, Callable, Mapping, Optional, Union
+    from typing import Any, Callable, Mapping
 
     from ._each import Each as Each
     from ._election import Election as Election
@@ -94,11 +94,11 @@ if not TYPE_CHECKING:  # Type checkers take the names from the imports.
 
 @_public_names.without_annotations
 def open(  # noqa: A001 (leaselock.open)
-    url: Union[str, ObjectStore],
+    url: str | ObjectStore,
     *,
-    storage_options: Optional[Mapping[str, object]] = None,
-    credential_provider: Optional[Callable[[], Any]] = None,
-    prefix: Optional[str] = None,
+    storage_options: Mapping[str, object] | None = None,
+    credential_provider: Callable[[], Any] | None = None,
+    prefix: str | None = None,
     create: bool = False,
     check: bool = True,
     **options: object,

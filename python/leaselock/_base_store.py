@@ -16,10 +16,10 @@ from ._public_names import keep_first_namespace, without_annotations
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Optional
+    from typing import Any, Callable
 
     #: The URL, the storage options, the prefix, `check` and the credential provider.
-    OpenArguments = tuple[str, dict[str, str], Optional[str], bool, Optional[Callable[[], Any]]]
+    OpenArguments = tuple[str, dict[str, str], str | None, bool, Callable[[], Any] | None]
 
 #: The stores whose locks the exit of the interpreter releases. It leaves those of `leaselock.testing` alone,
 #: because their locks end with the process anyway, and an outage would delay the exit.

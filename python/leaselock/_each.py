@@ -22,7 +22,7 @@ from .errors import InvalidName, InvalidOptions, ItemsFailed, Lost, ResultMissin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Awaitable, Callable, Coroutine, Iterable, Optional
+    from typing import Any, Awaitable, Callable, Coroutine, Iterable
 
     from ._base_store import BaseStore
     from ._leaselock import Call, LeaseHandle, RunHandle
@@ -51,7 +51,7 @@ class Each:
         """What the keys of the items begin with."""
         return self._prefix
 
-    def inspect(self) -> Optional[BatchInfo]:
+    def inspect(self) -> BatchInfo | None:
         """Counts the items of the batch, with a read for each key directly below
         the prefix. Returns a dict with the fields of `leaselock show --json`
         for a batch, such as "succeeded", "running" and "failures", or None if
@@ -59,7 +59,7 @@ class Each:
         """
         return wait(self._handle().inspect())
 
-    def inspect_async(self) -> Coroutine[Any, Any, Optional[BatchInfo]]:
+    def inspect_async(self) -> Coroutine[Any, Any, BatchInfo | None]:
         """`inspect` as a coroutine."""
         return wait_async(self._handle().inspect())
 

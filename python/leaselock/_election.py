@@ -12,7 +12,7 @@ from .errors import Lost
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from asyncio import Event
-    from typing import Any, Awaitable, Callable, Coroutine, Optional, TypeVar, overload
+    from typing import Any, Awaitable, Callable, Coroutine, TypeVar, overload
 
     from ._guard import Guard
     from ._types import Leader
@@ -30,7 +30,7 @@ class Election(Lock):
 
     __slots__ = ()
 
-    def leader(self) -> Optional[Leader]:
+    def leader(self) -> Leader | None:
         """Reads from the store who the leader is. Returns None if there is none,
         and otherwise a dict with the leader's `term` (its fencing token), `id`,
         `owner` and `payload`. `since` is the time of its election. Owners and
@@ -38,11 +38,11 @@ class Election(Lock):
         """
         return wait(self._spec.handle().leader())
 
-    def leader_async(self) -> Coroutine[Any, Any, Optional[Leader]]:
+    def leader_async(self) -> Coroutine[Any, Any, Leader | None]:
         """`leader` as a coroutine."""
         return wait_async(self._spec.handle().leader())
 
-    def observe(self) -> Items[Optional[Leader]]:
+    def observe(self) -> Items[Leader | None]:
         """Returns an iterator that reports who the leader is, for use with `for`
         or `async for`. It yields the current leader, and yields again whenever
         the leader changes. Each item is a dict or None, like the result of the
@@ -57,9 +57,9 @@ class Election(Lock):
         @overload
         async def lead_async(self, work: Callable[[Guard], Awaitable[T]], *, stop: None = None) -> T: ...
         @overload
-        async def lead_async(self, work: Callable[[Guard], Awaitable[T]], *, stop: Event) -> Optional[T]: ...
+        async def lead_async(self, work: Callable[[Guard], Awaitable[T]], *, stop: Event) -> T | None: ...
 
-    async def lead_async(self, work: Callable[[Guard], Awaitable[T]], *, stop: Optional[Event] = None) -> Optional[T]:
+    async def lead_async(self, work: Callable[[Guard], Awaitable[T]], *, stop: Event | None = None) -> T | None:
         """Become the leader, await `work(guard)`, and return its result.
 
         If this process loses the leadership, `work` is cancelled. The call then

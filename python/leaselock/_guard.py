@@ -16,7 +16,7 @@ from .errors import Lost
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from datetime import datetime
-    from typing import Any, Awaitable, Coroutine, Optional, TypeVar
+    from typing import Any, Awaitable, Coroutine, TypeVar
 
     from ._base_store import BaseStore
     from ._lease_options import Options
@@ -75,7 +75,7 @@ class Guard(Leased):
         return self._handle.tokens
 
     @property
-    def id(self) -> Optional[str]:
+    def id(self) -> str | None:
         """A UUID that identifies this acquisition of the lock. It is None for a
         guard from `Store.lock_all`, which holds several locks.
         """
@@ -130,7 +130,7 @@ class Guard(Leased):
         self._handle.mark(False, reason, by_default=False)
 
     @property
-    def previous(self) -> Optional[dict[str, Any]]:
+    def previous(self) -> dict[str, Any] | None:
         """Who held the lock before you and how that ended, as a dict like those in
         `Lock.inspect()["history"]`. None if you are the first holder.
 
@@ -143,11 +143,11 @@ class Guard(Leased):
         can hide a failure. If you have to know, take a plain lock inside this
         one, and ask its guard.
         """
-        previous: Optional[dict[str, Any]] = from_json(self._handle.previous)
+        previous: dict[str, Any] | None = from_json(self._handle.previous)
         return previous
 
     @property
-    def wanted_since(self) -> Optional[datetime]:
+    def wanted_since(self) -> datetime | None:
         """When another process began to wait for the lock, as a `datetime` in UTC,
         or None if no waiter is known. Use it to decide whether to release the
         lock early. Reading it sends no request. leaselock learns of waiters
@@ -156,7 +156,7 @@ class Guard(Leased):
         """
         return _to_datetime(self._handle.wanted_since)
 
-    def wanted_async(self) -> Coroutine[Any, Any, Optional[datetime]]:
+    def wanted_async(self) -> Coroutine[Any, Any, datetime | None]:
         """Waits until another process waits for the lock, and returns
         `wanted_since`. Returns None if the lease has ended.
         """
@@ -250,11 +250,11 @@ class Guard(Leased):
 
     def fence(
         self,
-        objects: Optional[Objects] = None,
+        objects: Objects | None = None,
         *,
-        name: Optional[str] = None,
-        headers: Optional[dict[str, str]] = None,
-        metadata: Optional[dict[str, str]] = None,
+        name: str | None = None,
+        headers: dict[str, str] | None = None,
+        metadata: dict[str, str] | None = None,
     ) -> Fence:
         """Returns a `Fence`, through which you write objects so that a former
         holder of the lock cannot overwrite them.

@@ -27,7 +27,7 @@ from ._public_names import keep_first_namespace, public
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Coroutine, NoReturn, Optional, Self
+    from typing import Any, Callable, Coroutine, NoReturn, Self
 
     from ._base_store import BaseStore
     from ._caller import Caller
@@ -72,7 +72,7 @@ class Leased:
         return self._lease.is_held
 
     @property
-    def loss(self) -> Optional[str]:
+    def loss(self) -> str | None:
         """A text that says why the lease was lost. It is None while the lease is
         held, and also if you have released it. As for `on_lost`, a shutdown
         counts as a loss.
@@ -110,7 +110,7 @@ class Leased:
         if not _threads.watch(lease.ended(), lambda _: None if lease.loss is None else _threads.call_back(callback, lease.loss)):
             raise RuntimeError("no thread can be started to watch the lease: call check() before each step instead")
 
-    def lost_async(self) -> Coroutine[Any, Any, Optional[str]]:
+    def lost_async(self) -> Coroutine[Any, Any, str | None]:
         """Waits until the lease is lost, and returns the reason, in the cases in
         which `on_lost` would call back. If you release it instead, this returns
         None.

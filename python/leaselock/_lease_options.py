@@ -20,44 +20,44 @@ from .errors import InvalidOptions
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Awaitable, Callable, Mapping, Optional, TypedDict, Union
+    from typing import Any, Awaitable, Callable, Mapping, TypedDict
 
     from ._types import Seconds
 
     class LeaseOptions(TypedDict, total=False):
-        ttl: Optional[Seconds]
-        renew_every: Optional[Seconds]
+        ttl: Seconds | None
+        renew_every: Seconds | None
         auto_renew: bool
-        max_hold: Optional[Seconds]
-        owner: Optional[str]
-        note: Optional[str]
+        max_hold: Seconds | None
+        owner: str | None
+        note: str | None
         payload: Any
         fair: bool
         store_clock: bool
         local_handoff: bool
-        polling: Optional[Polling]
-        dead_if: Optional[Callable[[dict[str, Any]], Union[bool, Awaitable[bool]]]]
+        polling: Polling | None
+        dead_if: Callable[[dict[str, Any]], bool | Awaitable[bool]] | None
 
     class LockOptions(LeaseOptions, total=False):
-        timeout: Optional[Seconds]
+        timeout: Seconds | None
 
     class OnceOptions(LockOptions, total=False):
-        retention: Optional[Seconds]
-        max_attempts: Optional[int]
-        retry_after: Optional[Seconds]
-        record_timeout: Optional[Seconds]
+        retention: Seconds | None
+        max_attempts: int | None
+        retry_after: Seconds | None
+        record_timeout: Seconds | None
         fingerprint: Any
         trust_key: bool
         keep_output: bool
-        encode: Optional[Callable[[Any], Any]]
-        decode: Optional[Callable[[Any], Any]]
+        encode: Callable[[Any], Any] | None
+        decode: Callable[[Any], Any] | None
 
     class EachOptions(LeaseOptions, total=False):
-        max_attempts: Optional[int]
-        max_failures: Optional[int]
-        retry_after: Optional[Seconds]
-        retention: Optional[Seconds]
-        record_timeout: Optional[Seconds]
+        max_attempts: int | None
+        max_failures: int | None
+        retry_after: Seconds | None
+        retention: Seconds | None
+        record_timeout: Seconds | None
         trust_key: bool
         keep_output: bool
 
@@ -82,7 +82,7 @@ class Polling:
 
     __slots__ = ("__weakref__", "_bounds")
 
-    def __init__(self, *, shortest: Optional[Seconds] = None, longest: Optional[Seconds] = None) -> None:
+    def __init__(self, *, shortest: Seconds | None = None, longest: Seconds | None = None) -> None:
         usual_shortest, usual_longest = _leaselock.polling_bounds(False)
         self._bounds = (
             usual_shortest if shortest is None else round(to_seconds(shortest), 6),

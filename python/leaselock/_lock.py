@@ -19,7 +19,7 @@ from .errors import NotHeld
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Coroutine, Literal, Optional, ParamSpec, TypeVar, Union, overload
+    from typing import Any, Callable, Coroutine, Literal, ParamSpec, TypeVar, overload
 
     from ._decorators import TakesGuardFirst
     from ._guard import LockSpec
@@ -95,11 +95,11 @@ class Lock:
     if TYPE_CHECKING:
 
         @overload
-        def acquire(self, blocking: Literal[True] = True, timeout: Optional[Seconds] = None) -> Guard: ...
+        def acquire(self, blocking: Literal[True] = True, timeout: Seconds | None = None) -> Guard: ...
         @overload
-        def acquire(self, blocking: bool, timeout: Optional[Seconds] = None) -> Union[Guard, Literal[False]]: ...
+        def acquire(self, blocking: bool, timeout: Seconds | None = None) -> Guard | Literal[False]: ...
 
-    def acquire(self, blocking: bool = True, timeout: Optional[Seconds] = None) -> Union[Guard, Literal[False]]:
+    def acquire(self, blocking: bool = True, timeout: Seconds | None = None) -> Guard | Literal[False]:
         """Acquires the lock and returns a `Guard`, which counts as true in an
         `if`. The lock stays held until `release`, as long as you keep this
         object or the guard. If the lock is busy, the call waits, unless you
@@ -136,32 +136,32 @@ class Lock:
 
         @overload
         def acquire_async(
-            self, blocking: Literal[True] = True, timeout: Optional[Seconds] = None
+            self, blocking: Literal[True] = True, timeout: Seconds | None = None
         ) -> Coroutine[Any, Any, Guard]: ...
         @overload
         def acquire_async(
-            self, blocking: bool, timeout: Optional[Seconds] = None
-        ) -> Coroutine[Any, Any, Union[Guard, Literal[False]]]: ...
+            self, blocking: bool, timeout: Seconds | None = None
+        ) -> Coroutine[Any, Any, Guard | Literal[False]]: ...
 
     def acquire_async(
-        self, blocking: bool = True, timeout: Optional[Seconds] = None
-    ) -> Coroutine[Any, Any, Union[Guard, Literal[False]]]:
+        self, blocking: bool = True, timeout: Seconds | None = None
+    ) -> Coroutine[Any, Any, Guard | Literal[False]]:
         """`acquire` as a coroutine."""
         return self._acquire(blocking, timeout).wait_async()
 
-    def try_acquire(self) -> Optional[Guard]:
+    def try_acquire(self) -> Guard | None:
         """Acquires the lock if it is free, and returns a `Guard`. Returns None
         otherwise. The lock stays held as after `acquire`.
         """
         acquisition = self._acquisition(0.0, if_busy=None)
         try:
-            guard: Optional[Guard] = acquisition.wait()
+            guard: Guard | None = acquisition.wait()
             return guard
         except BaseException:
             acquisition.cancel()
             raise
 
-    def try_acquire_async(self) -> Coroutine[Any, Any, Optional[Guard]]:
+    def try_acquire_async(self) -> Coroutine[Any, Any, Guard | None]:
         """`try_acquire` as a coroutine."""
         return self._acquisition(0.0, if_busy=None).wait_async()
 
@@ -258,11 +258,11 @@ class Lock:
     def break_lease(
         self,
         *,
-        expect: Optional[int] = None,
+        expect: int | None = None,
         force: bool = False,
         now: bool = False,
-        reason: Optional[str] = None,
-        by: Optional[str] = None,
+        reason: str | None = None,
+        by: str | None = None,
     ) -> BreakOutcome:
         """Takes the lock away from its holder, for example because the job hangs.
         This is called breaking the lease. The holder learns of it at its next
@@ -287,11 +287,11 @@ class Lock:
     def break_lease_async(
         self,
         *,
-        expect: Optional[int] = None,
+        expect: int | None = None,
         force: bool = False,
         now: bool = False,
-        reason: Optional[str] = None,
-        by: Optional[str] = None,
+        reason: str | None = None,
+        by: str | None = None,
     ) -> Coroutine[Any, Any, BreakOutcome]:
         """`break_lease` as a coroutine."""
         request = operator_request("holder", expect, force, reason, by)

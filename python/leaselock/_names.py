@@ -17,14 +17,14 @@ from .errors import InvalidName
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Collection, Mapping, Optional, Union
+    from typing import Any, Callable, Collection, Mapping
 
 #: How Python prints an object that has no text of its own: `<shop.Order object at 0x7f3a…>`.
 MEMORY_ADDRESS = r"<.* at 0x[0-9a-fA-F]+.*>"
 
 
 @without_annotations
-def escape(text: Union[str, bytes]) -> str:
+def escape(text: str | bytes) -> str:
     """Escape any text into a valid part of a lock's name or a key.
 
     A name is a path whose parts are separated by slashes. Use this for a part
@@ -97,7 +97,7 @@ class Template:
             if before is not None and after is not None and not between:
                 raise ValueError(f"{text!r} needs a '/' between its fields: 1 and 23 would be the same as 12 and 3")
 
-    def fill(self, arguments: Mapping[str, Any], check: Optional[Callable[[str], None]] = None) -> str:
+    def fill(self, arguments: Mapping[str, Any], check: Callable[[str], None] | None = None) -> str:
         """The name for one call. Raises `InvalidName` if a value does not identify the work.
 
         `check` gets the name without the texts that were escaped. Those come from users, who may
@@ -130,7 +130,7 @@ class Template:
             check(unescaped)
         return filled
 
-    def _text_of(self, field: str, value: Any, spec: str, conversion: Optional[str]) -> str:
+    def _text_of(self, field: str, value: Any, spec: str, conversion: str | None) -> str:
         """The text for one field, which is written `{field!conversion:spec}` in the template."""
         import datetime
         import enum

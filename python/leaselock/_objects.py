@@ -9,7 +9,7 @@ from ._public_names import keep_first_namespace, public
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Coroutine, NoReturn, Optional
+    from typing import Any, Callable, Coroutine, NoReturn
 
     from ._base_store import BaseStore
     from ._leaselock import Call, ClaimedHandle, Failure, FenceHandle, ObjectsHandle
@@ -30,11 +30,11 @@ class Objects:
         self._store = store
         self._allow_padding = allow_padding
 
-    def read(self, path: str) -> Optional[bytes]:
+    def read(self, path: str) -> bytes | None:
         """Reads an object. Returns bytes, or None if there is none."""
         return wait(self._handle().read(path))
 
-    def read_async(self, path: str) -> Coroutine[Any, Any, Optional[bytes]]:
+    def read_async(self, path: str) -> Coroutine[Any, Any, bytes | None]:
         """`read` as a coroutine."""
         return wait_async(self._handle().read(path))
 
@@ -48,7 +48,7 @@ class Objects:
         """`put_new` as a coroutine."""
         return wait_async(self._handle().put_new(path, to_bytes(data)))
 
-    def update(self, path: str, change: Callable[[Optional[bytes]], Optional[Bytes]]) -> Optional[bytes]:
+    def update(self, path: str, change: Callable[[bytes | None], Bytes | None]) -> bytes | None:
         """Changes an object safely without a lock. It calls `change` with the
         content (bytes, or None if there is no object), and writes the bytes
         that `change` returns. If another process has written in between, it
@@ -68,14 +68,14 @@ class Objects:
         return step
 
     def update_async(
-        self, path: str, change: Callable[[Optional[bytes]], Optional[Bytes]]
-    ) -> Coroutine[Any, Any, Optional[bytes]]:
+        self, path: str, change: Callable[[bytes | None], Bytes | None]
+    ) -> Coroutine[Any, Any, bytes | None]:
         """`update` as a coroutine. It calls `change`, an ordinary function, on
         another thread.
         """
         first_call = self._handle().update(path)
 
-        async def update() -> Optional[bytes]:
+        async def update() -> bytes | None:
             step = await wait_async(first_call)
             while isinstance(step, PausedUpdate):
                 step = await wait_async(_resume(step, await call_in_thread(change, step.old)))
@@ -91,7 +91,7 @@ class Objects:
         return checked(self._store._handle().objects(self._allow_padding))
 
 
-def _resume(update: PausedUpdate, new: Optional[Bytes]) -> Call[PausedUpdate | bytes | None]:
+def _resume(update: PausedUpdate, new: Bytes | None) -> Call[PausedUpdate | bytes | None]:
     return update.resume(None if new is None else to_bytes(new))
 
 
@@ -193,7 +193,7 @@ class Claimed:
         return self._handle.token
 
     @property
-    def data(self) -> Optional[bytes]:
+    def data(self) -> bytes | None:
         """The object's content as bytes, or None if it has never been written.
         Raises `RuntimeError` while a `put` is in progress.
         """

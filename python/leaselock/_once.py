@@ -29,7 +29,7 @@ from .errors import Deadlock
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from concurrent.futures import Future
-    from typing import Any, Awaitable, Callable, Coroutine, Optional, ParamSpec, TypeVar, overload
+    from typing import Any, Awaitable, Callable, Coroutine, ParamSpec, TypeVar, overload
 
     from ._base_store import BaseStore
     from ._decorators import TakesGuardFirst
@@ -96,11 +96,11 @@ class Once:
     def break_lease(
         self,
         *,
-        expect: Optional[int] = None,
+        expect: int | None = None,
         force: bool = False,
         now: bool = False,
-        reason: Optional[str] = None,
-        by: Optional[str] = None,
+        reason: str | None = None,
+        by: str | None = None,
     ) -> BreakOutcome:
         """Lets another caller run the work when the current run hangs. A run holds
         a lock on its key, and this method takes that lock away. The parameters
@@ -112,17 +112,17 @@ class Once:
     def break_lease_async(
         self,
         *,
-        expect: Optional[int] = None,
+        expect: int | None = None,
         force: bool = False,
         now: bool = False,
-        reason: Optional[str] = None,
-        by: Optional[str] = None,
+        reason: str | None = None,
+        by: str | None = None,
     ) -> Coroutine[Any, Any, BreakOutcome]:
         """`break_lease` as a coroutine."""
         return wait_async(self._handle().break_lease(operator_request("holder", expect, force, reason, by), now))
 
     def forget(
-        self, *, expect: Optional[int] = None, force: bool = False, reason: Optional[str] = None, by: Optional[str] = None
+        self, *, expect: int | None = None, force: bool = False, reason: str | None = None, by: str | None = None
     ) -> dict[str, Any]:
         """Erases the recorded success, so that the next caller runs the work
         again. As `expect`, pass the fencing token of the run that succeeded,
@@ -140,7 +140,7 @@ class Once:
         return wait(self._handle().forget(operator_request("result", expect, force, reason, by)))
 
     def forget_async(
-        self, *, expect: Optional[int] = None, force: bool = False, reason: Optional[str] = None, by: Optional[str] = None
+        self, *, expect: int | None = None, force: bool = False, reason: str | None = None, by: str | None = None
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         """`forget` as a coroutine."""
         return wait_async(self._handle().forget(operator_request("result", expect, force, reason, by)))

@@ -21,7 +21,7 @@ from ._results import encode_result, is_about_result, warn_of_mistake
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from datetime import datetime
-    from typing import Any, Callable, Coroutine, Optional, TypeVar
+    from typing import Any, Callable, Coroutine, TypeVar
 
     from ._base_store import BaseStore
     from ._lease_options import Options
@@ -83,7 +83,7 @@ class Run(Leased):
         self._output: str | None = None
 
     @property
-    def period(self) -> Optional[Period]:
+    def period(self) -> Period | None:
         """The `Period` for which the work runs, if it comes from `Store.once_per`.
         Otherwise None.
         """
@@ -126,19 +126,19 @@ class Run(Leased):
         return self._handle.attempt
 
     @property
-    def previous(self) -> Optional[dict[str, Any]]:
+    def previous(self) -> dict[str, Any] | None:
         """How the run before this one has ended, as `Guard.previous` tells it.
         None for the first run.
         """
-        previous: Optional[dict[str, Any]] = from_json(self._handle.previous)
+        previous: dict[str, Any] | None = from_json(self._handle.previous)
         return previous
 
     def fence(
         self,
-        objects: Optional[Objects] = None,
+        objects: Objects | None = None,
         *,
-        headers: Optional[dict[str, str]] = None,
-        metadata: Optional[dict[str, str]] = None,
+        headers: dict[str, str] | None = None,
+        metadata: dict[str, str] | None = None,
     ) -> Fence:
         """Returns a `Fence`, through which you write objects so that an earlier
         attempt cannot overwrite them. It has the parameters of `Guard.fence`.

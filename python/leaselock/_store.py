@@ -19,7 +19,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     import builtins
     from datetime import timedelta, tzinfo
-    from typing import Any, Callable, Coroutine, Literal, Optional, Sequence, Union, Unpack
+    from typing import Any, Callable, Coroutine, Literal, Sequence, Unpack
 
     from ._each import Each
     from ._election import Election
@@ -184,9 +184,9 @@ class Store(BaseStore):
     def once_per(
         self,
         key: str,
-        schedule: Union[str, timedelta],
+        schedule: str | timedelta,
         *,
-        zone: Union[str, tzinfo, None] = None,
+        zone: str | tzinfo | None = None,
         **options: Unpack[OnceOptions],
     ) -> Once:
         """Returns a `Once` whose work succeeds once in each period of `schedule`.
@@ -244,7 +244,7 @@ class Store(BaseStore):
                 raise TypeError(f"{name} belongs to run, as in store.each(prefix).run(items, work, concurrency=4)")
         return Each(self, prefix, **options)
 
-    def names(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[str]:
+    def names(self, prefix: str = "", *, since: Seconds | None = None) -> Items[str]:
         """Iterates over the names of all locks and keys that start with `prefix`,
         in a `for` or `async for` loop. Unlike `list`, it does not read the
         state of each, so one request yields about 1,000 names. `since` works as
@@ -252,7 +252,7 @@ class Store(BaseStore):
         """
         return Items(self._handle().names(prefix, to_optional_seconds(since)))
 
-    def list(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[dict[str, Any]]:
+    def list(self, prefix: str = "", *, since: Seconds | None = None) -> Items[dict[str, Any]]:
         """Iterates over all locks and keys whose name starts with `prefix`, in a
         `for` or `async for` loop. Each item is a dict as `Lock.inspect` returns
         it.
@@ -264,13 +264,13 @@ class Store(BaseStore):
         """
         return Items(self._handle().list(prefix, to_optional_seconds(since), only_keys=False))
 
-    def list_once(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[dict[str, Any]]:
+    def list_once(self, prefix: str = "", *, since: Seconds | None = None) -> Items[dict[str, Any]]:
         """As `list`, but leaves out all that is not a key of `Store.once`. Each
         lock still costs a request, because only its record tells what it is.
         """
         return Items(self._handle().list(prefix, to_optional_seconds(since), only_keys=True))
 
-    def status(self, *names: str, grace: Optional[Seconds] = None, succeeded_within: Optional[Seconds] = None) -> Overview:
+    def status(self, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None) -> Overview:
         """How all jobs of `Store.once_per` are doing, or only those in `names`,
         which may be prefixes such as "etl/". The result is false if one of them
         needs attention, or if there are none:
@@ -292,7 +292,7 @@ class Store(BaseStore):
         return Overview(wait(self._status(names, grace, succeeded_within)))
 
     async def status_async(
-        self, *names: str, grace: Optional[Seconds] = None, succeeded_within: Optional[Seconds] = None
+        self, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None
     ) -> Overview:
         """`status` as a coroutine."""
         from ._overview import Overview
@@ -309,7 +309,7 @@ class Store(BaseStore):
         """`retire` as a coroutine."""
         return wait_async(self._handle().retire(name))
 
-    def history(self, prefix: str = "", *, since: Optional[Seconds] = None) -> dict[str, Any]:
+    def history(self, prefix: str = "", *, since: Seconds | None = None) -> dict[str, Any]:
         """What has run and what has failed within `since`, a number of seconds or
         a `timedelta`, under all locks and keys that start with `prefix`.
 
@@ -321,7 +321,7 @@ class Store(BaseStore):
         """
         return wait(self._handle().history(prefix, to_optional_seconds(since)))
 
-    def history_async(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Coroutine[Any, Any, dict[str, Any]]:
+    def history_async(self, prefix: str = "", *, since: Seconds | None = None) -> Coroutine[Any, Any, dict[str, Any]]:
         """`history` as a coroutine."""
         return wait_async(self._handle().history(prefix, to_optional_seconds(since)))
 
@@ -359,10 +359,10 @@ class Store(BaseStore):
         self,
         prefix: str = "",
         *,
-        older_than: Optional[Seconds] = None,
+        older_than: Seconds | None = None,
         also: Sequence[Literal["payloads", "crashes"]] = (),
         dry_run: bool = False,
-        progress: Optional[PruneProgress] = None,
+        progress: PruneProgress | None = None,
     ) -> PruneReport:
         """Deletes the locks and the keys of `Store.once` that start with `prefix`
         and have not been used for a long time. Without a prefix, it also
@@ -403,10 +403,10 @@ class Store(BaseStore):
         self,
         prefix: str = "",
         *,
-        older_than: Optional[Seconds] = None,
+        older_than: Seconds | None = None,
         also: Sequence[Literal["payloads", "crashes"]] = (),
         dry_run: bool = False,
-        progress: Optional[PruneProgress] = None,
+        progress: PruneProgress | None = None,
     ) -> Coroutine[Any, Any, PruneReport]:
         """`prune` as a coroutine."""
         return wait_async(self._prune(prefix, older_than, also, dry_run, progress))

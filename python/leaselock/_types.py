@@ -4,10 +4,10 @@ Our other modules import them only for type checkers, because the import of typi
 """
 
 from datetime import timedelta
-from typing import Any, Literal, NotRequired, Optional, Protocol, TypedDict, Union
+from typing import Any, Literal, NotRequired, Protocol, TypedDict
 
-Seconds = Union[float, timedelta]
-Bytes = Union[bytes, bytearray, memoryview]
+Seconds = float | timedelta
+Bytes = bytes | bytearray | memoryview
 
 
 class ObjectStore(Protocol):
@@ -22,8 +22,8 @@ class Owner(TypedDict):
 
     label: str
     host: str
-    pid: Optional[int]
-    note: Optional[str]
+    pid: int | None
+    note: str | None
 
 
 # A class cannot declare a field whose name is a keyword.
@@ -38,7 +38,7 @@ class Holder(TypedDict):
     token: int
     mode: Literal["exclusive", "shared"]
     permits: int
-    ticket: Optional[str]
+    ticket: str | None
     ttl_ms: int
     renewals: int
     acquired_at: str
@@ -46,7 +46,7 @@ class Holder(TypedDict):
     expires_at: str
     renewing: bool
     broken: bool
-    remaining_ms: Optional[int]
+    remaining_ms: int | None
     owner: Owner
 
 
@@ -59,8 +59,8 @@ class PastHolder(_Interval):
     owner: Owner
     #: A word such as "finished" or "failed". A newer leaselock may write others.
     ended: str
-    by: Optional[str]
-    reason: Optional[str]
+    by: str | None
+    reason: str | None
 
 
 class PeriodVerdict(TypedDict):
@@ -76,20 +76,20 @@ class Verdict(TypedDict):
     name: str
     ok: bool
     health: Literal["ok", "running", "paused", "late", "failing", "overdue", "absent", "unreadable"]
-    why: Optional[str]
-    output: Optional[str]
-    kind: Optional[Literal["lock", "rwlock", "semaphore", "once"]]
+    why: str | None
+    output: str | None
+    kind: Literal["lock", "rwlock", "semaphore", "once"] | None
     state: Literal["absent", "free", "held", "expired", "done", "failed", "unreadable"]
-    schedule: Optional[str]
+    schedule: str | None
     periods: list[PeriodVerdict]
     within_ms: int
-    succeeded_at: Optional[str]
-    age_ms: Optional[int]
-    last_success: Optional[PastHolder]
-    last_failure: Optional[PastHolder]
+    succeeded_at: str | None
+    age_ms: int | None
+    last_success: PastHolder | None
+    last_failure: PastHolder | None
     history: list[PastHolder]
     holders: list[Holder]
-    warning: Optional[str]
+    warning: str | None
 
 
 class DetachedLease(TypedDict):
@@ -106,8 +106,8 @@ class BreakOutcome(TypedDict):
     """The outcome of a forced release."""
 
     token: int
-    holder: Optional[dict[str, Any]]
-    pending_ms: Optional[int]
+    holder: dict[str, Any] | None
+    pending_ms: int | None
     waiters: int
     repaired: bool
 
@@ -119,7 +119,7 @@ class PruneReport(TypedDict):
     deleted: dict[str, int]
     kept: dict[str, int]
     unknown: int
-    unfit: Optional[str]
+    unfit: str | None
 
 
 class ItemFailure(TypedDict):
@@ -158,7 +158,7 @@ class BatchInfo(TypedDict):
     running: list[RunningItem]
     failures: list[ItemFailure]
     interrupted: list[ItemFailure]
-    changed_at: Optional[str]
+    changed_at: str | None
 
 
 class Leader(TypedDict):

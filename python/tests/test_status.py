@@ -6,6 +6,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from types import UnionType
 from typing import Literal, NotRequired, Union, get_args, get_origin
 
 import pytest
@@ -42,7 +43,7 @@ def assert_has_type(value, kind):
     origin, arguments = get_origin(kind), get_args(kind)
     if origin is Literal:
         assert value in arguments
-    elif origin is Union:  # Each of ours is an `Optional`.
+    elif origin in (Union, UnionType):  # Each of ours is `X | None`.
         if value is not None:
             assert_has_type(value, arguments[0])
     elif origin is NotRequired:
