@@ -84,7 +84,9 @@ def main():
     parser.add_argument("--items", type=int, default=2000, help="the length of the list (default: 2000)")
     parser.add_argument("--kills", type=int, default=8, help="how many workers are killed (default: 8)")
     parser.add_argument("--limit", type=float, default=3600, help="give a batch up after these seconds (default: 3600)")
-    parser.add_argument("--proxy", type=Path, default=ROOT / "target/verify/fault-proxy", help="the program fault-proxy")
+    parser.add_argument(
+        "--proxy", type=Path, default=ROOT / "target/verify/fault-proxy", help="the program fault-proxy"
+    )
     parser.add_argument(
         "--emulator",
         default=os.environ.get("LEASELOCK_TEST_MINIO", ""),
@@ -210,7 +212,9 @@ class Bucket:
     def __init__(self, url, program):
         upstream = re.search(r"aws_endpoint=http://([^&/]+)", url)[1]
         # It runs until its standard input closes.
-        self.proxy = subprocess.Popen([program, "--upstream", upstream], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.proxy = subprocess.Popen(
+            [program, "--upstream", upstream], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
         self.address = self.proxy.stdout.readline().removeprefix("listening on ").strip()
         if not self.address:
             sys.exit("the proxy has not started")

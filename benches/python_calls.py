@@ -64,7 +64,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("before")
     parser.add_argument("after")
-    parser.add_argument("--store", default="memory:///", help="memory costs the least, and so shows the package's share best")
+    parser.add_argument(
+        "--store", default="memory:///", help="memory costs the least, and so shows the package's share best"
+    )
     parser.add_argument("--processes", type=int, default=21)
     parser.add_argument("--calls", type=int, default=500, help="of each kind, in each process")
     options = parser.parse_args()

@@ -207,10 +207,14 @@ class Bridge(BaseHTTPRequestHandler):
             path += f"&ifGenerationMatch={quote(expected, safe='')}"
         boundary = uuid.uuid4().hex
         parts = (
-            f"--{boundary}\r\nContent-Type: application/json; charset=UTF-8\r\n\r\n"
-            f"{json.dumps(about)}\r\n"
-            f"--{boundary}\r\nContent-Type: {about['contentType']}\r\n\r\n"
-        ).encode() + body + f"\r\n--{boundary}--\r\n".encode()
+            (
+                f"--{boundary}\r\nContent-Type: application/json; charset=UTF-8\r\n\r\n"
+                f"{json.dumps(about)}\r\n"
+                f"--{boundary}\r\nContent-Type: {about['contentType']}\r\n\r\n"
+            ).encode()
+            + body
+            + f"\r\n--{boundary}--\r\n".encode()
+        )
         headers = {"Content-Type": f"multipart/related; boundary={boundary}"}
         if "authorization" in self.headers:
             headers["Authorization"] = self.headers["authorization"]

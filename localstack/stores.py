@@ -64,27 +64,36 @@ def free_ports(count):
 def url(name, port, access_key="test", secret_key="test"):
     base = f"http://127.0.0.1:{port}"
     if name == "azurite":
-        scheme, options = "az", {
-            "azure_storage_endpoint": f"{base}/{AZURE_ACCOUNT}",
-            "azure_storage_account_name": AZURE_ACCOUNT,
-            "azure_storage_account_key": AZURE_KEY,
-            "azure_allow_http": "true",
-        }
+        scheme, options = (
+            "az",
+            {
+                "azure_storage_endpoint": f"{base}/{AZURE_ACCOUNT}",
+                "azure_storage_account_name": AZURE_ACCOUNT,
+                "azure_storage_account_key": AZURE_KEY,
+                "azure_allow_http": "true",
+            },
+        )
     elif name == "gcs":
         key = {"gcs_base_url": base, "disable_oauth": True}
         key |= {"client_email": "", "private_key": "", "private_key_id": ""}
-        scheme, options = "gs", {
-            "google_service_account_key": json.dumps(key, separators=(",", ":")),
-            "google_allow_http": "true",
-        }
+        scheme, options = (
+            "gs",
+            {
+                "google_service_account_key": json.dumps(key, separators=(",", ":")),
+                "google_allow_http": "true",
+            },
+        )
     else:
-        scheme, options = "s3", {
-            "aws_endpoint": base,
-            "aws_region": "us-east-1",
-            "aws_allow_http": "true",
-            "aws_access_key_id": access_key,
-            "aws_secret_access_key": secret_key,
-        }
+        scheme, options = (
+            "s3",
+            {
+                "aws_endpoint": base,
+                "aws_region": "us-east-1",
+                "aws_allow_http": "true",
+                "aws_access_key_id": access_key,
+                "aws_secret_access_key": secret_key,
+            },
+        )
     query = "&".join(f"{k}={quote(v, safe=':/')}" for k, v in options.items())
     return f"{scheme}://locks?{query}"
 
@@ -123,15 +132,12 @@ class S3:
             + ["", names, signed["x-amz-content-sha256"]]
         )
         scope = f"{now[:8]}/{o['aws_region']}/s3/aws4_request"
-        text = "\n".join(
-            ["AWS4-HMAC-SHA256", now, scope, hashlib.sha256(canonical.encode()).hexdigest()]
-        )
+        text = "\n".join(["AWS4-HMAC-SHA256", now, scope, hashlib.sha256(canonical.encode()).hexdigest()])
         key = ("AWS4" + o["aws_secret_access_key"]).encode()
         for part in scope.split("/") + [text]:
             key = hmac.new(key, part.encode(), hashlib.sha256).digest()
         signed["authorization"] = (
-            f"AWS4-HMAC-SHA256 Credential={o['aws_access_key_id']}/{scope},"
-            f"SignedHeaders={names},Signature={key.hex()}"
+            f"AWS4-HMAC-SHA256 Credential={o['aws_access_key_id']}/{scope},SignedHeaders={names},Signature={key.hex()}"
         )
         return send(o["aws_endpoint"], method, path, signed, body)
 

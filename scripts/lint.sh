@@ -83,5 +83,6 @@ fi
 
 shellcheck --external-sources -- "${shell_files[@]}" || failed=1
 ruff check --quiet --no-cache -- "${python_files[@]}" || failed=1
+ruff format --check --quiet --no-cache -- "${python_files[@]}" || failed=1
 echo "linted ${#shell_files[@]} shell scripts and ${#python_files[@]} Python files"
 exit "$failed"

@@ -255,7 +255,9 @@ def print_summary(scene, store, options, reports, requests):
     elif scene in CALLS:
         seconds = max(report.returned for report in reports) - min(report.started for report in reports)
         percentiles = statistics.quantiles([report.returned - report.started for report in reports], n=100)
-        print(f"  {calls} calls in {seconds:.1f} s; median {percentiles[49]:.2f} s, 99th percentile {percentiles[98]:.2f} s")
+        print(
+            f"  {calls} calls in {seconds:.1f} s; median {percentiles[49]:.2f} s, 99th percentile {percentiles[98]:.2f} s"
+        )
     else:
         last_start = max(report.started for report in reports)
         spread = last_start - min(report.started for report in reports)

@@ -217,9 +217,10 @@ def main() -> None:
     results = {}
     print(f"{WRITERS} processes write {given.rows} rows each:\n")
     print(f"{'':46}{'without a lock':22}under store.lock")
-    with tempfile.TemporaryDirectory() as folder, ProcessPoolExecutor(
-        WRITERS, spawn, meet, (spawn.Barrier(WRITERS),)
-    ) as writers:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        ProcessPoolExecutor(WRITERS, spawn, meet, (spawn.Barrier(WRITERS),)) as writers,
+    ):
         os.mkdir(f"{folder}/locks")
         for kind in TABLES:
             if None in kind.needs.values():

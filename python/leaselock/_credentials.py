@@ -65,7 +65,9 @@ def _fetch(provider: Any) -> tuple[dict[str, Any], float | None]:
         values["sas_token"] = signature if isinstance(signature, str) else urlencode(signature, quote_via=quote)
     expiry = _timestamp(values.pop("expires"))
     if expiry is not None and not 0 <= expiry < float("inf"):
-        raise ValueError(f"the credential provider returned the expiry {expiry:g}: expected seconds since 1970, or None")
+        raise ValueError(
+            f"the credential provider returned the expiry {expiry:g}: expected seconds since 1970, or None"
+        )
 
     texts = {name: to_text(value) for name, value in values.items()}
     if "access_key_id" in texts and "secret_access_key" in texts:

@@ -55,7 +55,9 @@ class Decorated:
         """A name whose fields are arguments of this function."""
         return Template(text, self._public_signature.parameters, self._name())
 
-    def fill(self, templates: list[Template], arguments: Any, named: Any, check: Callable[[str], None] | None = None) -> list[str]:
+    def fill(
+        self, templates: list[Template], arguments: Any, named: Any, check: Callable[[str], None] | None = None
+    ) -> list[str]:
         """The names for one call, as `Template.fill` makes them."""
         values = self.values(arguments, named)
         doubtful = self._doubtful_parameters(arguments, named)

@@ -63,7 +63,9 @@ class Each:
         """`inspect` as a coroutine."""
         return wait_async(self._handle().inspect())
 
-    def run(self, items: Iterable[Any], work: Callable[..., object], *, concurrency: int = 1, wait: bool = True) -> BatchReport:
+    def run(
+        self, items: Iterable[Any], work: Callable[..., object], *, concurrency: int = 1, wait: bool = True
+    ) -> BatchReport:
         """Call `work(item)` for the items that fall to this worker.
 
         Returns when every item is done, here, elsewhere or in an earlier call.
@@ -160,7 +162,9 @@ class ItemOnce(Once):
 class BatchCall:
     """The state of one call of `Each.run`. Each of its `batches` is one worker."""
 
-    def __init__(self, each: Each, items: Iterable[Any], work: Callable[..., Any], concurrency: int, wait: bool) -> None:
+    def __init__(
+        self, each: Each, items: Iterable[Any], work: Callable[..., Any], concurrency: int, wait: bool
+    ) -> None:
         if type(concurrency) is not int:
             raise TypeError(f"expected a number as the concurrency, not {type(concurrency).__name__}")
         if concurrency < 1:
@@ -230,7 +234,9 @@ class BatchCall:
         for number, batch in enumerate(self.batches):
             has_ended = threading.Event()
             arguments = (work, batch, has_ended)
-            thread = threading.Thread(target=contextvars.copy_context().run, args=arguments, name=f"leaselock-each-{number}")
+            thread = threading.Thread(
+                target=contextvars.copy_context().run, args=arguments, name=f"leaselock-each-{number}"
+            )
             endings[thread] = has_ended
 
         try:
@@ -360,7 +366,9 @@ def text_of(item: Any, number: int) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise InvalidName(f"item {number}, {shorten(text)!r}, is not valid Unicode: rename it, or list its repr()") from None
+        raise InvalidName(
+            f"item {number}, {shorten(text)!r}, is not valid Unicode: rename it, or list its repr()"
+        ) from None
     return text
 
 

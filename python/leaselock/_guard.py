@@ -464,7 +464,9 @@ def _to_datetime(microseconds: int | None) -> datetime | None:
     """A time that is counted from 1970."""
     from datetime import datetime, timedelta, timezone
 
-    return None if microseconds is None else datetime.fromtimestamp(0, timezone.utc) + timedelta(microseconds=microseconds)
+    return (
+        None if microseconds is None else datetime.fromtimestamp(0, timezone.utc) + timedelta(microseconds=microseconds)
+    )
 
 
 keep_first_namespace(globals())

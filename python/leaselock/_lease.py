@@ -107,7 +107,9 @@ class Leased:
 
         # The listener must not refer to `self`, or a guard that the program has dropped would keep its lock.
         lease = self._lease
-        if not _threads.watch(lease.ended(), lambda _: None if lease.loss is None else _threads.call_back(callback, lease.loss)):
+        if not _threads.watch(
+            lease.ended(), lambda _: None if lease.loss is None else _threads.call_back(callback, lease.loss)
+        ):
             raise RuntimeError("no thread can be started to watch the lease: call check() before each step instead")
 
     def lost_async(self) -> Coroutine[Any, Any, str | None]:

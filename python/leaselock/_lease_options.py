@@ -12,7 +12,18 @@ import os
 import sys
 
 from . import _leaselock, _threads
-from ._arguments import MAX_COUNT, is_bool, pickled_call, to_bool, to_count, to_json, to_seconds, to_text, to_timeout, wrong_type
+from ._arguments import (
+    MAX_COUNT,
+    is_bool,
+    pickled_call,
+    to_bool,
+    to_count,
+    to_json,
+    to_seconds,
+    to_text,
+    to_timeout,
+    wrong_type,
+)
 from ._caller import running_loop
 from ._calls import from_json
 from ._public_names import keep_first_namespace, public
@@ -154,7 +165,13 @@ ATTEMPT_OPTIONS: dict[str, Callable[[Any], object]] = {
 }
 LOCK_OPTIONS = {**COMMON_OPTIONS, "timeout": to_timeout}
 SEMAPHORE_OPTIONS = {**LOCK_OPTIONS, "permits": to_count}
-ONCE_OPTIONS = {**LOCK_OPTIONS, "fingerprint": lambda value: value, "encode": _to_function, "decode": _to_function, **ATTEMPT_OPTIONS}
+ONCE_OPTIONS = {
+    **LOCK_OPTIONS,
+    "fingerprint": lambda value: value,
+    "encode": _to_function,
+    "decode": _to_function,
+    **ATTEMPT_OPTIONS,
+}
 EACH_OPTIONS = {**COMMON_OPTIONS, "max_failures": lambda value: _to_limit("max_failures", value), **ATTEMPT_OPTIONS}
 
 #: The options that our Python code uses. All others are attributes of `OptionsHandle` in `src/handles/options.rs`.
@@ -220,7 +237,11 @@ def _answer_whether_dead(question: _leaselock.Question, dead_if: Callable[[Any],
 
             limited = asyncio.wait_for(answer, DEAD_IF_TIMEOUT)
             # The second limit is for a loop that is blocked, and so never starts the first.
-            answer = asyncio.run_coroutine_threadsafe(limited, loop).result(2 * DEAD_IF_TIMEOUT) if loop else asyncio.run(limited)
+            answer = (
+                asyncio.run_coroutine_threadsafe(limited, loop).result(2 * DEAD_IF_TIMEOUT)
+                if loop
+                else asyncio.run(limited)
+            )
         if is_bool(answer) and answer:
             question.reply(True, "true")
 

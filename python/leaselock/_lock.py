@@ -395,7 +395,9 @@ class Lock:
         if not is_bool(blocking):
             raise TypeError(f"blocking must be True or False, not {blocking!r}: pass a time by name, such as timeout=5")
         if blocking:
-            return self._acquisition(self._spec.options.get("timeout") if timeout is None else to_timeout(timeout), RAISE)
+            return self._acquisition(
+                self._spec.options.get("timeout") if timeout is None else to_timeout(timeout), RAISE
+            )
         # -1 is the default of `threading`, so code that passes its arguments on says `acquire(False, -1)`.
         if timeout is not None and to_timeout(timeout) is not None:
             raise ValueError("blocking=False does not wait, so it cannot have a timeout")
@@ -436,7 +438,9 @@ class Acquisition:
     `wait_for`, `gather` and `shield` await a coroutine in a task of their own, which then ends.
     """
 
-    def __init__(self, begin: Callable[[], Call[GuardHandle]], spec: LockSpec, registry: GuardRegistry, if_busy: object) -> None:
+    def __init__(
+        self, begin: Callable[[], Call[GuardHandle]], spec: LockSpec, registry: GuardRegistry, if_busy: object
+    ) -> None:
         self._spec = spec
         self._registry = registry
         self._if_busy = if_busy
@@ -466,7 +470,9 @@ class Acquisition:
             # In `create_task(lock.acquire_async())`, the caller may go on and release its locks.
             if self._place.caller.encloses(waiter):
                 hold_during(self._call, self._kept_leases)
-            warning = asyncio.get_running_loop().call_later(SELF_WAIT_WARNING_DELAY, self._warn_if_task_waits_for_itself, waiter)
+            warning = asyncio.get_running_loop().call_later(
+                SELF_WAIT_WARNING_DELAY, self._warn_if_task_waits_for_itself, waiter
+            )
             try:
                 outcome = await await_turn(self._call, self._spec.stores, self._spec.names)
             finally:
@@ -500,7 +506,9 @@ class Acquisition:
         waiter = self._place.caller
         holders = self._holders_on_thread_of(waiter)
         if holders:
-            is_other_task = waiter.task is not None and any([holder.task not in (None, waiter.task) for holder in holders])
+            is_other_task = waiter.task is not None and any(
+                [holder.task not in (None, waiter.task) for holder in holders]
+            )
             # The program has called a method of `Lock`, which has called `wait`.
             self._warn(BLOCKED_LOOP_ADVICE if is_other_task else SELF_WAIT_ADVICE, stacklevel=5)
 

@@ -62,7 +62,9 @@ class Once:
     the same key get that result without running the work.
     """
 
-    def __init__(self, store: BaseStore, key: str, schedule: tuple[str, str | None] | None = None, /, **options: Any) -> None:
+    def __init__(
+        self, store: BaseStore, key: str, schedule: tuple[str, str | None] | None = None, /, **options: Any
+    ) -> None:
         self._store = store
         self._key = to_name(key)
         # The arguments `schedule` and `zone` of `Store.once_per`.

@@ -62,7 +62,9 @@ def encode_result(result: Any, options: Options) -> str:
     is_same_kind = type(restored) is kind or kind.__eq__ is object.__eq__
     if (is_same_kind and _canonical(to_json(encode(restored))) == _canonical(written)) or restored == result:
         return written
-    raise ValueError(f"decode does not undo encode: it turns this {kind.__name__} into a different {type(restored).__name__}")
+    raise ValueError(
+        f"decode does not undo encode: it turns this {kind.__name__} into a different {type(restored).__name__}"
+    )
 
 
 def decode_result(text: str, options: Options) -> Any:
@@ -183,7 +185,9 @@ if sys.version_info >= (3, 14):
 
         # Even for this format, annotationlib first tries the real evaluation. So we give it a copy that knows no names.
         empty_cells = tuple(types.CellType() for _ in annotate.co_freevars)
-        return call_annotate_function(types.FunctionType(annotate, {}, closure=empty_cells), Format.STRING).get("return")
+        return call_annotate_function(types.FunctionType(annotate, {}, closure=empty_cells), Format.STRING).get(
+            "return"
+        )
 
 
 def _names_in(function: Any) -> dict[str, Any]:

@@ -458,7 +458,9 @@ class Store(BaseStore):
     def _status(self, names: Sequence[str], grace: object, succeeded_within: object) -> Call[dict[str, Any]]:
         return self._handle().status(names, to_optional_seconds(grace), to_optional_seconds(succeeded_within))
 
-    def _prune(self, prefix: str, older_than: object, also: object, dry_run: bool, progress: object) -> Call[PruneReport]:
+    def _prune(
+        self, prefix: str, older_than: object, also: object, dry_run: bool, progress: object
+    ) -> Call[PruneReport]:
         words = [to_text(word) for word in to_list(also)]
         for word in words:
             if word not in ("payloads", "crashes"):
@@ -524,14 +526,18 @@ class Quorum:
         return pickled_call(Quorum, self._stores)
 
 
-def _new_lock(maker: Callable[..., Lock], kind: str, stores: list[BaseStore], names: list[str], options: Options, limit: int = 0) -> Lock:
+def _new_lock(
+    maker: Callable[..., Lock], kind: str, stores: list[BaseStore], names: list[str], options: Options, limit: int = 0
+) -> Lock:
     from ._guard import LockSpec
     from ._lock import Lock
 
     return Lock(LockSpec(kind, stores, names, options, limit), maker)
 
 
-def open_pickled(url: str, options: dict[str, str], prefix: str | None, check: bool, provider: Callable[[], Any] | None) -> Store:
+def open_pickled(
+    url: str, options: dict[str, str], prefix: str | None, check: bool, provider: Callable[[], Any] | None
+) -> Store:
     """A pickled store is a call of this function, so its parameters are part of that format. `__init__.py` names it."""
     return Store((url, options, prefix, check, provider))
 

@@ -118,9 +118,7 @@ def run_to_end(result: Any) -> Any:
     return Items(refuse_pending(list(result))) if _is_lazy(result) else result
 
 
-async def finished_result(
-    answer: Any, cancellation: Cancellation, consume: Callable[[Any], Any]
-) -> Any:
+async def finished_result(answer: Any, cancellation: Cancellation, consume: Callable[[Any], Any]) -> Any:
     """Await `answer`, which the function of the work has returned, and return the final result.
 
     If the work hands back a coroutine or a future instead of awaiting it, it is done only when that
@@ -171,7 +169,15 @@ def _parts_of(result: Any, members_of: Callable[[Iterable[Any]], list[Any]] = li
     import collections
 
     dict_views: tuple[type, ...] = (type({}.keys()), type({}.values()), type({}.items()))
-    collection_types: tuple[type[Iterable[Any]], ...] = (list, tuple, set, frozenset, collections.deque, *DICTS, *dict_views)
+    collection_types: tuple[type[Iterable[Any]], ...] = (
+        list,
+        tuple,
+        set,
+        frozenset,
+        collections.deque,
+        *DICTS,
+        *dict_views,
+    )
 
     yield result
     parts = [result]

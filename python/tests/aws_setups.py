@@ -22,7 +22,18 @@ PROGRAM = """#!/bin/sh
 id=process$(printf '<%s>' "$@" | cksum | tr ' ' _)
 printf '{"Version": 1, "AccessKeyId": "%s", "SecretAccessKey": "secret-of-%s"}' "$id" "$id"
 """
-ARGUMENTS = ["one", '"two words"', "'two words'", r"two\ words", r'"a\"b\c"', "# no comment", "a;b", "$HOME", '""', "k=v:w"]
+ARGUMENTS = [
+    "one",
+    '"two words"',
+    "'two words'",
+    r"two\ words",
+    r'"a\"b\c"',
+    "# no comment",
+    "a;b",
+    "$HOME",
+    '""',
+    "k=v:w",
+]
 
 
 def secret_of(key):
@@ -147,7 +158,11 @@ class Setup:
             return self.single_sign_on()
 
         keys = {"role_arn": self.arn()}
-        for key, value in [("role_session_name", "me@work"), ("external_id", "a=b:c/d+e"), ("duration_seconds", "1800")]:
+        for key, value in [
+            ("role_session_name", "me@work"),
+            ("external_id", "a=b:c/d+e"),
+            ("duration_seconds", "1800"),
+        ]:
             if self.chance(key, 0.35):
                 keys[key] = value
         if kind == "web identity":
@@ -286,7 +301,9 @@ class Setup:
             indentation = self.random.choice(["", " ", "   "])
         if self.chance("capitals in a key", 0.08):
             key = self.random.choice([key.upper(), key.title()])
-        delimiter = self.random.choice([": ", ":", " : "] if self.chance("colon", 0.1) else [" = ", " = ", "=", "\t=  "])
+        delimiter = self.random.choice(
+            [": ", ":", " : "] if self.chance("colon", 0.1) else [" = ", " = ", "=", "\t=  "]
+        )
         start = indentation + key + delimiter
 
         if isinstance(value, dict):

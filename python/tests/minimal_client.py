@@ -170,7 +170,9 @@ class Client:
         condition = {"IfMatch": version} if version else {"IfNoneMatch": "*"}
         attributes = {"ContentType": "application/json", "CacheControl": "no-store"}
         try:
-            self.s3.put_object(Bucket=self.bucket, Key=self.prefix + key, Body=json.dumps(record), **condition, **attributes)
+            self.s3.put_object(
+                Bucket=self.bucket, Key=self.prefix + key, Body=json.dumps(record), **condition, **attributes
+            )
         except (BotoCoreError, ClientError):
             found, _ = self.read(key)
             return found is not None and found["nonce"] == record["nonce"]
@@ -194,7 +196,9 @@ class Client:
 
         record["token"] += 1
         entry = {"id": str(uuid.uuid4()), "token": record["token"], "mode": "exclusive", "permits": 1, "renewals": 0}
-        entry.update(ttl_ms=ttl * 1000, acquired_at=timestamp(), owner={"label": "minimal", "host": socket.gethostname()})
+        entry.update(
+            ttl_ms=ttl * 1000, acquired_at=timestamp(), owner={"label": "minimal", "host": socket.gethostname()}
+        )
         if kind == "once":
             record["kind"] = "once"
             entry["run"] = True
@@ -287,7 +291,12 @@ class Lease:
         self.is_trusted = False
         while True:
             record, version = self.read()
-            record["done"] = {"result": result, "at": timestamp(), "token": self.token, "owner": record["holders"][0]["owner"]}
+            record["done"] = {
+                "result": result,
+                "at": timestamp(),
+                "token": self.token,
+                "owner": record["holders"][0]["owner"],
+            }
             remove_entry(record, "finished")
             if self.client.write(self.key, record, version):
                 return

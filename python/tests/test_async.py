@@ -227,7 +227,9 @@ def test_writers_detached_leases_and_semaphores_in_asyncio(store):
             await store.semaphore("s", 3).resize_async(4)
         held = await store.lock("x", owner="me").acquire_async()
         broken = await store.lock("x").break_lease_async(expect=held.token, reason="test")
-        assert broken["holder"]["id"] == held.id and "me" in broken["holder"]["owner"]["label"] and not broken["repaired"]
+        assert (
+            broken["holder"]["id"] == held.id and "me" in broken["holder"]["owner"]["label"] and not broken["repaired"]
+        )
 
     run(main())
 

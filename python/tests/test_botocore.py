@@ -83,15 +83,27 @@ FEATURES = """
 TRAFFIC = [
     *("AssumeRole.*AssumeRole", "AssumeRoleWithWebIdentity", "ExternalId", "DurationSeconds", "me@work", "arn:minio"),
     *('"key": "key', '"key": "process', '"key": "container', '"key": "host', '"key": "signed_on', '"token": "token'),
-    *("//sts.amazonaws.com", "//sts.eu-", "//sts-fips", "api.aws", r'POST https://server\d+.test'),
-    *("s3-fips", "s3.dualstack", "s3-accelerate", "amazonaws.com.cn", r'GET https://server\d+.test'),
+    *("//sts.amazonaws.com", "//sts.eu-", "//sts-fips", "api.aws", r"POST https://server\d+.test"),
+    *("s3-fips", "s3.dualstack", "s3-accelerate", "amazonaws.com.cn", r"GET https://server\d+.test"),
 ]
 #: And both sides must have refused each of these.
-MALFORMED = ["repeated section", "repeated key", "stray line", "byte order mark", "indented title", "half of a key pair"]
+MALFORMED = [
+    "repeated section",
+    "repeated key",
+    "stray line",
+    "byte order mark",
+    "indented title",
+    "half of a key pair",
+]
 
 
 def temporary_keys(key):
-    return {"AccessKeyId": key, "SecretAccessKey": secret_of(key), "SessionToken": f"of-{key}", "Expiration": in_seconds(3600)}
+    return {
+        "AccessKeyId": key,
+        "SecretAccessKey": secret_of(key),
+        "SessionToken": f"of-{key}",
+        "Expiration": in_seconds(3600),
+    }
 
 
 def agent(request):
@@ -111,8 +123,17 @@ def signer_of(request):
     key, scope, names, signature = parts.groups()
 
     url = urlsplit(request.url)
-    headers = "".join(f"{name}:{url.netloc if name == 'host' else request.headers[name]}\n" for name in names.split(";"))
-    lines = [request.method, url.path or "/", url.query, headers, names, hashlib.sha256(request.body.encode()).hexdigest()]
+    headers = "".join(
+        f"{name}:{url.netloc if name == 'host' else request.headers[name]}\n" for name in names.split(";")
+    )
+    lines = [
+        request.method,
+        url.path or "/",
+        url.query,
+        headers,
+        names,
+        hashlib.sha256(request.body.encode()).hexdigest(),
+    ]
     digest = hashlib.sha256("\n".join(lines).encode()).hexdigest()
     expected = f"AWS4{secret_of(key)}".encode()
     for text in [*scope.split("/"), f"AWS4-HMAC-SHA256\n{request.headers['X-Amz-Date']}\n{scope}\n{digest}"]:
@@ -158,12 +179,17 @@ class Amazon:
         if is_web_identity:
             form["WebIdentityToken"] = form["WebIdentityToken"].strip()
         form["RoleSessionName"] = re.sub(r"botocore-session-\d+", "leaselock", form["RoleSessionName"])
-        self.accepted.append({"request": f"{request.method} {request.url.partition('?')[0].rstrip('/')}", **form, **signer})
+        self.accepted.append(
+            {"request": f"{request.method} {request.url.partition('?')[0].rstrip('/')}", **form, **signer}
+        )
 
         keys = temporary_keys("temporary_key_of_" + form["RoleArn"].rpartition("/")[2])
         inner = "".join(f"<{field}>{value}</{field}>" for field, value in keys.items())
         action = form["Action"]
-        return 200, f"<{action}Response><{action}Result><Credentials>{inner}</Credentials></{action}Result></{action}Response>"
+        return (
+            200,
+            f"<{action}Response><{action}Result><Credentials>{inner}</Credentials></{action}Result></{action}Response>",
+        )
 
     def sign_on(self, request, query):
         if not all(re.fullmatch(r"\w+", query.get(name, "")) for name in ["account_id", "role_name"]):
@@ -192,7 +218,9 @@ def read_with_botocore(setup, amazon):
         headers = botocore.awsrequest.HTTPHeaders()
         for name, value in request.headers.items():
             headers[name] = value.decode() if isinstance(value, bytes) else value
-        status, text = amazon.answer(SimpleNamespace(method=request.method, url=request.url, headers=headers, body=request.body or ""))
+        status, text = amazon.answer(
+            SimpleNamespace(method=request.method, url=request.url, headers=headers, body=request.body or "")
+        )
         return botocore.awsrequest.AWSResponse(request.url, status, {}, SimpleNamespace(stream=lambda: [text.encode()]))
 
     session = botocore.session.Session(profile=setup.option)
@@ -236,7 +264,9 @@ def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog)
             seen.update(f"refused {feature}" for feature in setup.features)
         elif isinstance(theirs, list) and is_refused and any(part in str(ours) for part in REFUSALS):
             seen["only we refuse"] += 1
-        elif isinstance(ours, list) and isinstance(theirs, Exception) and any(part in str(theirs) for part in TOLERATED):
+        elif (
+            isinstance(ours, list) and isinstance(theirs, Exception) and any(part in str(theirs) for part in TOLERATED)
+        ):
             seen["only botocore refuses"] += 1
         else:
             differences.append((f"seed {seed}\nbotocore: {theirs!r}\nleaselock: {ours!r}", setup))

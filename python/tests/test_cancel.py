@@ -218,7 +218,11 @@ def test_exception_in_a_release_ends_no_other_hold(form):
         semaphore = store.semaphore(f"point/{point}", 2, ttl=LONG)
         with semaphore as outer:
             inner = semaphore.__enter__() if form == "block" else semaphore.acquire()
-            releases = {"block": lambda: semaphore.__exit__(None, None, None), "lock": semaphore.release, "guard": inner.release}
+            releases = {
+                "block": lambda: semaphore.__exit__(None, None, None),
+                "lock": semaphore.release,
+                "guard": inner.release,
+            }
             error = run_cancelled_at(point, releases[form])
             outer.check()
             if inner.is_held:
@@ -271,7 +275,10 @@ def test_exception_at_any_point_of_once_leaves_no_run():
     for point in range(MAX_POINTS):
         once = store.once(f"point/{point}", ttl=LONG)
         error = run_cancelled_at(point, lambda: once.run(lambda: None))
-        eventually(f"the run has ended after point {point}", lambda: once.inspect()["state"] in ("absent", "free", "failed", "done"))
+        eventually(
+            f"the run has ended after point {point}",
+            lambda: once.inspect()["state"] in ("absent", "free", "failed", "done"),
+        )
         if error is None:
             break
     assert point > 0 and error is None, "not every point was tried"
@@ -331,7 +338,11 @@ def test_task_that_is_cancelled_after_its_grant_has_made_no_attempt(store, form,
         begun.append(True)
         await run.finish_async(None)
 
-    calls = {"run": lambda: once.run_async(work), "each": lambda: store.each("job").run_async(["x"], work), "start": start}
+    calls = {
+        "run": lambda: once.run_async(work),
+        "each": lambda: store.each("job").run_async(["x"], work),
+        "start": start,
+    }
 
     async def main():
         task = asyncio.ensure_future(calls[form]())

@@ -19,7 +19,10 @@ CALLS = {
     "lock": (1, lambda store, work: store.lock("x")(work)()),
     "once": (1, lambda store, work: store.once("x").run_async(work)),
     "each": (1, lambda store, work: store.each("x").run_async("a b".split(), lambda _: work())),
-    "each at once": (3, lambda store, work: store.each("x").run_async("a b c".split(), lambda _: work(), concurrency=3)),
+    "each at once": (
+        3,
+        lambda store, work: store.each("x").run_async("a b c".split(), lambda _: work(), concurrency=3),
+    ),
     "lead": (1, lambda store, work: store.election("x").lead_async(lambda _: work())),
 }
 

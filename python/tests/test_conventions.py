@@ -69,7 +69,12 @@ def with_its_copy(error):
 
 
 def test_timeout_names_the_holder(store, acquire):
-    for make in [store.lock, store.write_lock, store.election, lambda name, **options: store.lock_all([name], **options)]:
+    for make in [
+        store.lock,
+        store.write_lock,
+        store.election,
+        lambda name, **options: store.lock_all([name], **options),
+    ]:
         name = f"x/{len(list(store.names()))}"
         with make(name, owner="me") as guard, pytest.raises(leaselock.Timeout) as raised:
             acquire(make(name), timeout=0)

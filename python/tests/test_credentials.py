@@ -168,7 +168,10 @@ def token_service(request):
         "Expiration": in_seconds(3600),
     }
     inner = "".join(f"<{field}>{value}</{field}>" for field, value in fields.items())
-    return 200, f"<{action}Response><{action}Result><Credentials>{inner}</Credentials></{action}Result></{action}Response>"
+    return (
+        200,
+        f"<{action}Response><{action}Result><Credentials>{inner}</Credentials></{action}Result></{action}Response>",
+    )
 
 
 def amazon(request):
@@ -215,7 +218,11 @@ SITUATIONS = {
     },
     "FIPS": ({**OHIO, "AWS_USE_FIPS_ENDPOINT": "true"}, "", ""),
     "FIPS and dual stack": (OHIO, "[default]\nuse_fips_endpoint = true\nuse_dualstack_endpoint = True\n", ""),
-    "variable turns FIPS off": ({**OHIO, "AWS_USE_FIPS_ENDPOINT": "false"}, "[default]\nuse_fips_endpoint = true\n", ""),
+    "variable turns FIPS off": (
+        {**OHIO, "AWS_USE_FIPS_ENDPOINT": "false"},
+        "[default]\nuse_fips_endpoint = true\n",
+        "",
+    ),
     "dual stack for S3": (OHIO, "[default]\ns3 =\n  use_dualstack_endpoint = true\n", ""),
     "acceleration": (OHIO, "[default]\ns3 =\n  addressing_style = auto\n  use_accelerate_endpoint = true\n", ""),
     "profile's server with keys in variables": (
@@ -227,13 +234,21 @@ SITUATIONS = {
     "long name of the default profile": ({}, "[profile default]\nregion = eu-west-3\n" + written("config"), ""),
     "services section": (KEYS, SERVICES, ""),
     "variable over services section": ({**KEYS, "AWS_ENDPOINT_URL": "https://variable.test"}, SERVICES, ""),
-    "variable for S3": ({**KEYS, "AWS_ENDPOINT_URL": "https://a.test", "AWS_ENDPOINT_URL_S3": "https://b.test"}, "", ""),
+    "variable for S3": (
+        {**KEYS, "AWS_ENDPOINT_URL": "https://a.test", "AWS_ENDPOINT_URL_S3": "https://b.test"},
+        "",
+        "",
+    ),
     "ignored endpoints": (
         {**OHIO, "AWS_ENDPOINT_URL": "https://a.test", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "true"},
         SERVICES,
         "",
     ),
-    "variables over named profile": ({**KEYS, "AWS_PROFILE": "p"}, "[profile p]\nregion = eu-west-2\n" + written("p"), ""),
+    "variables over named profile": (
+        {**KEYS, "AWS_PROFILE": "p"},
+        "[profile p]\nregion = eu-west-2\n" + written("p"),
+        "",
+    ),
     "older variable for the profile": ({"AWS_DEFAULT_PROFILE": "p"}, "", "[p]\n" + written("p")),
     "older variable for the token": ({**KEYS, "AWS_SECURITY_TOKEN": "old"}, "", ""),
     "signatures not skipped": ({"AWS_SKIP_SIGNATURE": "false"}, "", "[default]\n" + written("file")),
@@ -243,10 +258,22 @@ SITUATIONS = {
     "process in the file of keys": ({}, "", "[default]\n" + PROCESS),
     "profile over agent": (AGENT, "", "[default]\n" + written("file")),
     "profile without keys": ({**AGENT, "AWS_PROFILE": "p"}, "[profile p]\noutput = json\n", ""),
-    "web identity over keys in files": (WEB_IDENTITY, "[default]\nregion = eu-west-1\n", "[default]\n" + written("file")),
-    "web identity of a profile": ({}, f"[default]\nregion = eu-west-1\n{ROLE}ci\nweb_identity_token_file = {{home}}/token\n", ""),
+    "web identity over keys in files": (
+        WEB_IDENTITY,
+        "[default]\nregion = eu-west-1\n",
+        "[default]\n" + written("file"),
+    ),
+    "web identity of a profile": (
+        {},
+        f"[default]\nregion = eu-west-1\n{ROLE}ci\nweb_identity_token_file = {{home}}/token\n",
+        "",
+    ),
     "role without a region": ({}, f"[default]\n{ROLE}a\nsource_profile = p\n", "[p]\n" + written("p")),
-    "role of a profile's own keys": ({}, f"[default]\n{ROLE}a\nsource_profile = default\n", "[default]\n" + written("own")),
+    "role of a profile's own keys": (
+        {},
+        f"[default]\n{ROLE}a\nsource_profile = default\n",
+        "[default]\n" + written("own"),
+    ),
     "chain of roles from a process": (
         {"AWS_DEFAULT_REGION": "eu-west-1"},
         f"[default]\n{ROLE}a\nsource_profile = b\n[profile b]\n{ROLE}b\nsource_profile = c\n[profile c]\n{PROCESS}",
@@ -415,7 +442,9 @@ def test_unusable_proxy_of_a_token_service_is_refused(token_logins, serve, expor
         at(serve(amazon)).lock("x").acquire()
 
 
-@pytest.mark.parametrize("url", ["s3://lake", "s3://lake?aws_imdsv1_fallback=true", "gs://lake", "az://lake?account_name=team"])
+@pytest.mark.parametrize(
+    "url", ["s3://lake", "s3://lake?aws_imdsv1_fallback=true", "gs://lake", "az://lake?account_name=team"]
+)
 def test_named_metadata_service_that_is_always_slow_is_waited_for(url, serve, export):
     def answer(request):
         if not url.startswith("s3:"):
@@ -618,7 +647,9 @@ def test_refused_token_of_the_host_is_replaced(serve, export):
     current = SimpleNamespace(token="first")
     service = serve(lambda _: (200, json.dumps({"access_token": current.token, "expires_in": 3600})))
     export(GCE_METADATA_HOST=service.url.removeprefix("http://"))
-    proxy = serve(lambda request: ABSENT if request.headers["Authorization"] == f"Bearer {current.token}" else (401, ""))
+    proxy = serve(
+        lambda request: ABSENT if request.headers["Authorization"] == f"Bearer {current.token}" else (401, "")
+    )
     lock = through(proxy, "gs://lake").lock("x")
     lock.inspect()
 
@@ -669,9 +700,7 @@ def test_unusable_answer_of_a_function_is_explained_and_not_quoted(url, given, f
 
 # ---------------------------------------------------------------------------------------------------------- Google
 
-IMPERSONATION = (
-    "https://iamcredentials.googleapis.com/v1/projects/-/serviceAccounts/a@p.iam.gserviceaccount.com:generateAccessToken"
-)
+IMPERSONATION = "https://iamcredentials.googleapis.com/v1/projects/-/serviceAccounts/a@p.iam.gserviceaccount.com:generateAccessToken"
 #: As google-github-actions/auth writes it.
 FEDERATION = {
     "type": "external_account",
@@ -780,7 +809,9 @@ def test_connection_string_applies_to_its_own_account_only(serve, export):
         leaselock.open("az://lake")
 
 
-@pytest.mark.parametrize("string", ["HUSH", "AccountKey=HUSH", "'AccountName=a;AccountKey=HUSH'", "AccountName=a;AccountKey=HUSH!"])
+@pytest.mark.parametrize(
+    "string", ["HUSH", "AccountKey=HUSH", "'AccountName=a;AccountKey=HUSH'", "AccountName=a;AccountKey=HUSH!"]
+)
 def test_malformed_connection_string_is_not_quoted(string, export):
     export(AZURE_STORAGE_CONNECTION_STRING=string)
     with pytest.raises(leaselock.InvalidUrl) as raised:

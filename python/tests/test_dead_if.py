@@ -60,9 +60,7 @@ def test_function_that_hangs_delays_no_waiter(store):
         may_return.wait()
 
     try:
-        with store.lock(
-            "x", timeout=PATIENCE, local_handoff=False, dead_if=hang
-        ) as guard:
+        with store.lock("x", timeout=PATIENCE, local_handoff=False, dead_if=hang) as guard:
             assert guard.previous["ended"] == "released"
     finally:
         may_return.set()

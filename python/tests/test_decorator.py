@@ -189,7 +189,9 @@ def test_rows_and_futures_that_have_ended_are_results(store, is_async):
 
 
 @pytest.mark.parametrize("tool", ["lock", "once"])
-@pytest.mark.parametrize("helper", [contextlib.contextmanager(generate), contextlib.asynccontextmanager(generate_async)])
+@pytest.mark.parametrize(
+    "helper", [contextlib.contextmanager(generate), contextlib.asynccontextmanager(generate_async)]
+)
 def test_function_below_contextmanager_is_refused(store, tool, helper):
     with pytest.raises(TypeError, match="generator below contextmanager.* with block"):
         getattr(store, tool)("x")(helper)()

@@ -69,7 +69,9 @@ def invoices_that_the_next_holder_sees(store, database, decorate):
 
 
 def test_transaction_below_a_lock_commits_before_the_next_holder_reads(store, database):
-    assert invoices_that_the_next_holder_sees(store, database, lambda lock: lock(transaction.atomic(add_invoice))) == [(7, 999)]
+    assert invoices_that_the_next_holder_sees(store, database, lambda lock: lock(transaction.atomic(add_invoice))) == [
+        (7, 999)
+    ]
 
 
 def test_control_with_the_transaction_above_a_lock_leaves_old_data_to_the_next_holder(store, database):

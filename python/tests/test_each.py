@@ -177,7 +177,9 @@ def test_cancellation_ends_the_call_and_frees_the_item(store):
 
 
 def test_item_of_a_killed_worker_is_taken_over(shared_url):
-    program = f"import leaselock, os; leaselock.open({shared_url!r}).each('job', ttl=5).run(['a'], lambda _: os._exit(9))"
+    program = (
+        f"import leaselock, os; leaselock.open({shared_url!r}).each('job', ttl=5).run(['a'], lambda _: os._exit(9))"
+    )
     assert subprocess.run([sys.executable, "-c", program], timeout=PATIENCE).returncode == 9
 
     ended = []

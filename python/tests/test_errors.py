@@ -44,7 +44,15 @@ def test_errors_name_the_cause(store, call, error, said):
 
 def test_decorator_without_a_key_or_name_says_that_it_needs_one(store):
     quorum = leaselock.Quorum([store])
-    for decorator in [store.once, store.each, store.lock, store.read_lock, store.write_lock, store.election, quorum.lock]:
+    for decorator in [
+        store.once,
+        store.each,
+        store.lock,
+        store.read_lock,
+        store.write_lock,
+        store.election,
+        quorum.lock,
+    ]:
         with pytest.raises(TypeError, match="needs a key or a name"):
 
             @decorator
@@ -88,8 +96,14 @@ def test_damaged_record_stays_unchanged(store, tmp_path):
 
 
 def test_unreachable_store_raises_without_credentials_in_the_text():
-    store = leaselock.open("s3://b", endpoint="http://127.0.0.1:1", allow_http=True, region="x",
-                           access_key_id="a", secret_access_key="a-very-secret-key")
+    store = leaselock.open(
+        "s3://b",
+        endpoint="http://127.0.0.1:1",
+        allow_http=True,
+        region="x",
+        access_key_id="a",
+        secret_access_key="a-very-secret-key",
+    )
     with pytest.raises(leaselock.Unavailable) as raised:
         store.lock("x", timeout=1).acquire()
     assert "a-very-secret-key" not in str(raised.value) + repr(store) + store.url

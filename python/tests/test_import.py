@@ -77,7 +77,11 @@ def test_files_import_each_other_without_a_circle():
     """Imports that only type checkers make count too, because a reader follows them."""
     imports = {}
     for file in [*Path(leaselock.__file__).parent.glob("*.py"), *Path(leaselock.__file__).parent.glob("*.pyi")]:
-        statements = [node for node in ast.walk(ast.parse(file.read_text("utf-8"))) if isinstance(node, ast.ImportFrom) and node.level]
+        statements = [
+            node
+            for node in ast.walk(ast.parse(file.read_text("utf-8")))
+            if isinstance(node, ast.ImportFrom) and node.level
+        ]
         imports[file.stem] = {node.module or name.name for node in statements for name in node.names}
     assert "_lock" in imports["_store"]
     graphlib.TopologicalSorter(imports).prepare()
@@ -85,7 +89,9 @@ def test_files_import_each_other_without_a_circle():
 
 def imported_before_a_fork():
     # Without -S, the packages that are installed may have imported any module. Before 3.15, the option -X does nothing.
-    program = f"import sys; sys.path[:] = {sys.path!r}; import leaselock; leaselock._import_everything(); print(*sys.modules)"
+    program = (
+        f"import sys; sys.path[:] = {sys.path!r}; import leaselock; leaselock._import_everything(); print(*sys.modules)"
+    )
     command = [sys.executable, "-S", "-X", "lazy_imports=all", "-c", program]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True)
     return set(done.stdout.split())
@@ -120,8 +126,14 @@ def test_no_file_reaches_into_the_private_fields_of_another():
     for file in PRIVATE_FILES:
         nodes = list(ast.walk(ast.parse(file.read_text("utf-8"))))
         methods = {node.func for node in nodes if isinstance(node, ast.Call)}
-        private = [node for node in nodes if isinstance(node, ast.Attribute) and node.attr.startswith("_") and node not in methods]
-        fields[file.name] = {node.attr for node in private if ast.unparse(node.value) == "self" and isinstance(node.ctx, ast.Store)}
+        private = [
+            node
+            for node in nodes
+            if isinstance(node, ast.Attribute) and node.attr.startswith("_") and node not in methods
+        ]
+        fields[file.name] = {
+            node.attr for node in private if ast.unparse(node.value) == "self" and isinstance(node.ctx, ast.Store)
+        }
         reads[file.name] = {node.attr for node in private if ast.unparse(node.value) != "self"}
 
     all_fields = set().union(*fields.values())

@@ -201,7 +201,9 @@ def test_entry_under_a_live_ticket_is_not_taken(world, monkeypatch, has_rule):
     holder, _ = command_under_its_ticket(world, "é")
     assert json.loads(holder.stdout.readline())["event"] == "held"
     if not has_rule:
-        monkeypatch.setattr(minimal_client, "ticket_key", lambda key, entry: f".leaselock/queue/{entry['ticket']}.ticket")
+        monkeypatch.setattr(
+            minimal_client, "ticket_key", lambda key, entry: f".leaselock/queue/{entry['ticket']}.ticket"
+        )
 
     assert (world.client().try_acquire("é", TTL) is None) == has_rule
     assert holder.poll() is None

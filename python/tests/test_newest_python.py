@@ -113,7 +113,11 @@ def test_frozendict_counts_as_a_dict(store):
 
 def with_lazy_imports(program, given=b""):
     command = [sys.executable, "-X", "lazy_imports=all", "-c", program]
-    return subprocess.run(command, input=given, stdout=subprocess.PIPE, timeout=PATIENCE, check=True).stdout.decode().split()
+    return (
+        subprocess.run(command, input=given, stdout=subprocess.PIPE, timeout=PATIENCE, check=True)
+        .stdout.decode()
+        .split()
+    )
 
 
 @since_3_15

@@ -110,7 +110,9 @@ def test_scheduled_job_succeeds_although_its_result_cannot_be_stored(kind):
     assert job.start()["result"] is None
 
 
-@pytest.mark.parametrize("encode", [lambda _: 1 / 0, lambda number: str(number).zfill(70_000)], ids=["fails", "too large"])
+@pytest.mark.parametrize(
+    "encode", [lambda _: 1 / 0, lambda number: str(number).zfill(70_000)], ids=["fails", "too large"]
+)
 def test_missing_result_of_a_scheduled_job_is_not_decoded(encode):
     job = scheduled_job(encode=encode, decode=Decimal)
     assert job.run(Decimal, 7) == 7
@@ -164,7 +166,7 @@ def test_scheduled_job_does_not_take_a_cancellation_for_a_result_that_cannot_be_
 STORABLE = [None, True, 1.0, -0.0, 0.1 + 0.2, 1e300, 5e-324, 2**64 - 1, -(2**63), 2**70 + 1, "x" * 60_000, "ä" * 30_000]
 
 
-@pytest.mark.parametrize("value", [*STORABLE, {"b": [{"z": "\\\" ä\n", "y": 1.0}], "10": {}, "9": 0}], ids=type)
+@pytest.mark.parametrize("value", [*STORABLE, {"b": [{"z": '\\" ä\n', "y": 1.0}], "10": {}, "9": 0}], ids=type)
 def test_stored_result_comes_back_equal(store, value):
     assert store.once("x").run(lambda: value) is value
     later = store.once("x").run(never)
@@ -678,7 +680,10 @@ def test_key_is_busy_until_it_may_be_retried(store):
     assert store.once("k", retry_after=0.2).run(lambda: 7) == 7
 
 
-@pytest.mark.parametrize(("limit", "error"), [(0, leaselock.InvalidOptions), (-1, leaselock.InvalidOptions), (True, TypeError), (2.5, TypeError)])
+@pytest.mark.parametrize(
+    ("limit", "error"),
+    [(0, leaselock.InvalidOptions), (-1, leaselock.InvalidOptions), (True, TypeError), (2.5, TypeError)],
+)
 def test_limit_on_attempts_is_a_positive_whole_number(store, limit, error):
     with pytest.raises(error):
         store.once("k", max_attempts=limit)

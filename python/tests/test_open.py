@@ -101,7 +101,11 @@ def test_options_of_other_libraries_are_known(tmp_path, library):
 @pytest.mark.parametrize(
     "url, options, message",
     [
-        ("s3://locks", {"s3.path-style-access": "true"}, 'unknown store option: "s3.path-style-access" (hint: leave it'),
+        (
+            "s3://locks",
+            {"s3.path-style-access": "true"},
+            'unknown store option: "s3.path-style-access" (hint: leave it',
+        ),
         ("s3://locks", {"py-io-impl": "pyarrow"}, 'unknown store option: "py-io-impl"'),
         ("s3://locks", {"gcs.oauth2.token": "a"}, 'unknown store option: "gcs.oauth2.token"'),
         ("gs://locks", {"client_kwargs": {"region_name": "a"}}, 'unknown store option: "region_name"'),
@@ -369,7 +373,9 @@ def test_program_under_the_command_has_its_keys_or_learns_why_not(emulator, comm
 
     def run(*arguments, **more):
         line = [command, *arguments, "--no-check", "run", "outer", "--", sys.executable, "-c", program]
-        return subprocess.run(line, env={**os.environ, **variables, **more}, capture_output=True, text=True, timeout=PATIENCE)
+        return subprocess.run(
+            line, env={**os.environ, **variables, **more}, capture_output=True, text=True, timeout=PATIENCE
+        )
 
     assert run(LEASELOCK_STORE=url).stdout == "True\n"
     assert re.search(r"MissingCredentials: .*LEASELOCK_STORE: .*_key \(from --store\)", run("--store", url).stderr)

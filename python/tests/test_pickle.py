@@ -23,7 +23,11 @@ def copy(thing):
 def test_locks_of_all_kinds_can_be_pickled(store):
     options = {"ttl": timedelta(seconds=7), "owner": "me", "polling": leaselock.Polling(longest=1), "timeout": 1}
     for lock in [
-        *(store.lock("a", payload={"a": 1}, **options), store.read_lock("b", **options), store.write_lock("c", **options)),
+        *(
+            store.lock("a", payload={"a": 1}, **options),
+            store.read_lock("b", **options),
+            store.write_lock("c", **options),
+        ),
         *(store.semaphore("d", 3, permits=2, **options), store.lock_all(["e", "f"], ttl=7), store.election("g", ttl=7)),
         leaselock.Quorum([store]).lock("h", ttl=7),
     ]:
@@ -53,7 +57,11 @@ def test_pickles_name_no_private_file_of_a_class(store):
     """A pickle may wait in a queue of jobs while the package is upgraded."""
     lock = leaselock.Quorum([store]).lock("x", polling=leaselock.Polling.fast())
     names = {argument for code, argument, _ in pickletools.genops(pickle.dumps(lock, 0)) if code.name == "GLOBAL"}
-    assert {name for name in names if "leaselock" in name} == {"leaselock._leaselock open", "leaselock Quorum", "leaselock Polling"}
+    assert {name for name in names if "leaselock" in name} == {
+        "leaselock._leaselock open",
+        "leaselock Quorum",
+        "leaselock Polling",
+    }
 
 
 def test_pickles_of_keys_and_overviews_keep_their_files(store):
@@ -122,7 +130,9 @@ def test_provider_that_cannot_be_pickled_is_explained():
     for provider in [boto3.Session().get_credentials, lambda: credentials()]:
         store = leaselock.open("s3://lake", credential_provider=provider)
         for thing in [store, store.lock("x"), store.once("x")]:
-            with pytest.raises(TypeError, match="credential_provider.*top level of a module.*in each process") as raised:
+            with pytest.raises(
+                TypeError, match="credential_provider.*top level of a module.*in each process"
+            ) as raised:
                 pickle.dumps(thing)
             assert raised.value.__cause__
 

@@ -199,9 +199,7 @@ def test_ctrl_c_interrupts_a_wait(tmp_path):
         except KeyboardInterrupt:
             print("interrupted")
     """
-    waiting = subprocess.Popen(
-        [sys.executable, "-c", textwrap.dedent(code), url], stdout=subprocess.PIPE, text=True
-    )
+    waiting = subprocess.Popen([sys.executable, "-c", textwrap.dedent(code), url], stdout=subprocess.PIPE, text=True)
     eventually("the waiter is in the queue", lambda: lock.inspect()["waiters"])
     waiting.send_signal(signal.SIGINT)
     output, _ = waiting.communicate(timeout=PATIENCE)
@@ -572,7 +570,13 @@ def test_program_without_logging_gets_warnings_but_no_import_after_the_hook_of_a
     """
     done = bare_python(code, "-X", f"lazy_imports={lazy_imports}")
     assert (done.returncode, done.stdout.split()) == (0, []), done
-    for warning in ['"dropped" is released', "has returned a function", "cannot be decoded", "item 2 has failed", "AttributeError"]:
+    for warning in [
+        '"dropped" is released',
+        "has returned a function",
+        "cannot be decoded",
+        "item 2 has failed",
+        "AttributeError",
+    ]:
         assert warning in done.stderr
     assert "leaselock: acquired" not in done.stderr
 
@@ -612,9 +616,7 @@ def test_command_and_python_see_the_same_locks(store, command, tmp_path):
     environment = {**os.environ, "LEASELOCK_STORE": url}
 
     def leaselock_(*arguments):
-        return subprocess.run(
-            [command, *arguments], env=environment, capture_output=True, text=True, timeout=PATIENCE
-        )
+        return subprocess.run([command, *arguments], env=environment, capture_output=True, text=True, timeout=PATIENCE)
 
     with store.lock("x", owner="python") as guard:
         assert leaselock_("run", "-n", "x", "--", "true").returncode == 75

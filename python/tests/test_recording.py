@@ -79,9 +79,7 @@ def test_exit_waits_for_a_success_or_names_its_key(tmp_path, store_returns):
 
     assert ('"pay/7" was done, but this process exits' in errors) != store_returns
     if store_returns:
-        assert (
-            leaselock.open(f"file://{locks}").once("pay/7").run(ran_twice) == "receipt"
-        )
+        assert leaselock.open(f"file://{locks}").once("pay/7").run(ran_twice) == "receipt"
 
 
 def assert_unfinished(store, running):
@@ -91,9 +89,7 @@ def assert_unfinished(store, running):
 
 
 def test_running_process_is_not_done(store):
-    with subprocess.Popen(
-        [sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE
-    ) as process:
+    with subprocess.Popen([sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE) as process:
         assert_unfinished(store, process)
     assert_unfinished(store, multiprocessing.Process())
 

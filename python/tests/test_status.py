@@ -109,7 +109,10 @@ def test_history_has_locks_and_keys(store):
     with store.lock("etl/c"), store.lock("other"):
         history = store.history("etl/", since=timedelta(hours=12))
 
-    assert [(it["name"], it["hold"]["ended"]) for it in history["ended"]] == [("etl/a", "failed"), ("etl/b", "finished")]
+    assert [(it["name"], it["hold"]["ended"]) for it in history["ended"]] == [
+        ("etl/a", "failed"),
+        ("etl/b", "finished"),
+    ]
     [current] = history["current"]
     assert current["name"] == "etl/c"
     assert len(asyncio.run(store.history_async())["ended"]) == 4

@@ -75,7 +75,9 @@ def test_threads_end_under_the_lock(store, fails):
 def test_control_with_a_shared_pool_lets_a_rival_in(store):
     parts = Parts(fails=True)
     with concurrent.futures.ThreadPoolExecutor() as shared:
-        load_all = load_all_from(WITH_THREADS, store, parts.load, ThreadPoolExecutor=lambda: contextlib.nullcontext(shared))
+        load_all = load_all_from(
+            WITH_THREADS, store, parts.load, ThreadPoolExecutor=lambda: contextlib.nullcontext(shared)
+        )
         asyncio.run(play(store, parts, asyncio.to_thread(load_all), is_control=True))
 
 
@@ -159,7 +161,9 @@ TASK_GROUP = "async with asyncio.TaskGroup() as group: results = [group.create_t
         pytest.param(True, ", return_exceptions=True", "", id="plain gather"),
         pytest.param(True, "results = .*", TASK_GROUP, id="task group"),
         pytest.param(False, r"asyncio\.shield", "", id="no shield"),
-        pytest.param(False, r"(?s)(asyncio\.gather.*?True\))(.*)asyncio\.shield", r"asyncio.shield(\1)\2", id="shield inside"),
+        pytest.param(
+            False, r"(?s)(asyncio\.gather.*?True\))(.*)asyncio\.shield", r"asyncio.shield(\1)\2", id="shield inside"
+        ),
     ],
 )
 def test_control_lets_a_late_upload_overwrite_the_next_holder(store, fails, precaution, replacement):

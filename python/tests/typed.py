@@ -145,7 +145,9 @@ def decorators_keep_the_types_of_arguments(store: leaselock.Store) -> int:
     return guard_first(order=7) + locked(7) + guard_last(7)
 
 
-async def once_checks_the_arguments_of_its_work(once: leaselock.Once, callback: Callable[[], Awaitable[str]], pool: Executor) -> None:
+async def once_checks_the_arguments_of_its_work(
+    once: leaselock.Once, callback: Callable[[], Awaitable[str]], pool: Executor
+) -> None:
     def charge(order: int, *, work: str = "") -> str:
         return work
 
@@ -168,7 +170,9 @@ async def once_checks_the_arguments_of_its_work(once: leaselock.Once, callback: 
     await once.run_async(charge, 7)  # type: ignore[arg-type]
 
 
-async def generic_wrapper(once: leaselock.Once, work: Callable[P, Awaitable[T]], *arguments: P.args, **named: P.kwargs) -> T:
+async def generic_wrapper(
+    once: leaselock.Once, work: Callable[P, Awaitable[T]], *arguments: P.args, **named: P.kwargs
+) -> T:
     return await once.run_async(work, *arguments, **named)
 
 

@@ -139,7 +139,7 @@ class Terminal:
         # would end the shell.
         failed = self.bash.ask(
             f"(exit ${{__status:-0}}); {{ {command.rstrip()}\n}} </dev/null >>'{output.path}' 2>&1; __status=$?\n"
-            'echo "${__failed//$\'\\n\'/ }"; __failed='
+            "echo \"${__failed//$'\\n'/ }\"; __failed="
         )
         return output, failed.strip()
 

@@ -13,5 +13,7 @@ def write_or_check(name, text, only_check):
         return
     committed = page.read_text()
     if committed != text:
-        sys.stdout.writelines(difflib.unified_diff(committed.splitlines(True), text.splitlines(True), name, "generated"))
+        sys.stdout.writelines(
+            difflib.unified_diff(committed.splitlines(True), text.splitlines(True), name, "generated")
+        )
         sys.exit(f"{name} is out of date. `./test update-references` generates it again.")

@@ -100,7 +100,9 @@ def install(packages, system):
 
     if system.python:
         pip = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--root-user-action=ignore"]
-        run(*pip, "--no-index", "--only-binary=:all:", "-f", packages / "python", "-t", "site", *system.pip, "leaselock")
+        run(
+            *pip, "--no-index", "--only-binary=:all:", "-f", packages / "python", "-t", "site", *system.pip, "leaselock"
+        )
         workers["Python"] = ["env", f"PYTHONPATH={Path('site').resolve()}", *system.python, WORKERS / "worker.py"]
 
     Path("package.json").write_text("{}")

@@ -238,7 +238,9 @@ class Scenes:
 
         rows = "polars.DataFrame({'id': [1], 'day': ['monday']}).to_arrow()"
         expect(sorted(ids_after(overwritten_by(rows), "uncast")), [1, 2, 2], "a plain overwrite")
-        expect(sorted(ids_after(overwritten_by(f"{rows}.cast(schema)"), "cast")), [1, 2], "an overwrite with the schema")
+        expect(
+            sorted(ids_after(overwritten_by(f"{rows}.cast(schema)"), "cast")), [1, 2], "an overwrite with the schema"
+        )
 
     def lance_lost_answer(self, code):
         import lance
@@ -295,7 +297,9 @@ class Scenes:
         def errors_of(code, table, is_naive=False):
             write_deltalake(f"{self.lake}/{table}", polars.DataFrame({"id": [1]}))
             slow, fast = ({"orders": polars.DataFrame({"id": [number], "price": [10]})} for number in (2, 3))
-            errors = self.overtake(code.replace("events", table), f"/{table}/_delta_log/", slow, fast, is_naive=is_naive)
+            errors = self.overtake(
+                code.replace("events", table), f"/{table}/_delta_log/", slow, fast, is_naive=is_naive
+            )
             return [kind_of(error) for error in errors]
 
         shared = changed(code, 'mode="append"', 'mode="append", schema_mode="merge"')

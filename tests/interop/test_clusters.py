@@ -111,7 +111,9 @@ def test_kubernetes(site):
     host = Platform(site, "kubernetes")
     client, peer, port = free_ports(3)
     etcd = f"http://127.0.0.1:{client}"
-    host.serve(f"etcd --listen-client-urls={etcd} --advertise-client-urls={etcd} --listen-peer-urls=http://127.0.0.1:{peer}")
+    host.serve(
+        f"etcd --listen-client-urls={etcd} --advertise-client-urls={etcd} --listen-peer-urls=http://127.0.0.1:{peer}"
+    )
     host.shell("openssl genrsa -out accounts.key 2048")
     admin, waiter = uuid.uuid4().hex, uuid.uuid4().hex
     (host.folder / "tokens").write_text(f"{admin},admin,1,system:masters\n{waiter},waiter,2\n")
@@ -121,7 +123,9 @@ def test_kubernetes(site):
         --token-auth-file=tokens --authorization-mode=RBAC --service-account-issuer=test
         --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key"""
     )
-    host.shell(f"kubectl config set-cluster test --server=https://127.0.0.1:{port} --certificate-authority=apiserver.crt")
+    host.shell(
+        f"kubectl config set-cluster test --server=https://127.0.0.1:{port} --certificate-authority=apiserver.crt"
+    )
     host.shell(f"kubectl config set-credentials waiter --token={waiter}")
     host.shell("kubectl config set-context test --cluster=test --user=waiter && kubectl config use-context test")
     kubectl = f"kubectl --token={admin} --namespace=shop"
@@ -197,7 +201,9 @@ def test_slurm(site):
 
     def start(lock):
         """A job that ends when its handle is deleted, and never releases its lock."""
-        script = f"leaselock acquire --ttl 24h {host.owner} --handle {lock} {lock}; while [ -e {lock} ]; do sleep 1; done"
+        script = (
+            f"leaselock acquire --ttl 24h {host.owner} --handle {lock} {lock}; while [ -e {lock} ]; do sleep 1; done"
+        )
         job = host.shell(f"sbatch --parsable --wrap '{script}'")
         wait_for("the job's lock", (folder / lock).exists)
         return job
@@ -217,14 +223,22 @@ def test_slurm(site):
     host.expect_only_the_label("slurm:shop:999", "slurm:other:999")
     forgotten = host.hold("--owner slurm:shop:999")
     host.shell("echo PrivateData=jobs >>slurm.conf && scontrol reconfigure")
-    wait_for("private jobs", lambda: re.search("PrivateData *= jobs", host.attempt("scontrol show config").printed()), every=0.5)
+    wait_for(
+        "private jobs",
+        lambda: re.search("PrivateData *= jobs", host.attempt("scontrol show config").printed()),
+        every=0.5,
+    )
     host.expect("busy", forgotten, "a cluster that hides jobs")
     stop(controller)
     host.expect("busy", forgotten, "an outage")
 
 
 def reaches(host, job, state):
-    wait_for(f"job {job} to be {state}", lambda: host.shell(f"squeue --jobs={job} --states=all --noheader --format=%T") == state, every=0.5)
+    wait_for(
+        f"job {job} to be {state}",
+        lambda: host.shell(f"squeue --jobs={job} --states=all --noheader --format=%T") == state,
+        every=0.5,
+    )
 
 
 def slurm_page(host):
@@ -258,7 +272,9 @@ def slurm_page(host):
 
 def slurm_under_a_lock(host):
     """Slurm's daemon starts the tasks, so pausing their client would leave them at work."""
-    (host.folder / "task").write_text("#!/bin/sh\necho $$ >pid.new; mv pid.new pid\nwhile [ -e pid ]; do sleep 1; done\n")
+    (host.folder / "task").write_text(
+        "#!/bin/sh\necho $$ >pid.new; mv pid.new pid\nwhile [ -e pid ]; do sleep 1; done\n"
+    )
     (host.folder / "script").write_text("srun sh task\nexit $?\n")
     pid = host.folder / "pid"
 

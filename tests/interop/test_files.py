@@ -45,7 +45,11 @@ DATA_FILE, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
 ROWS = [{"id": number, "city": f"city {number}"} for number in range(1000)]
 REPORT = polars.DataFrame(ROWS).write_csv()
 #: A client that finds no keys would ask its cloud's metadata service.
-NO_METADATA = {"AWS_EC2_METADATA_DISABLED": "true", "GCE_METADATA_HOST": "127.0.0.1:1", "GCE_METADATA_IP": "127.0.0.1:1"}
+NO_METADATA = {
+    "AWS_EC2_METADATA_DISABLED": "true",
+    "GCE_METADATA_HOST": "127.0.0.1:1",
+    "GCE_METADATA_IP": "127.0.0.1:1",
+}
 
 
 class Lake(TwoHosts):
@@ -77,7 +81,9 @@ class Lake(TwoHosts):
 
         assert getattr(polars, f"scan_{kind}")(urls).collect().to_dicts() == rows
 
-        read = {"csv": pyarrow.csv.read_csv, "ndjson": pyarrow.json.read_json, "parquet": pyarrow.parquet.read_table}[kind]
+        read = {"csv": pyarrow.csv.read_csv, "ndjson": pyarrow.json.read_json, "parquet": pyarrow.parquet.read_table}[
+            kind
+        ]
         tables = [read(arrow_files().open_input_file(path)) for path in paths]
         assert pyarrow.concat_tables(tables).to_pylist() == rows
 
@@ -267,7 +273,9 @@ class Drafts(Lake):
 
     def test_file_is_readable_and_only_earlier_drafts_are_deleted(self):
         drafts = f"{self.root}/drafts/report"
-        others = {f"{drafts}/{name}" for name in ["9007199254740991.csv", "my notes.csv", "v7.csv", "7.txt", "eu/7.csv"]}
+        others = {
+            f"{drafts}/{name}" for name in ["9007199254740991.csv", "my notes.csv", "v7.csv", "7.txt", "eu/7.csv"]
+        }
         self.files.pipe({path: b"" for path in [f"{drafts}/7.csv", f"{drafts}/8.csv", *others]})
 
         assert self.start(self.first, self.CODE, REPORT).code() == 0

@@ -757,11 +757,17 @@ class TestPrefect(Scheduler):
         run = self.first.start("python", "-c", self.script)
         run.runs_until("a failed attempt", lambda: "Unavailable" in run.output())
         self.end_outage()
-        expect((run.code(), len(self.notes("runs")), len(self.notes("loads"))), (0, 2, 1), "the exit code, runs and loads")
+        expect(
+            (run.code(), len(self.notes("runs")), len(self.notes("loads"))), (0, 2, 1), "the exit code, runs and loads"
+        )
 
     def test_no_retry_after_a_kill(self):
         self.plan_faults("kill")
-        expect((self.start_a_run(self.script).code(), self.notes("loads")), (-signal.SIGKILL, []), "the exit code and loads")
+        expect(
+            (self.start_a_run(self.script).code(), self.notes("loads")),
+            (-signal.SIGKILL, []),
+            "the exit code and loads",
+        )
 
     def test_the_lock_covers_a_submitted_task(self):
         self.start_a_run(self.script)

@@ -17,7 +17,20 @@ SHELL, PYTHON = (block.code for block in blocks_tested_by(__file__, "tools/each.
 #: Names that a shell, xargs or a list of lines would split, expand or drop.
 ODD_NAMES = [
     *(b"a b", b" lead", b"trail ", b"tab\there", b"two\nlines", b"it's", b'"quoted', b"back\\slash"),
-    *(b"*", b"[0-9]", b"{a,b}", b"{}", b"$HOME", b"#hash", b"~", b"a;b", b"-n", b".hidden", b"Zo\xc3\xab", b"latin-\xe9"),
+    *(
+        b"*",
+        b"[0-9]",
+        b"{a,b}",
+        b"{}",
+        b"$HOME",
+        b"#hash",
+        b"~",
+        b"a;b",
+        b"-n",
+        b".hidden",
+        b"Zo\xc3\xab",
+        b"latin-\xe9",
+    ),
 ]
 
 #: Both note each file that they load, and fail at one that is not empty.
@@ -102,12 +115,18 @@ class InOneFolder(Workers):
         """The other worker begins to make its list just before ours is read, and gets no further."""
         self.create(self.files)
         other = shlex.join(["bash", "-c", f"find() {{ exit 1; }}\n{recipe}"])
-        self.command = ("bash", "-c", f'leaselock() {{ {other} </dev/null || true; command leaselock "$@"; }}\n{recipe}')
+        self.command = (
+            "bash",
+            "-c",
+            f'leaselock() {{ {other} </dev/null || true; command leaselock "$@"; }}\n{recipe}',
+        )
         return self.load()
 
     def test_worker_keeps_its_list(self):
         self.assertEqual(self.load_beside_another_worker(SHELL), (True, self.files))
 
     def test_control_with_the_list_in_a_file(self):
-        recipe = re.sub(r"chunks=\$\((.*bash)\)\n", r"\1 >chunks\n", SHELL, flags=re.DOTALL).replace('<<<"$chunks"', "<chunks")
+        recipe = re.sub(r"chunks=\$\((.*bash)\)\n", r"\1 >chunks\n", SHELL, flags=re.DOTALL).replace(
+            '<<<"$chunks"', "<chunks"
+        )
         self.assertEqual(self.load_beside_another_worker(recipe), (True, []))

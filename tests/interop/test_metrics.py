@@ -35,7 +35,11 @@ def query(prometheus, expression):
 
 def start_prometheus(host):
     """Starts it with our rules, beside a node exporter that reads the host's folder. Returns its address."""
-    collectors = ["--collector.disable-defaults", "--collector.textfile", f"--collector.textfile.directory={host.folder}"]
+    collectors = [
+        "--collector.disable-defaults",
+        "--collector.textfile",
+        f"--collector.textfile.directory={host.folder}",
+    ]
     exporter = serve(host, "prometheus-node-exporter", *collectors)
     configuration = {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},

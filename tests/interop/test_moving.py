@@ -78,7 +78,9 @@ class TestMove(TwoHosts):
             expect(lock_in(old), 0, "a run before the backup")
             self.move("rsync -a --delete OLD/ NEW", "old", "backup")
             self.move("rsync -a OLD/ NEW", "old", "control")
-        expect([lock_in(backup), lock_in(control)], [0, DAMAGED_RECORD], "runs in the backups with and without --delete")
+        expect(
+            [lock_in(backup), lock_in(control)], [0, DAMAGED_RECORD], "runs in the backups with and without --delete"
+        )
 
     def test_repair_by_hand_after_a_restore_keeps_jobs_and_batches(self):
         store, folder = self.directory("restored"), self.first.folder / "restored"
@@ -162,7 +164,9 @@ class TestLoops(TwoHosts):
 
     def schedule(self):
         for number in (1, 2):
-            self.first.run("leaselock", "run", "--once-per", "3650d", "--zone", "UTC", f"users/ana/{number}", "--", "true")
+            self.first.run(
+                "leaselock", "run", "--once-per", "3650d", "--zone", "UTC", f"users/ana/{number}", "--", "true"
+            )
 
     def exit_code(self, script, failing=""):
         code = self.first.start("bash", "-c", FAILING_PROGRAMS + script, FAILS=failing).code()
@@ -205,7 +209,9 @@ class TestLoops(TwoHosts):
             (self.first.folder / f"restored/{name}.lock").write_text(json.dumps({"kind": kind}))
         self.expect_failures(DELETE_RESTORED, "* sync *", "* rm */a.lock", "* rm */b.lock", "* --recursive")
         deleted = {call.split()[2] for call in lines(self.first.folder / "aws-calls") if call.startswith("s3 rm")}
-        expect(deleted, {f"s3://BUCKET/PREFIX/{name}" for name in ("a.lock", "b.lock", ".leaselock/")}, "what was deleted")
+        expect(
+            deleted, {f"s3://BUCKET/PREFIX/{name}" for name in ("a.lock", "b.lock", ".leaselock/")}, "what was deleted"
+        )
 
         (self.first.folder / "restored/a.lock").write_text("damaged")
         assert self.exit_code(DELETE_RESTORED) != 0, "the script hides a failure of jq"

@@ -69,7 +69,10 @@ def name_servers():
     # In any other network, these tests could reach the real metadata service of the host.
     with socket.create_server(METADATA_SERVICE):
         pass
-    with socket.socket(type=socket.SOCK_DGRAM) as silent, serving(socketserver.UDPServer(("127.0.0.3", 53), NameServer)):
+    with (
+        socket.socket(type=socket.SOCK_DGRAM) as silent,
+        serving(socketserver.UDPServer(("127.0.0.3", 53), NameServer)),
+    ):
         silent.bind(("127.0.0.2", 53))
         began = time.monotonic()
         assert socket.gethostbyname("store.test") == "127.0.0.1"

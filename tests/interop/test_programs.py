@@ -424,7 +424,9 @@ class TestDbmate(Migration):
 
     def prepare(self):
         super().prepare()
-        self.export(DATABASE_URL=f"postgres://shop@/postgres?socket={self.database.folder}", DBMATE_NO_DUMP_SCHEMA="true")
+        self.export(
+            DATABASE_URL=f"postgres://shop@/postgres?socket={self.database.folder}", DBMATE_NO_DUMP_SCHEMA="true"
+        )
 
     def write_migration(self, options=""):
         undo = "update prices set price = price / 100"

@@ -233,7 +233,9 @@ class TestLambda(Runtime):
         for number, function in enumerate(functions * 2):
             expect(function.call(f"day-{number}"), ("response", f"loaded day-{number}"), "the result")
             # On a busy host, the signal takes effect only when the process is next scheduled.
-            wait_for("the freeze", lambda pid=function.process.pid: psutil.Process(pid).status() == psutil.STATUS_STOPPED)
+            wait_for(
+                "the freeze", lambda pid=function.process.pid: psutil.Process(pid).status() == psutil.STATUS_STOPPED
+            )
             expect(self.show(self.lock)["state"], "free", "the lock of a frozen function")
 
     def queue_behind_a_holder(self, time_limit):
@@ -605,7 +607,10 @@ if __name__ == "__main__":
 
         fetches = len(agent.fetches)
         most_tasks = max(len(days) for days in list(self.link.days_by_connection.values()))
-        print(f"{len(self.days)} Dask tasks: {fetches} fetches of credentials, up to {most_tasks} tasks on a connection", flush=True)
+        print(
+            f"{len(self.days)} Dask tasks: {fetches} fetches of credentials, up to {most_tasks} tasks on a connection",
+            flush=True,
+        )
         return fetches, most_tasks
 
     def test_tasks_share_credentials_and_connections(self):

@@ -87,13 +87,17 @@ NIGHTS = [
 
 def output(*command, **variables):
     environment = os.environ | variables
-    return subprocess.run(command, env=environment, check=True, stdout=subprocess.PIPE, text=True, timeout=PATIENCE).stdout
+    return subprocess.run(
+        command, env=environment, check=True, stdout=subprocess.PIPE, text=True, timeout=PATIENCE
+    ).stdout
 
 
 def by_expression(text):
     """Reads lines that have the index of an expression and a time."""
     pairs = [tuple(map(int, line.split())) for line in text.splitlines()]
-    return {expression: sorted(time for at, time in pairs if at == index) for index, expression in enumerate(EXPRESSIONS)}
+    return {
+        expression: sorted(time for at, time in pairs if at == index) for index, expression in enumerate(EXPRESSIONS)
+    }
 
 
 def debian_version(packages, name):
@@ -118,7 +122,10 @@ class Cron:
         output("cc", "-shared", "-fPIC", "-o", folder / "clock.so", Path(__file__).with_name("stepped_clock.c"))
         for name in ("etc/pam.d", "etc/cron.d", "run"):
             (folder / name).mkdir(parents=True)
-        jobs = (f"{expression} root read now </run/now; echo {index} $now >>/run/fired\n" for index, expression in enumerate(EXPRESSIONS))
+        jobs = (
+            f"{expression} root read now </run/now; echo {index} $now >>/run/fired\n"
+            for index, expression in enumerate(EXPRESSIONS)
+        )
         files = {
             "crontab": "".join(jobs),
             "passwd": "root:x:0:0::/:/bin/sh\n",

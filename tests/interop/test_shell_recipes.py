@@ -173,7 +173,9 @@ def test_cron(site):
     for folder in (".cargo/bin", ".local/bin"):
         (host.folder / folder).mkdir(parents=True)
     installed = (host.bin / "leaselock").rename(host.folder / ".cargo/bin/leaselock")
-    variables["PATH"] = variables["PATH"].replace("/usr/local/bin", str(host.bin)).replace("/home/USER", str(host.folder))
+    variables["PATH"] = (
+        variables["PATH"].replace("/usr/local/bin", str(host.bin)).replace("/home/USER", str(host.folder))
+    )
 
     def run(job):
         # As cron does: only the variables of the crontab, and % only with a backslash.
@@ -324,7 +326,9 @@ def test_systemd_timer(site):
     (host.folder / "nightly.service").write_text(service)
     (host.folder / "nightly.timer").write_text(text("nightly.timer"))
     command = exec_start(service)
-    expect("'0 3 * * *' --zone Europe/Berlin" in command, "03:00:00 Europe/Berlin" in text("nightly.timer"), "the schedule")
+    expect(
+        "'0 3 * * *' --zone Europe/Berlin" in command, "03:00:00 Europe/Berlin" in text("nightly.timer"), "the schedule"
+    )
     expect(host.exit_code(shlex.split(in_one_period(command))), 0, "ExecStart")
     expect(host.exit_code(shlex.split(in_one_period(command))), 0, "ExecStart on a second host")
     expect("SuccessExitStatus" in service, False, "whether systemd takes an exit code of the job for a success")
@@ -341,7 +345,9 @@ def test_systemd_service(site):
     (host.folder / "scheduler.service").write_text(unit)
     settings = dict(re.findall(r"^(\w+)=(.*)$", unit, re.M))
     # A standby has not started its program, so systemd must not wait for a message from that.
-    expect((settings["Type"], settings.get("WatchdogSec")), ("simple", None), "the type and the watchdog of the service")
+    expect(
+        (settings["Type"], settings.get("WatchdogSec")), ("simple", None), "the type and the watchdog of the service"
+    )
     expect(host.exit_code(settings["ExecStart"].split()), 0, "ExecStart")
     expect(host.lines(), ["scheduler  held=scheduler"], "runs of the scheduler")
     refusal = host.exit_code(settings["ExecStart"].split(), LEASELOCK_STORE=f"{host.store}/missing")
@@ -432,7 +438,7 @@ def step_command(host, step):
 def cancel(host, step, worker):
     """Cancels a run during this step, as the runner does. `worker` must end with the step."""
     work = host.folder / worker
-    work.write_text('#!/bin/sh\necho $$ >pid.new; mv pid.new pid; exec sleep 60\n')
+    work.write_text("#!/bin/sh\necho $$ >pid.new; mv pid.new pid; exec sleep 60\n")
     pid = host.folder / "pid"
     pid.unlink(missing_ok=True)
     running = host.start(*step_command(host, step))
@@ -559,7 +565,9 @@ def test_gitlab_ci(site):
     running.wait(60)
     after_script(host, release, "canceled")
     expect(host.last_end("deploy/production"), "interrupted", "the lock after a cancelled job")
-    fails_and_stops(site, gitlab_shell(deploy, "script"), "deploy", "deploy/production", stops_group=True, new_host=new_runner)
+    fails_and_stops(
+        site, gitlab_shell(deploy, "script"), "deploy", "deploy/production", stops_group=True, new_host=new_runner
+    )
     impatient = [word.replace("--wait 30m", "") for word in gitlab_shell(deploy, "script")]
     is_repeated_after_a_kill_and_an_outage(site, impatient, "deploy", new_host=new_runner)
     expect(UNAVAILABLE in deploy["retry"]["exit_codes"], True, "whether GitLab retries the job after an outage")
@@ -602,7 +610,9 @@ def test_commits_in_every_order(site):
         project.commit(*commits)
         for position, commit in enumerate(order):
             is_newest_so_far = commit == max(order[: position + 1])
-            deployment.expect(project.runner(commit), "deployed" if is_newest_so_far else "skipped", f"{commit} in {order}")
+            deployment.expect(
+                project.runner(commit), "deployed" if is_newest_so_far else "skipped", f"{commit} in {order}"
+            )
 
 
 def test_commits_that_wait_for_the_lock(site):
@@ -644,7 +654,11 @@ def test_rollbacks(site):
         deployment.expect(old, "deployed", "the first commit")
         deployment.expect(project.runner("v3"), "deployed", "the newest commit")
         deployment.expect(old, "skipped", "the repeat of an old job")
-        expect(any("to roll back" in job.output() for job in old.jobs), True, "whether the skipped job says how to roll back")
+        expect(
+            any("to roll back" in job.output() for job in old.jobs),
+            True,
+            "whether the skipped job says how to roll back",
+        )
 
         with project.held("deploy/production"):
             rollback = old.start(*roll_back)
@@ -689,11 +703,15 @@ def test_old_commits_that_lose_the_lock_and_finish_last(site):
             job = pool.submit(deployment.succeeds, slow)
             try:
                 wait_for("the old commit to deploy", (slow.folder / "started").exists)
-                expect(project.exit_code(["leaselock", "break", "deploy/production", "--force", "--now"]), 0, "the break")
+                expect(
+                    project.exit_code(["leaselock", "break", "deploy/production", "--force", "--now"]), 0, "the break"
+                )
                 deployment.expect(project.runner("v2"), "deployed", "the commit that takes the lock")
             finally:
                 (slow.folder / "go").touch()
-            expect((job.result(), project.lines()[-1]), (False, "deploy v1"), f"{deployment.file}: the end of the old job")
+            expect(
+                (job.result(), project.lines()[-1]), (False, "deploy v1"), f"{deployment.file}: the end of the old job"
+            )
         deployment.expect(project.runner("v1"), "skipped", "the repeat of the job that has failed")
         deployment.expect(project.runner("v2"), "deployed", "the repeat of the newest job")
 

@@ -225,7 +225,10 @@ class Command(Sandbox, unittest.TestCase):
         hold = self.hold(LINUX, "a")
         hold.expect("held")
         options = dict(parse_qsl(self.url.query))
-        keys = {"AccessKeyId": options.pop("aws_access_key_id"), "SecretAccessKey": options.pop("aws_secret_access_key")}
+        keys = {
+            "AccessKeyId": options.pop("aws_access_key_id"),
+            "SecretAccessKey": options.pop("aws_secret_access_key"),
+        }
         (self.folder / "keys.json").write_text(json.dumps({"Version": 1, **keys}))
         program = f"cmd /c type {windows_path(self.folder / 'keys.json')}"
         (self.folder / "config").write_text(f"[default]\r\ncredential_process = {program}\r\n")

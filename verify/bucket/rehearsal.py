@@ -67,8 +67,12 @@ def refusals():
 
 
 def secrets_in_errors():
-    known = run.secrets_in("az://a?azure_storage_account_key=first%2Bkey&x=ordinary", {"AWS_SESSION_TOKEN": "2nd token"})
-    error = "first+key first%2Bkey ordinary 2nd token https://a/b?sv=1&sig=third <AWSAccessKeyId>fourth</AWSAccessKeyId>"
+    known = run.secrets_in(
+        "az://a?azure_storage_account_key=first%2Bkey&x=ordinary", {"AWS_SESSION_TOKEN": "2nd token"}
+    )
+    error = (
+        "first+key first%2Bkey ordinary 2nd token https://a/b?sv=1&sig=third <AWSAccessKeyId>fourth</AWSAccessKeyId>"
+    )
     expected = "… … ordinary … https://a/b?sv=1&sig=… <AWSAccessKeyId>…</AWSAccessKeyId>"
     assert run.without_secrets(error, known) == expected
 
@@ -90,7 +94,10 @@ def leftovers():
 
 def minio():
     """The credentials are in a profile, as those of many users are, and its file has a relative path."""
-    with new_bucket(emulator("MINIO"), NO_DELAY) as bucket, tempfile.NamedTemporaryFile("w", dir=ROOT / "target") as file:
+    with (
+        new_bucket(emulator("MINIO"), NO_DELAY) as bucket,
+        tempfile.NamedTemporaryFile("w", dir=ROOT / "target") as file,
+    ):
         file.write("[rehearsal]\n")
         file.writelines(f"{name} = {value}\n" for name, value in bucket.options.items() if "access_key" in name)
         file.flush()

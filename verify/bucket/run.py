@@ -404,7 +404,9 @@ def write_report(scheme, sections):
 
 def describe_commit():
     try:
-        commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], cwd=ROOT, stderr=subprocess.DEVNULL)
+        commit = subprocess.check_output(
+            ["git", "describe", "--always", "--dirty"], cwd=ROOT, stderr=subprocess.DEVNULL
+        )
     except (OSError, subprocess.CalledProcessError):
         return ""
     return f", commit {commit.decode().strip()}"
