@@ -417,6 +417,21 @@ def test_agent_that_has_lost_a_request_gets_a_copy(serve, export):
     assert "agent" in login_at_store("s3://lake", serve)
 
 
+def test_slow_agent_that_turns_the_copy_away_is_waited_for(serve, export):
+    has_refused = threading.Event()
+
+    def answer(request):
+        if request is agent.seen[0]:
+            assert has_refused.wait(PATIENCE)
+            return after(1, keys("agent"))
+        has_refused.set()
+        return 429, ""
+
+    agent = serve(answer)
+    export(AWS_CONTAINER_CREDENTIALS_FULL_URI=agent.url)
+    assert "agent" in login_at_store("s3://lake", serve)
+
+
 @pytest.fixture
 def token_logins(home, export):
     """A login for each cloud that needs its token service."""
@@ -525,7 +540,7 @@ def behind_hop_limit(serve, export):
 
 def test_silence_of_a_named_metadata_service_is_an_outage(behind_hop_limit, serve, export):
     export(AWS_IMDSV1_FALLBACK="0")
-    with pytest.raises(leaselock.Unavailable, match="credentials"):
+    with pytest.raises(leaselock.Unavailable, match="hop limit"):
         at(serve(amazon)).lock("x", timeout=7).acquire()
 
 

@@ -41,15 +41,21 @@ impl<'a> ProxyVariable<'a> {
         };
         let (name, value) =
             names.into_iter().find_map(|name| Some((name, variables.get(name)?)))?;
+        // boto3 prefers the name in lower case, and so works if only that one is usable.
+        let in_lower_case = variables.get(&name.to_ascii_lowercase());
+        let address = usable_address(value).or_else(|| usable_address(in_lower_case?));
         let excluded_hosts = variables.get("NO_PROXY").or(variables.get("no_proxy"));
-        Some(Self {
-            name,
-            address: usable_address(value),
-            excluded_hosts: excluded_hosts.unwrap_or_default(),
-        })
+        Some(Self { name, address, excluded_hosts: excluded_hosts.unwrap_or_default() })
     }
 
     fn applies_to(&self, uri: &Uri) -> bool {
+        // boto3 also understands HOST:PORT, which the HTTP client does not. Without a usable proxy the
+        // client connects directly, which is what the author of such an entry wants.
+        let server = uri.authority().map(|server| server.as_str());
+        let is_listed = self.excluded_hosts.split(',').any(|entry| Some(entry.trim()) == server);
+        if is_listed && self.address.is_none() {
+            return false;
+        }
         // Any valid proxy will do to ask whether the host is excluded.
         let matcher = Matcher::builder().all("http://proxy.invalid").no(self.excluded_hosts);
         matcher.build_lossy().intercept(uri).is_some()
@@ -125,6 +131,8 @@ mod tests {
             ("http://a.store", [("no_proxy", "store"), any], ""),
             ("http://a.store", [("NO_PROXY", "store"), socks], ""),
             ("http://127.0.0.1:9", [("NO_PROXY", "*"), socks], ""),
+            ("http://store:9", [("NO_PROXY", "a, store:9"), socks], ""),
+            ("http://store", [("http_proxy", "plain:4"), socks], "plain:4"),
             ("http://store", [("REQUEST_METHOD", "GET"), any], ""),
         ] {
             assert_eq!(proxy(uri, &variables).unwrap(), expected, "{uri} with {variables:?}");

@@ -40,6 +40,10 @@ pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 pub(in crate::storage) const NOT_FROM_THE_STORE: &str =
     "the response is not from the store, but from something like a login page or a proxy";
 
+const SLOW_CREDENTIALS: &str = "getting credentials for the store took too long";
+const SLOW_CREDENTIALS_HINT: &str = "if their source is slow, wait longer for the lock; in a \
+     container on EC2, check that the instance's hop limit is at least 2";
+
 /// How the clients for S3, Azure and Google refuse to make a condition without a version.
 const NO_VERSION: [&str; 3] = [
     "ETag required for conditional put",
@@ -231,9 +235,7 @@ impl RequestError {
                 (Unavailable, "no connection to the store")
             }
             // The request has not reached the connector, and all that comes before that is signing.
-            None if exchange.sends == 0 => {
-                (Unavailable, "getting credentials for the store took too long")
-            }
+            None if exchange.sends == 0 => (Unavailable, SLOW_CREDENTIALS),
 
             // With these statuses, a server refuses the request itself, and applies nothing.
             Some(300..400) => {
@@ -397,7 +399,11 @@ impl RequestError {
         };
 
         let Some(explanation) = explanation else {
-            return Error::new(kind, format!("{message}{location}")).caused_by(cause);
+            let error = Error::new(kind, format!("{message}{location}")).caused_by(cause);
+            return match message {
+                SLOW_CREDENTIALS => error.with_hint(SLOW_CREDENTIALS_HINT),
+                _ => error,
+            };
         };
         let error = Error::new(kind, format!("{}{location}", explanation.message()))
             .with_hint(explanation.hint().unwrap_or_default())

@@ -51,6 +51,8 @@ const STARTUP_PAUSE: Duration = Duration::from_millis(500);
 const TRANSIENT_CODES: [&str; 4] =
     [">Throttling<", ">ThrottlingException<", ">RequestLimitExceeded<", ">IDPCommunicationError<"];
 
+/// The header that marks each request for a managed identity of Azure.
+const AZURE_METADATA: &str = "metadata";
 /// The header with the secret that Azure's App Service and Functions demand for a token.
 const IDENTITY_SECRET: &str = "x-identity-header";
 
@@ -192,7 +194,7 @@ impl CredentialClient {
         let mut options = self.options.clone();
         if is_probe {
             options = options.with_connect_timeout(PROBE_CONNECT_TIMEOUT);
-        } else if request.headers().contains_key("metadata") {
+        } else if request.headers().contains_key(AZURE_METADATA) {
             // `object_store` gives Azure's managed identities one second, even if they surely exist.
             options = options.with_connect_timeout(CONNECT_TIMEOUT);
         }
@@ -231,15 +233,26 @@ impl CredentialClient {
         request: HttpRequest,
     ) -> Result<Response<Bytes>, HttpError> {
         let mut in_flight = FuturesUnordered::new();
+        in_flight.push(exchange(client, request.clone()));
+        let mut has_warned = false;
         loop {
-            in_flight.push(exchange(client, request.clone()));
-            let first = timeout(&*self.connector.clock, COPY_INTERVAL, in_flight.next()).await;
-            if let Ok(Some(result)) = first {
+            let next = timeout(&*self.connector.clock, COPY_INTERVAL, in_flight.next()).await;
+            let Ok(Some(result)) = next else {
+                if !has_warned {
+                    let host = request.uri().host().unwrap_or_default();
+                    tracing::warn!(target: "leaselock::outage", "still waiting for the credential service {host}");
+                    has_warned = true;
+                }
+                in_flight.push(exchange(client, request.clone()));
+                continue;
+            };
+
+            // A service may turn the copy away just because it is still busy with the original.
+            let is_clear = result.as_ref().is_ok_and(|response| {
+                !matches!(outcome_of(response.status(), response.body()), Outcome::Outage)
+            });
+            if is_clear || in_flight.is_empty() {
                 return result;
-            }
-            if in_flight.len() == 1 {
-                let host = request.uri().host().unwrap_or_default();
-                tracing::warn!(target: "leaselock::outage", "still waiting for the credential service {host}");
             }
         }
     }
@@ -273,7 +286,7 @@ fn is_direct(request: &HttpRequest) -> bool {
 fn set_identity_secret(request: &mut HttpRequest, variables: &Variables) {
     let headers = request.headers_mut();
     headers.remove(IDENTITY_SECRET);
-    if headers.contains_key("metadata")
+    if headers.contains_key(AZURE_METADATA)
         && let Some(Ok(secret)) = variables.get("IDENTITY_HEADER").map(HeaderValue::from_str)
     {
         headers.insert(IDENTITY_SECRET, secret);
@@ -314,7 +327,7 @@ fn is_for_metadata_service(request: &HttpRequest) -> bool {
     let is_google = has("metadata-flavor");
     // App Service and Functions use the same protocol. But they configure their service, and add
     // a secret for it.
-    let is_azure = has("metadata") && !has(IDENTITY_SECRET);
+    let is_azure = has(AZURE_METADATA) && !has(IDENTITY_SECRET);
     is_amazon || is_google || is_azure
 }
 
