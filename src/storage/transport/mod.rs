@@ -78,8 +78,11 @@ const MAX_READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a listing waits for its next page. A page is large, so
 /// it is several times the usual timeout of a request.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
-/// After a timeout, that time doubles up to this one, which is how long boto3 waits.
-const MAX_LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same for a listing that repeats its requests: before its first timeout, and after it. If both
+/// were equal, a page that always takes a little longer would never arrive. Their sum is the time
+/// until a silent store is reported.
+const FIRST_LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+const SLOW_LISTING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many `Server` headers we tell apart. A store that has more puts something else into them.
 const MAX_SERVERS: usize = 8;
 
@@ -144,6 +147,7 @@ impl FetchedObject {
 struct Attempt<T> {
     /// A success comes with the HTTP response if our connector has observed one.
     result: Result<(T, Option<ObservedResponse>), RequestError>,
+    /// It is at most the timeout, and equals that if there was no answer.
     latency: Duration,
 }
 
@@ -301,8 +305,13 @@ impl Transport {
         };
 
         let began = self.now();
-        let slot = self.wait_for_slot(Access::Write, timeout).await?;
         let large_upload = transfers.filter(|_| is_large_upload(body.len()));
+        let slot = match large_upload {
+            Some(transfers) => {
+                self.wait_for_transfer_slot(Access::Upload, timeout, transfers).await?
+            }
+            None => self.wait_for_slot(Access::Write, timeout).await?,
+        };
         let mut attempt_timeout = self.attempt_timeout(kind, timeout);
         if let Some(transfers) = large_upload {
             attempt_timeout = transfers.upload_timeout(body.len(), attempt_timeout, self.now());
@@ -380,7 +389,7 @@ impl Transport {
     /// timeout, but a lease could expire meanwhile. So we raise it now to two thirds of `timeout`,
     /// by reporting a wait of one third, which `on_timeout` doubles. That is more than half, so
     /// [`attempt_timeout`](Self::attempt_timeout) grants the whole, up to
-    /// [`MAX_READ_BACK_TIMEOUT`].
+    /// [`MAX_READ_BACK_TIMEOUT`]. The next write, even a large one, gets at least as long as a read.
     fn extend_read_back_timeout(&self, timeout: Duration) {
         self.read_rtt.lock().on_timeout(timeout.min(MAX_READ_BACK_TIMEOUT) / 3);
     }
@@ -464,7 +473,12 @@ impl Transport {
         };
 
         let began = self.now();
-        let _slot = self.wait_for_slot(Access::Read, timeout).await?;
+        let _slot = match transfers {
+            Some(transfers) => {
+                self.wait_for_transfer_slot(Access::Download, timeout, transfers).await?
+            }
+            None => self.wait_for_slot(Access::Read, timeout).await?,
+        };
         let deadline = self.now().plus(timeout);
         let ((meta, attributes, body), response) = loop {
             let time_left = deadline.since(self.now());
@@ -515,7 +529,7 @@ impl Transport {
             Body::Received(bytes) => Some(bytes),
             Body::AboveLimit => None,
             Body::Pending(found, transfers) => {
-                let deadline = transfers.download_deadline(deadline);
+                let deadline = transfers.deadline(deadline);
                 let downloaded = Box::pin(self.download(*found, timeout, deadline)).await;
                 transfers.on_download_ended(self.now().since(began));
                 Some(downloaded?)
@@ -733,7 +747,7 @@ impl Transport {
             pages: pages::list(&self.objects, &self.backend, bucket, folder, start, offset),
             folder: folder.clone(),
             on_outage,
-            timeout: LISTING_TIMEOUT,
+            has_timed_out: false,
             clock: Arc::clone(&self.clock),
             patience: self.patience.clone(),
             queue: self.queue.clone(),
@@ -828,6 +842,21 @@ impl Transport {
         // Under a long TTL, `timeout` can be hours, and an outage would take as long to notice.
         let timeout = self.read_attempt_timeout(timeout);
         wait_for_slot(self.queue.as_deref(), access, &*self.clock, timeout).await
+    }
+
+    /// As [`wait_for_slot`](Self::wait_for_slot). The transfers ahead of us may take minutes, so a
+    /// timeout that the user has set also ends this wait.
+    async fn wait_for_transfer_slot(
+        &self,
+        access: Access,
+        timeout: Duration,
+        transfers: &Transfers,
+    ) -> Result<Slot<'_>, RequestError> {
+        // On a full link, a few seconds without an answer are no outage, so we allow the whole timeout.
+        let slot = Box::pin(wait_for_slot(self.queue.as_deref(), access, &*self.clock, timeout));
+        let now = self.now();
+        let Some(deadline) = transfers.deadline(now) else { return slot.await };
+        clock::timeout(&*self.clock, deadline.since(now), slot).await.map_err(no_slot)?
     }
 
     /// Sends one request for a caller that can wait for `timeout`, and learns the store's latency.
@@ -978,8 +1007,7 @@ struct PageReader {
     pages: Pages,
     folder: Path,
     on_outage: OnOutage,
-    /// For each page.
-    timeout: Duration,
+    has_timed_out: bool,
     clock: Arc<dyn Clock>,
     patience: Patience,
     /// Only the first page waits for a slot, or a listing in a busy process would wait once more just
@@ -994,7 +1022,12 @@ impl PageReader {
         let patience = self.patience.clone();
         let mut attempts = patience.begin(on_outage);
         loop {
-            let error = match self.request_page().await {
+            let timeout = match on_outage {
+                _ if self.has_timed_out => SLOW_LISTING_TIMEOUT,
+                OnOutage::Retry => FIRST_LISTING_TIMEOUT,
+                OnOutage::Fail => LISTING_TIMEOUT,
+            };
+            let error = match self.request_page(timeout).await {
                 Ok(page) => {
                     self.queue = None;
                     return Ok(page);
@@ -1005,14 +1038,17 @@ impl PageReader {
         }
     }
 
-    async fn request_page(&mut self) -> Result<Option<Vec<ObjectMeta>>, RequestError> {
+    async fn request_page(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<Option<Vec<ObjectMeta>>, RequestError> {
         let clock = &*self.clock;
         let _slot =
             wait_for_slot(self.queue.as_deref(), Access::Read, clock, LISTING_TIMEOUT).await?;
-        match clock::timeout(clock, self.timeout, self.pages.next()).await {
+        match clock::timeout(clock, timeout, self.pages.next()).await {
             Ok(answer) => answer.map_err(RequestError::classify_unobserved),
             Err(timed_out) => {
-                self.timeout = (self.timeout * 2).min(MAX_LISTING_TIMEOUT);
+                self.has_timed_out = true;
                 Err(RequestError::Indeterminate(timed_out.into()))
             }
         }
@@ -1030,13 +1066,15 @@ async fn wait_for_slot<'a>(
     timeout: Duration,
 ) -> Result<Slot<'a>, RequestError> {
     let Some(queue) = queue else { return Ok(Slot::default()) };
-    queue.wait_for_slot(access, clock, timeout).await.map_err(|timed_out| {
-        RequestError::NotApplied {
-            kind: ErrorKind::Unavailable,
-            message: "the store does not answer the requests that are ahead of this one",
-            cause: timed_out.into(),
-        }
-    })
+    queue.wait_for_slot(access, clock, timeout).await.map_err(no_slot)
+}
+
+fn no_slot(timed_out: TimedOut) -> RequestError {
+    RequestError::NotApplied {
+        kind: ErrorKind::Unavailable,
+        message: "the store does not answer the requests that are ahead of this one",
+        cause: timed_out.into(),
+    }
 }
 
 /// The attributes of an object of ours. They forbid caching, because a cache that served an old

@@ -12,6 +12,8 @@
 //! | of a holder, above all a renewal | all slots | a late renewal costs the lease |
 //! | any other write | three quarters | a new lease is measured from before its write waits here |
 //! | any other read | half | it begins new work, which can wait |
+//! | a large upload | a third | it can take minutes, and must leave room for the requests of locks |
+//! | a read of a user's object | a third | the same, since we do not know its size beforehand |
 //!
 //! Each share is a semaphore, and a request takes a permit of its own share and then of each larger
 //! one. A crowd of reads therefore waits at the smallest semaphore, and only as many as that admits
@@ -72,11 +74,15 @@ impl Priority {
     }
 }
 
-/// Whether a request changes the store.
+/// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
     Read,
     Write,
+    /// A read of one of the user's objects.
+    Download,
+    /// A write of a large one.
+    Upload,
 }
 
 /// The slots of one store, and the requests that wait for them.
@@ -85,6 +91,8 @@ pub(in crate::storage) struct RequestQueue {
     pub(super) slots: usize,
     /// The shares of reads, of all ordinary requests, and of all requests.
     shares: [Semaphore; 3],
+    downloads: Semaphore,
+    uploads: Semaphore,
     finished: Mutex<Finished>,
 }
 
@@ -98,13 +106,19 @@ struct Finished {
 /// The right to have one request in flight, until it is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Slot<'a> {
-    permits: [Option<SemaphorePermit<'a>>; 3],
+    permits: [Option<SemaphorePermit<'a>>; 4],
 }
 
 impl RequestQueue {
     pub(in crate::storage) fn new(slots: usize) -> Self {
         let shares = [slots / 2, slots / 4 * 3, slots].map(Semaphore::new);
-        Self { slots, shares, finished: Mutex::default() }
+        Self {
+            slots,
+            shares,
+            downloads: Semaphore::new(slots / 3),
+            uploads: Semaphore::new(slots / 3),
+            finished: Mutex::default(),
+        }
     }
 
     /// Waits for a slot, for as long as the requests ahead of us are answered.
@@ -133,17 +147,20 @@ impl RequestQueue {
 
     /// Whether such a request of the current task would get a slot at once.
     pub(super) fn has_free_slot(&self, access: Access) -> bool {
-        self.shares_for(access).iter().all(|share| share.available_permits() > 0)
+        self.shares_for(access).all(|share| share.available_permits() > 0)
     }
 
     /// The shares of which such a request of the current task needs a permit.
-    fn shares_for(&self, access: Access) -> &[Semaphore] {
-        match (Priority::current(), access) {
-            (Priority::Ordinary, Access::Read) => &self.shares[..],
-            (Priority::Ordinary, Access::Write) => &self.shares[1..],
-            (Priority::Holder, _) => &self.shares[2..],
-            (Priority::Check, _) => &[],
-        }
+    fn shares_for(&self, access: Access) -> impl Iterator<Item = &Semaphore> {
+        let (own, common) = match (Priority::current(), access) {
+            (Priority::Ordinary, Access::Download) => (Some(&self.downloads), &self.shares[..]),
+            (Priority::Ordinary, Access::Read) => (None, &self.shares[..]),
+            (Priority::Ordinary, Access::Upload) => (Some(&self.uploads), &self.shares[1..]),
+            (Priority::Ordinary, Access::Write) => (None, &self.shares[1..]),
+            (Priority::Holder, _) => (None, &self.shares[2..]),
+            (Priority::Check, _) => (None, &self.shares[..0]),
+        };
+        own.into_iter().chain(common)
     }
 
     async fn wait_for_permit<'a>(

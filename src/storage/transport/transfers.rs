@@ -13,7 +13,7 @@ use crate::runtime::mutex::Mutex;
 /// A download of more bytes is not limited by the timeout of its request. Few records are larger.
 pub(in crate::storage) const LARGE_DOWNLOAD: u64 = 64 << 10;
 /// The slowest upload that we wait for, in bytes a second. We cannot see an upload's progress, and
-/// 192 of them may share one link. This rate lets them succeed on a link of 2 MB/s.
+/// 85 of them may share one link. This rate lets them succeed on a link of 1 MB/s.
 const MIN_UPLOAD_RATE: u64 = 10_000;
 /// Without this limit, a large write that the server never answers would block its caller for days.
 const MAX_UPLOAD_TIME: Duration = Duration::from_secs(15 * 60);
@@ -61,8 +61,8 @@ impl Transfers {
         usual.saturating_add(Duration::from_secs(bytes as u64 / MIN_UPLOAD_RATE).min(most))
     }
 
-    /// When a download has to end although bytes still arrive, if a small read could last until `usual`.
-    pub(super) fn download_deadline(&self, usual: BootTime) -> Option<BootTime> {
+    /// When a download or the wait for a slot has to end, if a small request could last until `usual`.
+    pub(super) fn deadline(&self, usual: BootTime) -> Option<BootTime> {
         self.users_deadline.map(|deadline| deadline.max(usual))
     }
 

@@ -263,3 +263,22 @@ async fn listing_that_is_always_slow_gets_more_time() {
     assert!(records.expect("lists").is_empty());
     assert!(took > 25 * SECOND);
 }
+
+#[tokio::test(start_paused = true)]
+async fn long_transfers_leave_room_for_a_new_lock() {
+    let link = SlowLink::with_part().await;
+    let clock = &link.world.clock;
+    let store = link.world.builder_on(&link.connection).max_requests(16);
+    let store = store.open().await.expect("opens");
+    let objects = store.objects();
+    let uploads = try_join_all((0..16).map(|number| objects.put_new(format!("{number}"), data(1))));
+    let downloads = try_join_all((0..16).map(|_| objects.read("part")));
+    let meanwhile = async {
+        clock.pass(SECOND).await;
+        let hurried = store.objects().timeout(SECOND);
+        clock.within(2 * SECOND, hurried.read("absent")).await.expect_err("finds no free slot");
+        clock.within(SECOND, store.lock("x").acquire()).await
+    };
+
+    tokio::try_join!(uploads, downloads, meanwhile).map(drop).expect("all succeed");
+}
