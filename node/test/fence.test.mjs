@@ -48,6 +48,14 @@ test("on S3, content other than JSON needs allowPadding", async (t) => {
   assert.throws(() => store.objects({ allowPadding: "no" }), withCode("InvalidOptions"));
 });
 
+test("objects in place of the options are refused", async (t) => {
+  const { store } = fakeStore(t);
+
+  await store.lock("a").run(async ({ fence }) => {
+    assert.throws(() => fence(store.objects()), withCode("InvalidOptions", /\{ objects \}/));
+  });
+});
+
 test("an attempt of once has a fence, which shuts out the attempt before it", async (t) => {
   const fake = fakeStore(t);
 

@@ -82,6 +82,10 @@ export class Fence {
 
   /** @internal */
   constructor(lease: Lease, options: unknown) {
+    // They would pass for empty options, and the fence would silently write to the lock's own store.
+    if (options instanceof Objects) {
+      throw new LeaselockError("fence() takes options, so write fence({ objects })", "InvalidOptions");
+    }
     const accepted = { objects: Objects.nativeOf, name: checkName, headers: checkTexts, metadata: checkTexts };
     const { objects = ownObjects(lease), ...others } = checkOptions(options, accepted, "fence()");
     this.#native = callAddon(() => new native.Fence(lease.native, objects, JSON.stringify(others)));
