@@ -229,7 +229,11 @@ fn huge_record_in_a_directory_is_unreadable_but_a_large_object_is_read() {
     let mut paths = files.map(|file| file.unwrap().path());
     let version = paths.find(|path| path.file_stem().is_some_and(|stem| stem == "v")).unwrap();
     fs::remove_file(&version).unwrap();
-    fs::File::create(&version).unwrap().set_len(1 << 40).unwrap();
+    let size: u64 = 1 << 40;
+    let head = format!("{{\"size\":{size},\"attributes\":{{}}}}\n");
+    fs::write(&version, &head).unwrap();
+    let file = fs::File::options().write(true).open(&version).unwrap();
+    file.set_len(head.len() as u64 + size).unwrap();
 
     let listing = sandbox.output(&["ls"]);
 
