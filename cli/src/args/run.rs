@@ -131,6 +131,7 @@ pub(crate) struct ElectArgs {
 
     /// CMD's time to shut down, between SIGTERM and SIGKILL
     ///
+    /// After a SIGTERM from outside, a script's commands get theirs after three quarters of this.
     /// The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s need --ttl 60s
     /// [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]

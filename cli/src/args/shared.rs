@@ -96,6 +96,7 @@ pub(crate) struct StopArgs {
 
     /// CMD's time to shut down, between SIGTERM and SIGKILL
     ///
+    /// After a SIGTERM from outside, a script's commands get theirs after three quarters of this.
     /// The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s need --ttl 60s. A
     /// shorter --max-hold takes the place of --ttl here [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
