@@ -101,7 +101,7 @@ class Guard(Leased):
         can call it before each step of your work.
 
         Some writers, such as those of s3fs, publish half a file if an exception
-        leaves their block. So write under a new name, `confirm`, and then publish.
+        leaves their block. So write under a new name, `confirm`, and publish.
         """
         # The lease can still be held while a release is about to be sent.
         if not self._lease.is_in_use:

@@ -42,7 +42,7 @@ class Store(BaseStore):
 
     @property
     def url(self) -> str:
-        """The URL, with the `prefix` at its end, and without credentials and options."""
+        """The URL with its `prefix`, and without credentials and options."""
         return self._handle().url
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
