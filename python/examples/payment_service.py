@@ -83,7 +83,10 @@ async def charge(guard: leaselock.Run, key: str, payment: Payment) -> Receipt:
 
 
 @app.post("/payments")
-async def pay(payment: Payment, idempotency_key: Annotated[str, Header(min_length=1)]) -> Receipt:
+async def pay(
+    payment: Payment,
+    idempotency_key: Annotated[str, Header(min_length=1)],
+) -> Receipt:
     name = f"users/{leaselock.escape(payment.user)}"
     async with store.lock(name, ttl=TTL, timeout=10):
         return await charge(idempotency_key, payment)
