@@ -110,7 +110,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             let Some(name) = provider.setting_name(variable) else { continue };
             // Unlike an unknown option, this is no mistake: it may be for the provider's own tools.
             // To refuse it would make the store unusable wherever one such as `AWS_PAGER` is set.
-            let Ok(key) = name.parse::<K>() else { continue };
+            let Some(key) = parse_key::<K>(&name) else { continue };
             if self.option_names.contains(key.as_ref()) || WITHOUT_EFFECT.contains(&key.as_ref()) {
                 continue;
             }
@@ -137,8 +137,8 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         let mut locations = BTreeMap::new();
 
         for (option, value) in options {
-            let key: K =
-                option.to_ascii_lowercase().parse().map_err(|_| unknown_option(option, value))?;
+            let key: K = parse_key(&option.to_ascii_lowercase())
+                .ok_or_else(|| unknown_option(option, value))?;
             let name = key.as_ref();
             if WITHOUT_EFFECT.contains(&name) {
                 continue;
@@ -193,6 +193,14 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         let name = key.as_ref().to_owned();
         self.by_name.insert(name.clone(), Setting { name, key, value });
     }
+}
+
+/// The key of the setting with this `name`, or `None` if we do not pass it on to `object_store`.
+fn parse_key<K: FromStr + AsRef<str>>(name: &str) -> Option<K> {
+    let key: K = name.parse().ok()?;
+    // `object_store` knows this switch since 0.14.3. We choose Amazon's host ourselves, by the rules of
+    // boto3, and the result must not depend on that version.
+    if key.as_ref() == "aws_use_dualstack_endpoint" { None } else { Some(key) }
 }
 
 // All these methods take canonical names.
