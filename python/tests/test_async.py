@@ -693,17 +693,17 @@ def test_update_function_can_wait_for_a_lock(url):
 
         def change(old):
             with store.lock("x", timeout=PATIENCE):
-                return b"1"
+                return b"[]"
 
         changing = asyncio.ensure_future(store.objects().update_async("data/x", change))
         await asyncio.sleep(0.05)
         async with store.lock("y"):
             pass
         await held.release_async()
-        assert await changing == b"1"
+        assert await changing == b"[]"
         for _ in range(3):
-            count = await store.objects().update_async("data/x", lambda old: old + b"1")
-        assert count == b"1111"
+            nested = await store.objects().update_async("data/x", lambda old: b"[" + old + b"]")
+        assert nested == b"[[[[]]]]"
 
     run(main())
 
