@@ -152,6 +152,58 @@ class TestDbt(Runner):
         expect([first.code(), second.code()], [0, 0], "exit codes")
         return [int(key) for key in self.database.sql("select id from orders order by id")]
 
+    def test_a_stopped_run_fails(self):
+        self.database.close_gate()
+        job = self.first.start(*shlex.split(self.recipe, comments=True))
+        job.runs_until("its insert", self.database.clients_at_the_gate).terminate()
+        assert job.code() != 0, "dbt exits with 0 in the middle of a model"
+
+    def test_two_runs_insert_each_key_once(self):
+        expect(self.keys_after_two_runs(), [1, 2, 3], "keys")
+
+    def test_control_without_leaselock(self):
+        self.change_recipe("leaselock .* -- ")
+        expect(self.keys_after_two_runs(), [1, 2, 2, 3, 3], "keys")
+
+
+SNAKEFILE = """
+rule orders:
+    output: "orders"
+    shell: "echo begun >{output}; echo $$ >../job; python -c 'import shop; print(shop.load_orders())' >>{output}"
+"""
+
+
+class TestSnakemake(Runner):
+    """Both hosts work in one folder."""
+
+    title = environment = "Snakemake"
+
+    def prepare(self):
+        super().prepare()
+        self.write("Snakefile", SNAKEFILE)
+
+    def start(self, host):
+        return host.start("env", "--chdir", self.project, *shlex.split(self.recipe, comments=True))
+
+    def start_two_runs(self):
+        first = self.await_notes(self.start(self.first), "runs", 1)
+        return first, self.start(self.second)
+
+    def run_after_a_kill(self):
+        first, second = self.start_two_runs()
+        second.runs_until("its wait", lambda: "held by" in second.output())
+        job = psutil.Process(int(self.notes("job")[0]))
+        # Processes that Snakemake has forked have its name too, but come later.
+        next(each for each in psutil.Process(first.pid).children(recursive=True) if each.name() == "snakemake").kill()
+        first.code()
+        assert not lives(job), "the job has outlived the lock"
+        self.finish()
+        return second
+
+    def test_a_run_waits_and_repairs_a_killed_one(self):
+        expect(self.run_after_a_kill().code(), 0, "the exit code")
+        expect(lines(self.project / "orders"), ["begun", "second"], "the output")
+
     def test_a_stopped_run_finishes_its_running_job(self):
         job = self.await_notes(self.start(self.first), "runs", 1)
         job.terminate()
