@@ -304,27 +304,25 @@ impl Transport {
             self.objects.put_opts(key, body.clone().into(), PutOptions { extensions, ..options })
         };
 
-        let began = self.now();
-        let large_upload = transfers.filter(|_| is_large_upload(body.len()));
-        let slot = match large_upload {
-            Some(transfers) => {
-                self.wait_for_transfer_slot(Access::Upload, timeout, transfers).await?
-            }
-            None => self.wait_for_slot(Access::Write, timeout).await?,
+        // Each branch frees its slot at its end, because the read below needs one too. If all
+        // writes kept theirs, none would get one.
+        let answer = if let Some(transfers) = transfers
+            && is_large_upload(body.len())
+        {
+            let began = self.now();
+            let _slot = self.wait_for_transfer_slot(Access::Upload, timeout, transfers).await?;
+            let usual_timeout = self.attempt_timeout(kind, timeout);
+            let upload_timeout = transfers.upload_timeout(body.len(), usual_timeout, self.now());
+            // `send` would take the upload's duration for the latency of the store.
+            let attempt = self.attempt(kind, upload_timeout, request).await;
+            transfers.on_upload_ended(self.now().since(began));
+            attempt.result
+        } else {
+            let _slot = self.wait_for_slot(Access::Write, timeout).await?;
+            self.send(kind, timeout, request).await
         };
-        let mut attempt_timeout = self.attempt_timeout(kind, timeout);
-        if let Some(transfers) = large_upload {
-            attempt_timeout = transfers.upload_timeout(body.len(), attempt_timeout, self.now());
-        }
-        let attempt = self.attempt(kind, attempt_timeout, request).await;
-        match large_upload {
-            Some(transfers) => transfers.on_upload_ended(self.now().since(began)),
-            None => self.learn_latency(kind, &attempt),
-        }
-        // The read below needs a slot too. If all writes kept theirs, none would get one.
-        drop(slot);
 
-        let (result, response) = match attempt.result {
+        let (result, response) = match answer {
             Ok(acknowledged) => acknowledged,
             // S3 answers 404 instead of 412 if the object to update was deleted (hazard H5). Both
             // mean that the condition does not hold, so callers get one error for both.
