@@ -167,6 +167,11 @@ class TestDbt(Runner):
 
 
 SNAKEFILE = """
+rule summary:
+    input: "orders"
+    output: "summary"
+    shell: "wc -l {input} >{output}"
+
 rule orders:
     output: "orders"
     shell: "echo begun >{output}; echo $$ >../job; python -c 'import shop; print(shop.load_orders())' >>{output}"
@@ -204,13 +209,14 @@ class TestSnakemake(Runner):
         expect(self.run_after_a_kill().code(), 0, "the exit code")
         expect(lines(self.project / "orders"), ["begun", "second"], "the output")
 
-    def test_a_stopped_run_finishes_its_running_job(self):
+    def test_a_stopped_run_finishes_its_running_job_and_fails(self):
         job = self.await_notes(self.start(self.first), "runs", 1)
         job.terminate()
         job.runs_until("its notice", lambda: "Will exit after finishing" in job.output())
         self.finish()
-        job.code()
+        expect(job.code(), 1, "the exit code")
         expect(lines(self.project / "orders"), ["begun", "first"], "the output")
+        assert not (self.project / "summary").exists(), "the next job has run too"
 
     def test_control_with_its_own_lock(self):
         self.change_recipe("--nolock")
