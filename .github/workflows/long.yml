@@ -26,7 +26,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .github/python-version
       - run: .github/install_rust.sh --component clippy,rustfmt
       # As root, ./test installs the system packages of its steps, and runs the tests that change users. sudo would
       # drop the paths of Rust and Python.

@@ -35,7 +35,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .github/python-version
       - run: .github/install_rust.sh --target "$TARGET"
       - run: packaging/build.sh "$TARGET"
       - uses: actions/upload-artifact@v6
@@ -54,7 +54,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .github/python-version
       - uses: actions/download-artifact@v7
         with:
           pattern: built-*
@@ -89,7 +89,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .github/python-version
       - uses: actions/setup-node@v6
         with:
           node-version: "22"
