@@ -123,7 +123,6 @@ mod tests {
         let socks = ("HTTP_PROXY", "socks5://socks:3");
         for (uri, variables, expected) in [
             ("https://store", [secure, any], "secure:1"),
-            ("https://store", [secure, ("HTTPS_PROXY", "")], "secure:1"),
             ("https://store", [secure, socks], "secure:1"),
             ("http://store", [secure, any], "any:2"),
             ("http://store", [secure, ("HTTP_PROXY", " ")], ""),
@@ -132,10 +131,19 @@ mod tests {
             ("http://a.store", [("NO_PROXY", "store"), socks], ""),
             ("http://127.0.0.1:9", [("NO_PROXY", "*"), socks], ""),
             ("http://store:9", [("NO_PROXY", "a, store:9"), socks], ""),
-            ("http://store", [("http_proxy", "plain:4"), socks], "plain:4"),
             ("http://store", [("REQUEST_METHOD", "GET"), any], ""),
         ] {
             assert_eq!(proxy(uri, &variables).unwrap(), expected, "{uri} with {variables:?}");
+        }
+    }
+
+    /// On Windows, the two spellings are one variable.
+    #[cfg(unix)]
+    #[test]
+    fn name_in_lower_case_stands_in_for_an_empty_or_unusable_one() {
+        for value in ["", "socks5://socks:3"] {
+            let variables = [("https_proxy", "lower:4"), ("HTTPS_PROXY", value)];
+            assert_eq!(proxy("https://store", &variables).unwrap(), "lower:4", "beside {value:?}");
         }
     }
 
@@ -150,9 +158,9 @@ mod tests {
             "socks5://HUSH:1080",
             "ftp://HUSH",
         ] {
-            let variables = [("https_proxy", value), ("ALL_PROXY", "http://any:2")];
+            let variables = [("HTTPS_PROXY", value), ("ALL_PROXY", "http://any:2")];
             let text = format!("{:?}", proxy("https://store", &variables).expect_err(value));
-            assert!(text.contains("https_proxy") && !text.contains("HUSH"), "{text}");
+            assert!(text.contains("HTTPS_PROXY") && !text.contains("HUSH"), "{text}");
         }
     }
 }
