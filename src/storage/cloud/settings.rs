@@ -333,7 +333,7 @@ const FREE_TEXT: [&str; 8] = [
 /// Settings that are meant for other users of `object_store`, such as the writer of a table, and that we
 /// neither judge nor pass on. We copy nothing, pass it no tags, delete objects singly, and take the
 /// bucket from the URL. Our conditions are always those of HTTP, and the check of the store tests them.
-const WITHOUT_EFFECT: [&str; 7] = [
+const WITHOUT_EFFECT: [&str; 8] = [
     "aws_bucket",
     "aws_conditional_put",
     "aws_copy_if_not_exists",
@@ -341,6 +341,7 @@ const WITHOUT_EFFECT: [&str; 7] = [
     "aws_disable_tagging",
     "azure_disable_tagging",
     "google_bucket",
+    "google_disable_bulk_delete",
 ];
 
 /// Settings that choose the server, and have several names.
