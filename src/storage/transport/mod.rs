@@ -315,7 +315,7 @@ impl Transport {
             let upload_timeout = transfers.upload_timeout(body.len(), usual_timeout, self.now());
             // `send` would take the upload's duration for the latency of the store.
             let attempt = self.attempt(kind, upload_timeout, request).await;
-            transfers.on_upload_ended(self.now().since(began));
+            transfers.allow_for_upload(self.now().since(began));
             attempt.result
         } else {
             let _slot = self.wait_for_slot(Access::Write, timeout).await?;
@@ -387,7 +387,7 @@ impl Transport {
     /// timeout, but a lease could expire meanwhile. So we raise it now to two thirds of `timeout`,
     /// by reporting a wait of one third, which `on_timeout` doubles. That is more than half, so
     /// [`attempt_timeout`](Self::attempt_timeout) grants the whole, up to
-    /// [`MAX_READ_BACK_TIMEOUT`]. The next write, even a large one, gets at least as long as a read.
+    /// [`MAX_READ_BACK_TIMEOUT`].
     fn extend_read_back_timeout(&self, timeout: Duration) {
         self.read_rtt.lock().on_timeout(timeout.min(MAX_READ_BACK_TIMEOUT) / 3);
     }
@@ -473,7 +473,12 @@ impl Transport {
         let began = self.now();
         let _slot = match transfers {
             Some(transfers) => {
-                self.wait_for_transfer_slot(Access::Download, timeout, transfers).await?
+                let slot =
+                    self.wait_for_transfer_slot(Access::Download, timeout, transfers).await?;
+                // Even a small or absent object can wait for minutes behind large ones. Its call
+                // would then have no time left for retries.
+                transfers.allow_for_download(self.now().since(began));
+                slot
             }
             None => self.wait_for_slot(Access::Read, timeout).await?,
         };
@@ -527,9 +532,9 @@ impl Transport {
             Body::Received(bytes) => Some(bytes),
             Body::AboveLimit => None,
             Body::Pending(found, transfers) => {
-                let deadline = transfers.deadline(deadline);
+                let deadline = transfers.download_deadline(deadline);
                 let downloaded = Box::pin(self.download(*found, timeout, deadline)).await;
-                transfers.on_download_ended(self.now().since(began));
+                transfers.allow_for_download(self.now().since(began));
                 Some(downloaded?)
             }
         };
@@ -852,9 +857,8 @@ impl Transport {
     ) -> Result<Slot<'_>, RequestError> {
         // On a full link, a few seconds without an answer are no outage, so we allow the whole timeout.
         let slot = Box::pin(wait_for_slot(self.queue.as_deref(), access, &*self.clock, timeout));
-        let now = self.now();
-        let Some(deadline) = transfers.deadline(now) else { return slot.await };
-        clock::timeout(&*self.clock, deadline.since(now), slot).await.map_err(no_slot)?
+        let Some(deadline) = transfers.users_deadline() else { return slot.await };
+        clock::timeout(&*self.clock, deadline.since(self.now()), slot).await.map_err(no_slot)?
     }
 
     /// Sends one request for a caller that can wait for `timeout`, and learns the store's latency.

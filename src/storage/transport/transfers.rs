@@ -13,7 +13,8 @@ use crate::runtime::mutex::Mutex;
 /// A download of more bytes is not limited by the timeout of its request. Few records are larger.
 pub(in crate::storage) const LARGE_DOWNLOAD: u64 = 64 << 10;
 /// The slowest upload that we wait for, in bytes a second. We cannot see an upload's progress, and
-/// 85 of them may share one link. This rate lets them succeed on a link of 1 MB/s.
+/// uploads may have a third of the usual 256 requests in flight. At this rate, those 85 succeed on
+/// a link of 1 MB/s.
 const MIN_UPLOAD_RATE: u64 = 10_000;
 /// Without this limit, a large write that the server never answers would block its caller for days.
 const MAX_UPLOAD_TIME: Duration = Duration::from_secs(15 * 60);
@@ -61,17 +62,21 @@ impl Transfers {
         usual.saturating_add(Duration::from_secs(bytes as u64 / MIN_UPLOAD_RATE).min(most))
     }
 
-    /// When a download or the wait for a slot has to end, if a small request could last until `usual`.
-    pub(super) fn deadline(&self, usual: BootTime) -> Option<BootTime> {
+    pub(super) fn users_deadline(&self) -> Option<BootTime> {
+        self.users_deadline
+    }
+
+    /// When a download has to end although bytes still arrive, if a small read could last until `usual`.
+    pub(super) fn download_deadline(&self, usual: BootTime) -> Option<BootTime> {
         self.users_deadline.map(|deadline| deadline.max(usual))
     }
 
-    pub(super) fn on_upload_ended(&self, took: Duration) {
+    pub(super) fn allow_for_upload(&self, took: Duration) {
         let mut longest = self.longest_upload.lock();
         *longest = took.max(*longest);
     }
 
-    pub(super) fn on_download_ended(&self, took: Duration) {
+    pub(super) fn allow_for_download(&self, took: Duration) {
         let mut longest = self.longest_download.lock();
         *longest = took.max(*longest);
     }

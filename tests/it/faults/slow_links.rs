@@ -282,3 +282,24 @@ async fn long_transfers_leave_room_for_a_new_lock() {
 
     tokio::try_join!(uploads, downloads, meanwhile).map(drop).expect("all succeed");
 }
+
+#[tokio::test(start_paused = true)]
+async fn small_update_still_retries_after_waiting_behind_long_downloads() {
+    let link = SlowLink::with_part().await;
+    let clock = &link.world.clock;
+    let store = link.world.builder_on(&link.connection).max_requests(16);
+    let store = store.open().await.expect("opens");
+    let objects = store.objects();
+    link.lose_next_write();
+    let downloads = try_join_all((0..16).map(|_| objects.read("part")));
+    let update = async {
+        clock.pass(SECOND).await;
+        clock.timed(objects.update("state", |_| Ok::<_, Error>(Some("{}")))).await
+    };
+
+    let (downloaded, (updated, took)) = tokio::join!(downloads, update);
+
+    downloaded.expect("downloads");
+    updated.expect("is repeated");
+    assert!(took > 150 * SECOND, "it has not waited for a slot");
+}
