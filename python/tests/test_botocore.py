@@ -243,6 +243,17 @@ def read_with_botocore(setup, amazon):
             pass
 
 
+def remove_comments_after_sso_settings(setup):
+    """Returns whether there were any. botocore takes them for a part of the value, but reqsign 4.1 does not."""
+    has_changed = False
+    for path in filter(Path.is_file, setup.home.rglob("*")):
+        text, count = re.subn(rb"(?i)(sso_[^\r\n]*) # comment", rb"\1", path.read_bytes())
+        if count:
+            path.write_bytes(text)
+            has_changed = True
+    return has_changed
+
+
 def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog):
     caplog.set_level("ERROR", logger="botocore")
     amazon = Amazon()
@@ -256,6 +267,11 @@ def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog)
         with mock.patch.dict(os.environ, setup.variables):
             theirs = amazon.outcome(lambda: read_with_botocore(setup, amazon))
             ours = amazon.outcome(lambda: through(proxy, profile=setup.option).lock("x").inspect())
+            # If only such a comment has stopped botocore, we must have done what it does without one.
+            if isinstance(ours, list) and isinstance(theirs, Exception):
+                has_changed = remove_comments_after_sso_settings(setup)
+                if has_changed:
+                    theirs = amazon.outcome(lambda: read_with_botocore(setup, amazon))
 
         is_refused = isinstance(ours, (leaselock.InvalidUrl, leaselock.MissingCredentials))
         if ours == theirs:
