@@ -381,6 +381,7 @@ def test_daemon_threads_at_the_start_of_every_function_do_not_crash_the_exit():
         ]
         names = (f"n{number}" for number in itertools.count())
         visited = set()
+        is_exit_near = threading.Event()
 
         def stays_somewhere(scene, name):
             # The thread stays in the first call that this program or the package makes, and that has no thread yet.
@@ -393,6 +394,8 @@ def test_daemon_threads_at_the_start_of_every_function_do_not_crash_the_exit():
                     if call not in visited:
                         visited.add(call)
                         has_stopped.set()
+                        # Hundreds of threads that keep asking for the GIL would starve the next scene.
+                        is_exit_near.wait()
                         stay(pause=0.1)
 
             def work():
@@ -410,6 +413,7 @@ def test_daemon_threads_at_the_start_of_every_function_do_not_crash_the_exit():
             while stays_somewhere(scene, next(names)):
                 pass
         assert len(visited) > 100, len(visited)
+        is_exit_near.set()
     """)
 
 
