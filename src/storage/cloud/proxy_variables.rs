@@ -141,9 +141,14 @@ mod tests {
     #[cfg(unix)]
     #[test]
     fn name_in_lower_case_stands_in_for_an_empty_or_unusable_one() {
-        for value in ["", "socks5://socks:3"] {
-            let variables = [("https_proxy", "lower:4"), ("HTTPS_PROXY", value)];
-            assert_eq!(proxy("https://store", &variables).unwrap(), "lower:4", "beside {value:?}");
+        for (uri, name) in [("https://store", "https_proxy"), ("http://store", "http_proxy")] {
+            for value in ["", "socks5://socks:3"] {
+                let chosen = proxy(uri, &[(name, "lower:4"), (&name.to_uppercase(), value)]);
+                assert_eq!(chosen.unwrap(), "lower:4", "{name} beside {value:?}");
+            }
+
+            let error = proxy(uri, &[(name, "socks5://socks:3")]).expect_err("is unusable too");
+            assert!(error.to_string().contains(name), "{error}");
         }
     }
 

@@ -45,7 +45,8 @@ impl Transfers {
     ///
     /// A transfer that breaks off after minutes has to be repeated too, so its time does not count.
     /// We allow for one upload and two downloads: a read, and the read-back of the write. If we allowed
-    /// for all, a call whose transfers keep failing would never end.
+    /// for all, a call whose transfers keep failing would never end. The wait for a slot is part of
+    /// a transfer's time.
     pub(crate) fn extended(&self, until: BootTime) -> BootTime {
         if self.users_deadline.is_some() {
             return until;

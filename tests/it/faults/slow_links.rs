@@ -301,5 +301,5 @@ async fn small_update_still_retries_after_waiting_behind_long_downloads() {
 
     downloaded.expect("downloads");
     updated.expect("is repeated");
-    assert!(took > 150 * SECOND, "it has not waited for a slot");
+    assert!(took > 150 * SECOND, "it has waited for less than one download");
 }
