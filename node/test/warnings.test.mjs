@@ -82,7 +82,10 @@ test("a call that is skipped for the success of another schedule says so", async
 });
 
 test("a warning of the library's own thread arrives without a further call", async (t) => {
-  const replica = createServer((_, response) => {
+  let callIsWaiting;
+  const replica = createServer(async (_, response) => {
+    // A call that finds its answer at once ends on the worker's thread, and then warns only that one.
+    await callIsWaiting;
     const headers = { "x-amz-replication-status": "REPLICA", etag: '"1"', "last-modified": new Date().toUTCString() };
     response.writeHead(200, { ...headers, "x-amz-request-id": "1", "content-length": 2 }).end("{}");
   });
@@ -96,11 +99,14 @@ test("a warning of the library's own thread arrives without a further call", asy
 
   // A worker causes the warning, so that this thread has no call in progress.
   const program = `
-    const { path, env } = require("node:worker_threads").workerData;
+    const { parentPort, workerData: { path, env } } = require("node:worker_threads");
     require(path).open("s3://bucket/locks", { env, check: false }).lock("a").inspect().catch(() => {});
+    setImmediate(() => parentPort.postMessage("waiting"));
   `;
   const path = createRequire(import.meta.url).resolve("leaselock");
-  await event(new Worker(program, { eval: true, workerData: { path, env } }), "exit");
+  const worker = new Worker(program, { eval: true, workerData: { path, env } });
+  callIsWaiting = event(worker, "message");
+  await event(worker, "exit");
 
   await until(() => warnings.length > 0);
   assert.match(warnings[0], /^LeaselockWarning LEASELOCK_STORE_CHECK: .* is a replica from another bucket/);
