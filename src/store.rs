@@ -129,6 +129,9 @@ impl Store {
 
     /// Configures a store on your own [`ObjectStore`].
     ///
+    /// Each process [checks](StoreBuilder::check_preconditions) this client with about 15 requests, and
+    /// the first one of each month with 700. A store that is [opened by its URL](open) is cheaper.
+    ///
     /// Configure few and short retries in it: the library retries by itself. If its connections
     /// need a runtime, do not block that runtime for longer than a lease.
     ///
@@ -162,8 +165,13 @@ impl Store {
         Objects::new(Arc::clone(&self.client), Arc::clone(&self.client.store))
     }
 
-    /// Objects on another store, of any kind. Keep and reuse the result: the library checks the
-    /// store once for each result.
+    /// Objects on your own client, which may lead to another store than the locks. Their paths start at
+    /// the root of that client.
+    ///
+    /// Keep and reuse the result. Before its first write, each result checks the client as
+    /// [`StoreBuilder::check_preconditions`] describes, even if that option is off for this store. That
+    /// takes about 20 requests, or 700 once a month, on objects in `.leaselock/` at the client's root. The
+    /// [`objects`](Self::objects) of a second store that you open by its URL are cheaper.
     pub fn objects_on(&self, objects: Arc<dyn ObjectStore>) -> Objects {
         let store = open::with_object_store(&self.client.store, objects);
         Objects::new(Arc::clone(&self.client), Arc::new(store))
@@ -261,6 +269,9 @@ impl Store {
     /// removes an earlier pass from it. If this or an earlier check has seen the store let two writers
     /// win, the diagnosis fails, and the store stays refused until
     /// [`diagnose_after_repair`](Self::diagnose_after_repair) passes.
+    ///
+    /// On [your own client](Self::from_object_store), it always runs the races, and a failure withdraws
+    /// the pass of that client. `leaselock doctor` cannot do that.
     ///
     /// # Errors
     /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the
@@ -689,8 +700,19 @@ impl StoreBuilder {
     /// A store that any check has seen to let two writers win stays refused until
     /// [`Store::diagnose_after_repair`] passes. Without the check, that refusal is ignored.
     ///
-    /// A [store of your own](Store::from_object_store) has no check cache, because its endpoint is
-    /// unknown. Each handle checks it: turn that off once `diagnose` has passed.
+    /// # Your own client
+    ///
+    /// The library sees neither the endpoint nor the wrappers of [your own client](Store::from_object_store).
+    /// So each handle tests it with about 15 requests, where a URL needs one read. Only the result of the
+    /// races is saved, in one object under `.leaselock/` for each name (`Display`) of a client. That has a price:
+    ///
+    /// - After 30 days, the next processes wait for the races again. If their clocks are more than five
+    ///   minutes off, all do.
+    /// - A pass also covers another server or a new wrapper if the name stays the same, as it does inside
+    ///   a `PrefixStore`. After such a change, call [`Store::diagnose`] on that client and prefix, which
+    ///   withdraws the pass if it fails. `leaselock doctor` does not.
+    /// - Once two writers have won, all clients of that name run the races and log a warning, until you
+    ///   delete the object that it names.
     pub fn check_preconditions(mut self, on: bool) -> Self {
         self.options.check = on;
         self

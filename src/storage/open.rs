@@ -153,13 +153,12 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
     // unverified store is checked before its first lock. That takes hundreds of requests, which we
     // save if the user vouches for the store, or if it is memory or a directory on a local disk,
     // whose writes are atomic by construction.
-    let capabilities = if options.check && !backend.is_local() {
-        // A cached result is only valid for the server that earned it, and we cannot see which
-        // server is behind the caller's own store.
-        let uses_cache = !matches!(backend, Backend::Custom) || options.simulates_bucket;
-        Capabilities::unverified(uses_cache)
-    } else {
+    let capabilities = if !options.check || backend.is_local() {
         Capabilities::trusted()
+    } else if matches!(backend, Backend::Custom) && !options.simulates_bucket {
+        Capabilities::of_own_client(&opened.objects.to_string())
+    } else {
+        Capabilities::unverified()
     };
     let identity = opened.identity;
     // The program's own provider of credentials may choose the account. A directory ignores it.

@@ -47,6 +47,8 @@ pub enum Depth {
     /// Also a conditional read, metadata, and races unless the subject
     /// [needs none](Subject::needs_races): about 700 requests, up to 64 at a time.
     Full,
+    /// As `Full`, but never with races: about 15 requests. Use it if the server has passed them before.
+    WithoutRaces,
     /// All steps, also races and those that can only warn. It continues after a failure, if it can.
     Report,
 }
@@ -87,8 +89,8 @@ impl<'a, E: Display> Check<'a, E> {
             return self.diagnosis;
         }
         let key = self.scratch_key();
-        if depth == Depth::Full {
-            self.steps_beside_metadata(&key).await;
+        if matches!(depth, Depth::Full | Depth::WithoutRaces) {
+            self.steps_beside_metadata(&key, depth).await;
         } else {
             self.steps(&key, depth).await;
         }
@@ -102,11 +104,11 @@ impl<'a, E: Display> Check<'a, E> {
         self.diagnosis
     }
 
-    /// The steps of [`Depth::Full`]. A lock waits for them, so we try metadata at the same time, which
-    /// needs nothing from the other steps.
-    async fn steps_beside_metadata(&mut self, key: &Path) {
+    /// A lock waits for these steps, so we try metadata at the same time, which needs nothing from the
+    /// other steps.
+    async fn steps_beside_metadata(&mut self, key: &Path, depth: Depth) {
         let mut beside = Check::new(self.store, self.folder.clone());
-        let (finished, ()) = join(self.steps(key, Depth::Full), beside.metadata()).await;
+        let (finished, ()) = join(self.steps(key, depth), beside.metadata()).await;
         if finished.is_some() {
             self.diagnosis.findings.append(&mut beside.diagnosis.findings);
             self.diagnosis.dialect.keeps_metadata = beside.diagnosis.dialect.keeps_metadata;

@@ -38,7 +38,7 @@ use crate::storage::version::{to_condition, version_of};
 pub(in crate::storage) const ALERT_TARGET: &str = "leaselock::store_check";
 
 /// The name of the object. Raise its number when the check gets stricter.
-const OBJECT_NAME: &str = "checked-1";
+pub(super) const OBJECT_NAME: &str = "checked-1";
 /// How long a result is fresh. After that it is refreshed, because a server can be replaced without
 /// any sign. The value trades the cost of checks against how long such a server goes unnoticed.
 const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -411,7 +411,7 @@ struct Line<'a> {
 
 /// The text of the cache, which is empty if the object is too large or not UTF-8. Readers then
 /// miss, and the next update replaces the damage.
-fn text_of(object: &FetchedObject) -> &str {
+pub(super) fn text_of(object: &FetchedObject) -> &str {
     let body = object.body.as_deref().unwrap_or_default();
     std::str::from_utf8(body).unwrap_or_default()
 }

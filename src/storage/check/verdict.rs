@@ -17,7 +17,8 @@
 //! processes can skip it. Processes that need a check at the same time let the one that gets the
 //! [claim] run it. A cached pass of any age counts, because a job that has worked for a
 //! month must not suddenly wait for a check that it has no time for. Once the pass is stale, one
-//! process *refreshes* it in the background.
+//! process *refreshes* it in the background. A client that the user has built only gets to skip the
+//! races, as [`own_client`](super::own_client) explains.
 //!
 //! A bucket can change while we use it. Ceph, for one, ignores conditions once versioning is turned
 //! on. So we compare each acknowledged write with the bucket that has passed, and admit no holder
@@ -50,6 +51,7 @@ use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate, En
 use crate::storage::check::claim::{self, Claim, Claimant, Turn};
 use crate::storage::check::diagnosis::{self, Dialect, Finding, Steps, Verdict};
 use crate::storage::check::leftovers;
+use crate::storage::check::own_client::SavedRaces;
 use crate::storage::check::proof::{self, Proof};
 use crate::storage::transport::Transport;
 
@@ -68,10 +70,7 @@ const MAX_NEEDLESS_CHECKS: u32 = 2;
 #[derive(Debug, Default)]
 pub(in crate::storage) struct Capabilities {
     knowledge: Mutex<Knowledge>,
-    /// Whether we read and write the check cache.
-    uses_cache: bool,
-    /// Whether the store needs no check. Not even a proof then stops its locks.
-    is_trusted: bool,
+    policy: Policy,
     /// Whether a read of a record has already been accompanied by a read of the cache.
     has_prefetched_cache: AtomicBool,
     /// Held during a check for which writes wait. Tasks that start together thus share one check,
@@ -83,18 +82,35 @@ pub(in crate::storage) struct Capabilities {
     found_change: Notify,
 }
 
+/// How much of the check a process may skip.
+#[derive(Debug, Default)]
+enum Policy {
+    /// All of it, if the check cache has a pass.
+    #[default]
+    Cached,
+    /// The races, if a client of the same name has passed them.
+    OwnClient(SavedRaces),
+    /// All of it. Not even a proof stops the locks of such a store.
+    Trusted,
+}
+
 impl Capabilities {
-    /// For a store that has to pass the checks. That is any store that is reached over a network or
-    /// supplied by the caller, unless the user has turned the check off.
-    pub(in crate::storage) fn unverified(uses_cache: bool) -> Self {
-        Self { uses_cache, ..Self::default() }
+    /// For a store that has to pass the checks. That is any store that is reached over a network,
+    /// unless the user has turned the check off.
+    pub(in crate::storage) fn unverified() -> Self {
+        Self::default()
+    }
+
+    /// As [`unverified`](Self::unverified), for a client that the user has built. `name` is its `Display`.
+    pub(in crate::storage) fn of_own_client(name: &str) -> Self {
+        Self { policy: Policy::OwnClient(SavedRaces::new(name)), ..Self::default() }
     }
 
     /// For a store that needs no check at all: a local one, or one for which the user vouches.
     pub(in crate::storage) fn trusted() -> Self {
         let knowledge =
             Knowledge { state: CheckState::Trusted, keeps_metadata: true, ..Knowledge::default() };
-        Self { knowledge: Mutex::new(knowledge), is_trusted: true, ..Self::default() }
+        Self { knowledge: Mutex::new(knowledge), policy: Policy::Trusted, ..Self::default() }
     }
 
     /// Whether a write that admits a holder may be sent without a check. If it is false, the store
@@ -104,7 +120,11 @@ impl Capabilities {
     }
 
     pub(in crate::storage) fn is_trusted(&self) -> bool {
-        self.is_trusted
+        matches!(self.policy, Policy::Trusted)
+    }
+
+    fn uses_cache(&self) -> bool {
+        matches!(self.policy, Policy::Cached)
     }
 
     /// Whether the bucket has changed since its pass, and has not passed again.
@@ -162,12 +182,10 @@ impl Capabilities {
         if self.is_verified() {
             return Ok(());
         }
-        let result = if self.uses_cache {
-            Box::pin(self.check_or_wait(transport)).await
-        } else if let Err(error) = self.ensure_no_proof() {
-            Err(error)
-        } else {
-            self.require_pass(transport, Depth::Full).await
+        let result = match &self.policy {
+            Policy::Cached => Box::pin(self.check_or_wait(transport)).await,
+            Policy::OwnClient(saved) => Box::pin(self.check_own_client(transport, saved)).await,
+            Policy::Trusted => Ok(()),
         };
 
         match result {
@@ -177,6 +195,27 @@ impl Capabilities {
             Err(_) => self.knowledge.lock().needless_checks = 0,
         }
         result
+    }
+
+    /// Runs every step of the full check, but no races if they have been passed before.
+    async fn check_own_client(&self, transport: &Transport, saved: &SavedRaces) -> Result<()> {
+        self.ensure_no_proof()?;
+
+        if let Some(passed_with) = saved.fresh_pass(transport).await {
+            let (diagnosis, _) = self.run(transport, Depth::WithoutRaces, None).await;
+            let dialect = diagnosis.dialect;
+            to_result(diagnosis)?;
+
+            // With another versioning or another quirk, this is not the store that has passed the races
+            // (hazard H52).
+            if dialect == passed_with {
+                self.knowledge.lock().on_cache_hit(CacheHit::Fresh(dialect));
+            }
+            if self.is_verified() {
+                return Ok(());
+            }
+        }
+        self.require_pass(transport, Depth::Full).await
     }
 
     /// Runs the full check, unless the cache has a result or another process delivers a result.
@@ -385,7 +424,7 @@ impl Capabilities {
     ) -> Steps {
         // We look before the check begins. A proof that comes later may be from after the repair, so
         // this check must not lift it.
-        if self.uses_cache {
+        if self.uses_cache() {
             self.read_cache(transport, transport.optional_request_timeout()).await;
         }
         let lifts = match purpose {
@@ -394,7 +433,7 @@ impl Capabilities {
         };
 
         let (mut diagnosis, origin) = self.run(transport, Depth::Report, lifts.as_ref()).await;
-        if self.uses_cache
+        if self.uses_cache()
             && let Some(ours) = origin
         {
             if purpose == Purpose::AfterRepair {
@@ -443,8 +482,8 @@ impl Capabilities {
         if let Some(origin) = &origin {
             if !diagnosis.is_fit() {
                 Box::pin(self.on_check_failed(transport, origin, &diagnosis)).await;
-            } else if depth == Depth::Short {
-                // A store without atomicity passes this check, which never lets writers race.
+            } else if matches!(depth, Depth::Short | Depth::WithoutRaces) {
+                // A store without atomicity passes these checks, which never let writers race.
                 self.knowledge.lock().dialect = Some(diagnosis.dialect);
             } else {
                 let passed = self.on_check_passed(transport, origin, diagnosis.dialect, lifts);
@@ -471,7 +510,7 @@ impl Capabilities {
 
     /// Reads the cache and takes in what it says, unless we know better already.
     async fn consult_cache(&self, transport: &Transport, timeout: Duration) {
-        if !self.uses_cache || self.is_verified() {
+        if !self.uses_cache() || self.is_verified() {
             return;
         }
         let Some(Entry::Pass { hit, is_overdue }) = self.read_cache(transport, timeout).await
@@ -530,13 +569,16 @@ impl Capabilities {
         if self.knowledge.lock().proof().is_some_and(|proof| Some(proof) != lifts) {
             return Ok(());
         }
-        // A trusted store and the caller's own never read the cache, so nobody would use the line.
-        if self.uses_cache {
-            let update = CacheUpdate::Insert { dialect, lifts };
-            if let Some(proof) = cache::update(transport, origin, update, dialect).await? {
-                self.knowledge.lock().on_proof(KnownProof::Saved(proof));
-                return Ok(());
+        match &self.policy {
+            Policy::Cached => {
+                let update = CacheUpdate::Insert { dialect, lifts };
+                if let Some(proof) = cache::update(transport, origin, update, dialect).await? {
+                    self.knowledge.lock().on_proof(KnownProof::Saved(proof));
+                    return Ok(());
+                }
             }
+            Policy::OwnClient(saved) => saved.save_pass(transport, dialect).await,
+            Policy::Trusted => {}
         }
         if let Some(lifted) = lifts {
             self.knowledge.lock().on_proof_lifted(lifted);
@@ -549,32 +591,45 @@ impl Capabilities {
         // A check that failed early has not found out that the store wants ETags without quotes.
         // Unless we add what we knew before, the store would reject our write of the cache.
         let bare_e_tags = diagnosis.dialect.bare_e_tags || self.dialect().bare_e_tags;
+        let dialect = Dialect { bare_e_tags, ..diagnosis.dialect };
 
         if let Some(finding) = diagnosis.findings.iter().find(|finding| finding.is_proof) {
             let (now, nonce) = (transport.clock().now().wall, transport.rng().bits() as u64);
             let proof = Proof::new(finding, now, nonce, bare_e_tags);
-            return self.on_proof_found(transport, origin, proof).await;
+            return self.on_proof_found(transport, origin, proof, dialect).await;
         }
 
         // An outage or a denial is no failure of the store, and changes nothing.
-        if self.uses_cache && diagnosis::shows_unfit_store(diagnosis) {
-            let dialect = Dialect { bare_e_tags, ..diagnosis.dialect };
-            match cache::update(transport, origin, CacheUpdate::Remove, dialect).await {
-                Ok(Some(proof)) => self.knowledge.lock().on_proof(KnownProof::Saved(proof)),
-                Ok(None) => {}
-                Err(error) => tracing::warn!(%error, "the earlier pass was not removed"),
+        if !diagnosis::shows_unfit_store(diagnosis) {
+            return;
+        }
+        match &self.policy {
+            Policy::Cached => {
+                match cache::update(transport, origin, CacheUpdate::Remove, dialect).await {
+                    Ok(Some(proof)) => self.knowledge.lock().on_proof(KnownProof::Saved(proof)),
+                    Ok(None) => {}
+                    Err(error) => tracing::warn!(%error, "the earlier pass was not removed"),
+                }
             }
+            Policy::OwnClient(saved) => saved.withdraw_pass(transport, None, dialect).await,
+            Policy::Trusted => {}
         }
     }
 
     /// Stops new holders, at once in this process and then through the cache in later ones.
-    async fn on_proof_found(&self, transport: &Transport, origin: &str, proof: Proof) {
-        if self.is_trusted {
+    async fn on_proof_found(
+        &self,
+        transport: &Transport,
+        origin: &str,
+        proof: Proof,
+        dialect: Dialect,
+    ) {
+        if self.is_trusted() {
             return;
         }
         self.knowledge.lock().on_proof(KnownProof::Unsaved(proof.clone()));
-        if !self.uses_cache {
-            return;
+        if let Policy::OwnClient(saved) = &self.policy {
+            return saved.withdraw_pass(transport, Some(&proof), dialect).await;
         }
 
         if cache::save_proof(transport, origin, &proof).await {
@@ -841,7 +896,7 @@ mod tests {
     #[tokio::test]
     async fn short_check_does_not_verify_a_store() {
         let transport = Transport::in_memory(Backend::Custom);
-        let capabilities = Capabilities::unverified(false);
+        let capabilities = Capabilities::of_own_client("InMemory");
 
         capabilities.ensure_basic_check(&transport).await.unwrap();
 

@@ -461,7 +461,8 @@ async fn supported_store_is_checked_once_and_left_clean() {
     let counts = objects.counts();
     assert!(counts.creates > 4 && counts.updates > 4, "the check includes a race: {counts:?}");
     let scratch = objects.as_store().list(Some(&".leaselock".into())).try_collect::<Vec<_>>();
-    assert_eq!(scratch.await.expect("lists"), []);
+    let [result] = &scratch.await.expect("lists")[..] else { panic!("only the result stays") };
+    assert!(result.location.as_ref().starts_with(".leaselock/checked-1-"), "{result:?}");
     drop(store.lock("y").acquire().await.expect("acquires"));
     let more = objects.counts() - counts;
     assert_eq!((more.creates, more.deletes), (2, 1), "the record and the time, no check");

@@ -52,13 +52,14 @@ async fn supported_store_passes_every_check_and_stays_clean(test_store: TestStor
 }
 
 #[tokio::test]
-async fn diagnosis_removes_its_objects() {
+async fn diagnosis_leaves_only_its_result() {
     let objects = Bucket::in_memory();
     let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
     assert!(store.diagnose().await.expect("is open").is_fit());
     use futures::TryStreamExt;
     let left: Vec<_> = objects.as_store().list(None).try_collect().await.expect("lists");
-    assert!(left.is_empty(), "{left:?}");
+    let [result] = &left[..] else { panic!("{left:?}") };
+    assert!(result.location.as_ref().starts_with(".leaselock/checked-1-"), "{result:?}");
 }
 
 /// Diagnoses the S3 emulator behind a proxy that injects this fault into every request.

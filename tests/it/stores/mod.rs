@@ -9,6 +9,7 @@ mod deletions;
 mod diagnosis;
 mod environment;
 mod names;
+mod own_client;
 mod policies;
 mod profiles;
 mod proofs;

@@ -294,7 +294,14 @@ async fn diagnosis_says_what_each_role_can_do() {
         let found: Vec<_> = diagnosis.features.iter().map(|support| support.status).collect();
         assert_eq!(found, expected, "{role} on {cloud:?}: {:?}", diagnosis.features);
         assert_eq!(diagnosis.obstacle().is_some(), role == "observer");
-        assert_eq!(bucket.list(None).try_collect::<Vec<_>>().await.expect("lists"), []);
+        let left: Vec<_> = bucket.list(None).try_collect().await.expect("lists");
+        let is_pass = |key: &str| key.starts_with("PREFIX/.leaselock/checked-1-");
+        assert!(left.iter().all(|object| is_pass(object.location.as_ref())), "{left:?}");
+        assert_eq!(
+            left.len(),
+            usize::from(role != "observer"),
+            "{role} on {cloud:?} saves its pass"
+        );
     }
 }
 

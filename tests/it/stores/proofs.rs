@@ -262,7 +262,7 @@ async fn proof_that_cannot_be_saved_still_stops_its_own_process() {
     use_lock(&process(&world).await).await.expect("passes by luck");
     let line = faulty_line(&world);
     line.on_request(|it| if is_for_cache(it, Verb::Put) { Fate::DENIED } else { Fate::Plain });
-    // The second is a program's own `ObjectStore`, which has no cache.
+    // The second is a program's own `ObjectStore`, which no saved proof refuses.
     let own = world.builder_on(&line).check_preconditions(true).open().await.expect("opens");
 
     for store in [process_on(&world, &line).await, own] {

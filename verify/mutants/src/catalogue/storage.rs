@@ -144,6 +144,31 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("src/storage/check/verdict.rs", "finding.is_proof", "false")],
     },
     Mutant {
+        name: "copied-pass-counts",
+        mistake: "the user's own client believes a pass that was copied from another bucket",
+        caught_by: Rust("it", "stores::own_client::pass_that_was_copied_does_not_count"),
+        edits: &[replace("src/storage/check/own_client.rs", "skew < MAX_SKEW", "true")],
+    },
+    Mutant {
+        name: "pass-outlives-versioning",
+        mistake: "the user's own client believes a pass from before versioning was turned on",
+        caught_by: Rust("it", "stores::own_client::pass_from_before_versioning_does_not_count"),
+        edits: &[replace("src/storage/check/verdict.rs", "dialect == passed_with", "true")],
+    },
+    Mutant {
+        name: "luck-replaces-proof",
+        mistake: "the user's own client saves a lucky pass over the proof that two writers have won",
+        caught_by: Rust(
+            "it",
+            "stores::own_client::luck_after_a_failure_saves_no_pass_until_the_proof_is_deleted",
+        ),
+        edits: &[replace(
+            "src/storage/check/own_client.rs",
+            "old.content == Content::Proof",
+            "false",
+        )],
+    },
+    Mutant {
         name: "link-is-no-other-place",
         mistake: "a record says under which name it was written, but not where that name leads",
         caught_by: Rust("it", "stores::spellings::links_never_give_one_record_two_holders"),

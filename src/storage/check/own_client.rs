@@ -1,0 +1,182 @@
+//! The saved result of the races for a client that the user has built.
+//!
+//! Such a client cannot use the [check cache](super::cache), because we see neither its endpoint nor
+//! what its wrappers do to a request. So every process runs the sequential steps, which test the client.
+//! The races test the server and make up nearly all of the 700 requests, so their result is saved in
+//! `.leaselock/checked-1-DIGEST`, as the text of a [`CachedCheck`] or of a [`Proof`].
+//!
+//! A pass must not cover another server or another client (hazard H52). `DIGEST` is that of the
+//! client's `Display`, which names the bucket and most wrappers. A pass that was copied from another
+//! bucket is recognised by its `Last-Modified`, which is later than the date in its text.
+//!
+//! A proof refuses nobody, because a faulty wrapper may have the same name as a good client. It only
+//! stays in the place of the pass, so that every process runs the races until somebody deletes it.
+//!
+//! Nothing here sleeps, and a failed request only means that later processes run the races. Users wrap
+//! `InMemory` in their tests, where a delay on a manual clock would never end.
+
+use std::time::Duration;
+
+use leaselock_check::Dialect;
+use object_store::path::Path;
+use proto::record::fingerprint::sha256_hex;
+use proto::storage::Version;
+
+use crate::storage::check::cache::{ALERT_TARGET, CachedCheck, OBJECT_NAME, text_of};
+use crate::storage::check::proof::Proof;
+use crate::storage::transport::error::RequestError;
+use crate::storage::transport::{FetchedObject, Transport, uncached};
+use crate::storage::version::{last_modified, to_condition, version_of};
+
+/// By how much the date in a pass may differ from its `Last-Modified`. The first is by the clock of
+/// the host that wrote it, and the second by the store's. A copy within this time goes unnoticed.
+const MAX_SKEW: Duration = Duration::from_secs(5 * 60);
+/// A larger object is none of ours, and is not downloaded.
+const MAX_BYTES: usize = 1024;
+/// How often we read the object while we withdraw a pass. Each write is followed by another read.
+const WITHDRAWAL_ATTEMPTS: usize = 4;
+
+/// The object that has the result of the races for all clients of one name.
+#[derive(Debug)]
+pub(super) struct SavedRaces {
+    object_name: String,
+}
+
+impl SavedRaces {
+    /// `client_name` is the client's `Display`. We keep only a digest, because it may contain a secret.
+    pub(super) fn new(client_name: &str) -> Self {
+        let digest = sha256_hex(client_name.as_bytes());
+        Self { object_name: format!("{OBJECT_NAME}-{}", &digest[..16]) }
+    }
+
+    /// The dialect with which the store has passed, if there is a valid pass.
+    pub(super) async fn fresh_pass(&self, transport: &Transport) -> Option<Dialect> {
+        let Content::Pass(pass) = self.read(transport).await.ok()?.content else { return None };
+        pass.is_fresh(transport.clock().now().wall).then_some(pass.dialect)
+    }
+
+    /// Saves that the store has just passed its races, unless it has ever failed them.
+    pub(super) async fn save_pass(&self, transport: &Transport, dialect: Dialect) {
+        if let Err(error) = self.try_save_pass(transport, dialect).await
+            // A conflict means that another process has just saved its own result.
+            && !error.is_precondition_failure()
+        {
+            let key = self.key(transport);
+            tracing::warn!(%key, ?error, "the store's pass was not saved, so the next process repeats the whole check");
+        }
+    }
+
+    async fn try_save_pass(
+        &self,
+        transport: &Transport,
+        dialect: Dialect,
+    ) -> Result<(), RequestError> {
+        let old = self.read(transport).await?;
+        if old.content == Content::Proof {
+            tracing::warn!(
+                target: ALERT_TARGET,
+                "a client with the name of this one has let two writers win, so every process repeats \
+                 the whole check; once the client or the server is repaired, delete {}",
+                self.key(transport)
+            );
+            return Ok(());
+        }
+        let pass = CachedCheck { passed_at: transport.clock().now().wall, dialect };
+        self.replace(transport, &old, pass.to_string(), dialect).await
+    }
+
+    /// Removes the pass after a failed check, and puts the `proof` in its place if there is one.
+    ///
+    /// We believe only a read, because this store or client has just shown that its writes are unreliable.
+    pub(super) async fn withdraw_pass(
+        &self,
+        transport: &Transport,
+        proof: Option<&Proof>,
+        dialect: Dialect,
+    ) {
+        let text = proof.map(Proof::to_string).unwrap_or_default();
+        for attempts_left in (0..WITHDRAWAL_ATTEMPTS).rev() {
+            let Ok(old) = self.read(transport).await else { continue };
+            let is_withdrawn = match old.content {
+                Content::Proof => true,
+                Content::Nothing => proof.is_none(),
+                Content::Pass(_) => false,
+            };
+            if is_withdrawn {
+                return;
+            }
+            if attempts_left > 0 {
+                let _ = self.replace(transport, &old, text.clone(), dialect).await;
+            }
+        }
+        tracing::warn!(
+            target: ALERT_TARGET,
+            "the store has failed its check, but that could not be saved in {}, so other processes may \
+             go on using it",
+            self.key(transport)
+        );
+    }
+
+    async fn read(&self, transport: &Transport) -> Result<Snapshot, RequestError> {
+        let timeout = transport.optional_request_timeout();
+        match transport.get(&self.key(transport), None, MAX_BYTES, timeout).await {
+            Ok(object) => Ok(Snapshot {
+                content: Content::of(&object),
+                version: Some(version_of(&object.meta)),
+            }),
+            Err(RequestError::NotFound { .. }) => {
+                Ok(Snapshot { content: Content::Nothing, version: None })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn replace(
+        &self,
+        transport: &Transport,
+        old: &Snapshot,
+        text: String,
+        dialect: Dialect,
+    ) -> Result<(), RequestError> {
+        // Without the condition, a pass could overwrite a proof that has arrived since our read.
+        let mode = dialect.condition(old.version.as_ref().map(to_condition));
+        let (key, timeout) = (self.key(transport), transport.optional_request_timeout());
+        transport.put(&key, text.into(), mode, uncached("text/plain"), timeout).await?;
+        Ok(())
+    }
+
+    fn key(&self, transport: &Transport) -> Path {
+        transport.scratch_folder().join(self.object_name.as_str())
+    }
+}
+
+/// The object as one read has found it.
+struct Snapshot {
+    content: Content,
+    /// `None` if there is no object.
+    version: Option<Version>,
+}
+
+#[derive(PartialEq)]
+enum Content {
+    /// A pass of any age that was written here.
+    Pass(CachedCheck),
+    Proof,
+    /// No object, a pass that was withdrawn or copied, or damage.
+    Nothing,
+}
+
+impl Content {
+    fn of(object: &FetchedObject) -> Self {
+        let text = text_of(object);
+        if Proof::parse(text).is_some() {
+            return Self::Proof;
+        }
+        let (Ok(pass), Some(written)) = (text.parse::<CachedCheck>(), last_modified(&object.meta))
+        else {
+            return Self::Nothing;
+        };
+        let skew = written.since(pass.passed_at).max(pass.passed_at.since(written));
+        if skew < MAX_SKEW { Self::Pass(pass) } else { Self::Nothing }
+    }
+}
