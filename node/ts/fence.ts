@@ -31,7 +31,10 @@ export interface ObjectsOptions {
   allowPadding?: boolean | undefined;
 }
 
-/** Your own objects in a store. `Store.objects` makes it. Paths are relative to the store's URL, like names of locks. */
+/**
+ * Your own objects in a store. `Store.objects` makes it. A path is the object's key below the store's URL, exactly as you
+ * write it. One that cannot be a key, such as `a//b`, is refused with the code "InvalidName".
+ */
 export class Objects {
   readonly #native: NativeObjects;
 

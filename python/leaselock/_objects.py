@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 @public
 class Objects:
     """Reads and writes your own objects (files) in a store. `Store.objects`
-    makes it. Paths are relative to the store's URL and prefix, like the
-    names of locks. To write objects that a lock protects, use `Guard.fence`
+    makes it. A path is the object's key below the store's URL and prefix,
+    exactly as you write it. One that cannot be a key, such as `a//b`, raises
+    `InvalidName`. To write objects that a lock protects, use `Guard.fence`
     instead.
     """
 

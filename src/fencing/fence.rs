@@ -23,6 +23,7 @@ use crate::fencing::objects::Objects;
 use crate::fencing::requests::WriteResult;
 use crate::lease::guard::{LockGuard, lost_or_ended};
 use crate::lease::state::{LeaseState, LeaseWatch};
+use crate::storage::key::object_path;
 use crate::storage::objects::{FencedObject, NewObject};
 use crate::storage::to_condition;
 
@@ -99,16 +100,17 @@ impl Fence {
     /// - [`Conflict`](ErrorKind::Conflict): writers without a fence kept changing the object.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
     ///   needs [padding](Objects#additions-to-your-objects).
-    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
-    ///   change it.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid, or belongs to
+    ///   a lock.
     /// - [`UnfitStore`](ErrorKind::UnfitStore): the store has no conditional writes, or keeps no
     ///   metadata.
     /// - Errors of the store.
     ///
     /// # Cancel safety
     /// The content stays the same. The object may have been claimed.
-    pub async fn claim(&self, path: impl Into<Path>) -> Result<Claimed> {
-        self.boxed_claim_path(path.into()).await.map_err(|error| self.explain(error))
+    pub async fn claim(&self, path: impl AsRef<str>) -> Result<Claimed> {
+        let path = object_path(path.as_ref())?;
+        self.boxed_claim_path(path).await.map_err(|error| self.explain(error))
     }
 
     fn boxed_claim_path(&self, path: Path) -> BoxFuture<'_, Result<Claimed>> {
@@ -173,11 +175,9 @@ impl Fence {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
-    pub async fn put_fenced(&self, path: impl Into<Path>, bytes: impl Into<Bytes>) -> Result<()> {
-        self.overwrite(path.into(), bytes.into())
-            .await
-            .map(drop)
-            .map_err(|error| self.explain(error))
+    pub async fn put_fenced(&self, path: impl AsRef<str>, bytes: impl Into<Bytes>) -> Result<()> {
+        let path = object_path(path.as_ref())?;
+        self.overwrite(path, bytes.into()).await.map(drop).map_err(|error| self.explain(error))
     }
 
     fn overwrite(&self, path: Path, content: Bytes) -> BoxFuture<'_, Result<Option<Bytes>>> {
@@ -193,9 +193,10 @@ impl Fence {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
-    pub async fn put_new(&self, path: impl Into<Path>, bytes: impl Into<Bytes>) -> Result<()> {
+    pub async fn put_new(&self, path: impl AsRef<str>, bytes: impl Into<Bytes>) -> Result<()> {
+        let path = object_path(path.as_ref())?;
         let (content, attributes) = (bytes.into(), self.attributes.clone());
-        self.objects.create(path.into(), content, attributes, self.token()).await
+        self.objects.create(path, content, attributes, self.token()).await
     }
 
     /// Adds a hint if a write is refused although our lease is still held. The larger token then

@@ -22,6 +22,7 @@ use crate::driver::client::Client;
 use crate::fencing::errors::fenced;
 use crate::fencing::requests::{ObjectAccess, ObjectRequests, WriteResult};
 use crate::storage::RecordStore;
+use crate::storage::key::object_path;
 use crate::storage::objects::{FencedObject, NewObject};
 
 /// The token of a writer without a lock. No holder has it. Such a writer is never fenced out, and
@@ -34,6 +35,18 @@ const NO_TOKEN: FencingToken = FencingToken::ZERO;
 /// return it, and [`LockGuard::fence`](crate::LockGuard::fence) makes a
 /// [`Fence`](crate::fencing::Fence) of it. Use it for small objects that change: a manifest, a
 /// pointer, a state file.
+///
+/// # Paths
+///
+/// A path is the object's key below the store's prefix, exactly as you write it, as in boto3 or pyarrow.
+/// You can also pass a [`Path`], which names the same object as in your own client.
+///
+/// **To give the same string to your own client, use [`Path::parse`].** `Path::from`, `into` and
+/// [`Path::join`] percent-encode `%`, non-ASCII letters and some punctuation, so your client would store
+/// `city=Köln/a` as `city=K%C3%B6ln/a`.
+///
+/// A path is refused with [`InvalidName`](ErrorKind::InvalidName) if a part between its slashes is empty
+/// or ends in a dot, or if it has a backslash or a control character.
 ///
 /// # Additions to your objects
 ///
@@ -115,14 +128,15 @@ impl Objects {
     /// Reads an object. Returns `None` if there is none, or only a claim on its path.
     ///
     /// # Errors
-    /// The store did not answer, some store would change the path
+    /// The store did not answer, the [path](Self#paths) is invalid
     /// ([`InvalidName`](ErrorKind::InvalidName)), or the object's fencing metadata is corrupt
     /// ([`UnreadableRecord`](ErrorKind::UnreadableRecord)).
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn read(&self, path: impl Into<Path>) -> Result<Option<Object>> {
-        let current = ObjectRequests::for_reading(&self.access, &path.into())?.read().await?;
+    pub async fn read(&self, path: impl AsRef<str>) -> Result<Option<Object>> {
+        let path = object_path(path.as_ref())?;
+        let current = ObjectRequests::for_reading(&self.access, &path).read().await?;
         Ok(current
             .filter(|stored| !is_empty(stored.fence_metadata.as_ref()))
             .map(|stored| Object { stored }))
@@ -141,17 +155,18 @@ impl Objects {
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the change may have been written.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
     ///   needs [padding](Objects#additions-to-your-objects).
-    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
-    ///   change it.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid, or belongs to
+    ///   a lock.
     /// - Errors of the store.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
     pub async fn update<B: Into<Bytes>, E: From<Error>>(
         &self,
-        path: impl Into<Path>,
+        path: impl AsRef<str>,
         mut change: impl FnMut(Option<&Bytes>) -> Result<Option<B>, E>,
     ) -> Result<Option<Bytes>, E> {
+        let path = object_path(path.as_ref())?;
         let mut failure = None;
         let change = |old: Option<&Bytes>| match change(old) {
             Ok(new) => ready(new.map(Into::into)),
@@ -160,7 +175,7 @@ impl Objects {
                 ready(None)
             }
         };
-        let written = self.replace(path.into(), NO_TOKEN, &Attributes::new(), change).await;
+        let written = self.replace(path, NO_TOKEN, &Attributes::new(), change).await;
         match failure {
             Some(error) => Err(error),
             None => Ok(written?),
@@ -172,10 +187,11 @@ impl Objects {
     #[doc(hidden)]
     pub async fn update_async<F: Future<Output = Option<Bytes>>>(
         &self,
-        path: impl Into<Path>,
+        path: impl AsRef<str>,
         change: impl FnMut(Option<&Bytes>) -> F,
     ) -> Result<Option<Bytes>> {
-        self.replace(path.into(), NO_TOKEN, &Attributes::new(), change).await
+        let path = object_path(path.as_ref())?;
+        self.replace(path, NO_TOKEN, &Attributes::new(), change).await
     }
 
     /// Writes an object that must not exist yet, such as an immutable data file under a unique
@@ -185,14 +201,15 @@ impl Objects {
     /// # Errors
     /// - [`AlreadyExists`](ErrorKind::AlreadyExists): there is another object.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the object may have been written.
-    /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock, or some store would
-    ///   change it.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid, or belongs to
+    ///   a lock.
     /// - Errors of the store.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
-    pub async fn put_new(&self, path: impl Into<Path>, bytes: impl Into<Bytes>) -> Result<()> {
-        self.create(path.into(), bytes.into(), Attributes::new(), NO_TOKEN).await
+    pub async fn put_new(&self, path: impl AsRef<str>, bytes: impl Into<Bytes>) -> Result<()> {
+        let path = object_path(path.as_ref())?;
+        self.create(path, bytes.into(), Attributes::new(), NO_TOKEN).await
     }
 
     /// Begins an operation that writes `path`.

@@ -80,12 +80,8 @@ pub(super) struct ObjectRequests<'a> {
 
 impl<'a> ObjectRequests<'a> {
     /// Begins an operation that only reads. Its timeout starts now.
-    ///
-    /// # Errors
-    /// Some store would take the path for that of another object, which may even be a record.
-    pub(super) fn for_reading(access: &'a ObjectAccess, path: &'a Path) -> Result<Self> {
+    pub(super) fn for_reading(access: &'a ObjectAccess, path: &'a Path) -> Self {
         let ObjectAccess { store, timeout, .. } = access;
-        key::check_unchanged(path)?;
         let key = store.prefix.parts().chain(path.parts()).collect();
 
         let now = store.clock.now().boot;
@@ -99,7 +95,7 @@ impl<'a> ObjectRequests<'a> {
             throttling_patience: Duration::ZERO,
         };
 
-        Ok(Self {
+        Self {
             access,
             path,
             key,
@@ -107,15 +103,15 @@ impl<'a> ObjectRequests<'a> {
             transfers,
             backoff: store.backoff(),
             padding: access.padding(),
-        })
+        }
     }
 
     /// Begins an operation that writes, and checks the store unless that was done before.
     ///
     /// # Errors
-    /// The path is invalid, or belongs to the library. The store is unfit, or does not answer.
+    /// The path belongs to the library. The store is unfit, or does not answer.
     pub(super) async fn for_writing(access: &'a ObjectAccess, path: &'a Path) -> Result<Self> {
-        let requests = Self::for_reading(access, path)?;
+        let requests = Self::for_reading(access, path);
         let store = Arc::clone(&access.store);
 
         // Overwriting a record would corrupt its lock.
@@ -130,7 +126,7 @@ impl<'a> ObjectRequests<'a> {
         // A store that ignores conditions or drops metadata would accept every late write. The
         // check can be slow, so the timeout starts again after it.
         access.client.call(async move { store.ensure_verified_for_objects().await }).await?;
-        Self::for_reading(access, path)
+        Ok(Self::for_reading(access, path))
     }
 
     /// Writes bodies exactly as they are given.

@@ -100,6 +100,30 @@ pub(crate) fn check_prefix(prefix: &Path) -> Result<()> {
         .with_hint("choose another prefix, such as team/locks, for all users of these locks"))
 }
 
+/// The path of the user's object whose key below the prefix is exactly `text`.
+///
+/// Unlike a name, it is not encoded, because other programs have to find the object.
+///
+/// # Errors
+/// [`InvalidName`](ErrorKind::InvalidName): `object_store` or some store cannot have that key.
+pub(crate) fn object_path(text: &str) -> Result<Path> {
+    // `Path::parse` alone would drop a slash at either end.
+    let fault = if text.split('/').any(str::is_empty) {
+        "it is empty, begins or ends with '/', or contains \"//\""
+    } else if text.contains(char::is_control) {
+        "it contains a control character"
+    } else if let Ok(path) = Path::parse(text) {
+        check_unchanged(&path)?;
+        return Ok(path);
+    } else {
+        "it has a part \".\" or \"..\""
+    };
+    let message = format!("the path {:?} cannot be used: {fault}", shorten(text));
+    Err(Error::new(ErrorKind::InvalidName, message).with_hint(
+        "a path looks like events/part-1.csv; `escape` makes a valid part from any string",
+    ))
+}
+
 /// Refuses the path of a user's object or of a folder if some store would take it for another path.
 ///
 /// # Errors

@@ -11,7 +11,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 fn main() -> Result<()> {
     let root = tempfile::tempdir()?;
-    let (store, key) = (DirectoryStore::open(root.path())?, Path::from("counter"));
+    let (store, key) = (DirectoryStore::open(root.path())?, Path::parse("counter")?);
     block_on(store.put(&key, "0".into()))?;
     std::thread::scope(|scope| {
         for _ in 0..4 {

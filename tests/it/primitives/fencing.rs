@@ -27,6 +27,7 @@ on_every_store!(
     concurrent_updates_lose_no_increment,
     unfenced_changes_cause_a_conflict,
     keys_of_locks_are_refused,
+    string_and_path_name_exactly_their_key,
     no_fence_makes_a_file_that_its_readers_refuse,
     objects_on_the_users_own_store_are_fenced,
 );
@@ -301,6 +302,19 @@ async fn unfenced_changes_cause_a_conflict(test_store: TestStore) {
         matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Unconfirmed),
         "the deletion may hide a successful write: {error:?}"
     );
+}
+
+async fn string_and_path_name_exactly_their_key(test_store: TestStore) {
+    let objects = test_store.open().await.objects();
+    let own_client = test_store.object_store();
+    for text in ["city=Köln/a", "city=New%20York/a", "city=New York/a", "a%2Fb", "run~1[2]?#"] {
+        objects.put_new(text, text).await.expect("writes");
+
+        let path = Path::parse(text).expect("is a path");
+        let key: Path = test_store.path("").parts().chain(path.parts()).collect();
+        assert_eq!(own_client.get(&key).await.expect(text).bytes().await.expect("arrives"), text);
+        assert_eq!(content(&objects, &path).await.expect("exists"), text);
+    }
 }
 
 async fn keys_of_locks_are_refused(test_store: TestStore) {

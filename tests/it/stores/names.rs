@@ -228,9 +228,41 @@ async fn what_azure_would_change_is_refused_wherever_it_becomes_a_key() {
     }
 
     for (path, reason) in [("x.lock.", "ends in a dot"), ("a\\b", "backslash")] {
-        let path = Path::parse(path).expect("is a path");
         let error = store.objects().put_new(path, "").await.err();
         assert_refused(error, ErrorKind::InvalidName, reason);
+    }
+    assert_eq!(world.bucket.counts().total(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn path_that_cannot_be_a_key_is_refused_by_every_method() {
+    let world = World::new();
+    let store = open_below(&world, "p").await.expect("opens");
+    let guard = store.lock("writers").acquire().await.expect("acquires");
+    let (objects, fence) = (store.objects(), guard.fence(&store.objects()));
+    world.bucket.reset();
+
+    for (path, reason) in [
+        ("", "empty"),
+        ("/a", "begins or ends"),
+        ("a/", "begins or ends"),
+        ("a//b", "//"),
+        (".", "\".\""),
+        ("a/../b", ".."),
+        ("a\nb", "control"),
+        ("a\u{85}b", "control"),
+    ] {
+        let errors = [
+            objects.read(path).await.err(),
+            objects.update(path, |_| Ok(Some("[]"))).await.err(),
+            objects.put_new(path, "[]").await.err(),
+            fence.claim(path).await.err(),
+            fence.put_fenced(path, "[]").await.err(),
+            fence.put_new(path, "[]").await.err(),
+        ];
+        for error in errors {
+            assert_refused(error, ErrorKind::InvalidName, reason);
+        }
     }
     assert_eq!(world.bucket.counts().total(), 0);
 }
