@@ -118,17 +118,12 @@ impl Fence {
     }
 
     async fn claim_path(&self, path: Path) -> Result<Claimed> {
-        // A claim locks out all smaller tokens. Safety does not depend on this check, but a holder
-        // that knows of its loss should not start new work.
-        if let Some(lease) = &self.lease
-            && !lease.is_held()
-        {
-            return Err(lost_or_ended(lease.states().find_map(LeaseState::loss)));
-        }
-
+        self.ensure_held()?;
         let mut requests = self.objects.begin_write(&path).await?;
-        let mut current = requests.read().await?;
         loop {
+            // A conflict shows us the object too, but that is out of date after the backoff. We would
+            // then only get past a former holder once it has stopped writing.
+            let current = requests.read().await?;
             let old_metadata = current.as_ref().and_then(|object| object.fence_metadata.as_ref());
             let metadata =
                 match claim(old_metadata, current.is_some(), self.token, requests.new_write_id()) {
@@ -161,9 +156,20 @@ impl Fence {
                 // token changes.
                 WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => return Err(error),
                 // If a duplicate of our own write was in the way, the next pass finds our token.
-                WriteOutcome::Conflict(conflict) => current = conflict.current,
+                WriteOutcome::Conflict(_) => requests.back_off().await?,
             }
-            requests.back_off().await?;
+            self.ensure_held()?;
+        }
+    }
+
+    /// A claim locks out all smaller tokens. Safety does not depend on this check, but a holder that
+    /// knows of its loss should not start new work.
+    fn ensure_held(&self) -> Result<()> {
+        match &self.lease {
+            Some(lease) if !lease.is_held() => {
+                Err(lost_or_ended(lease.states().find_map(LeaseState::loss)))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -144,7 +144,8 @@ impl Objects {
 
     /// Changes an object without a lock. `change` gets the old content, or `None` without an
     /// object, and returns the new content, or `None` to write nothing. After a conflict it is
-    /// called again, until the [`timeout`](Self::timeout).
+    /// called again, with exponential backoff, until the [`timeout`](Self::timeout). An object that
+    /// changes more than a few times a second, or a slow `change`, is better served by a lock.
     ///
     /// Returns the new content, if it was written. Do not use it on fenced objects: a holder that
     /// has claimed the object gets a [`Conflict`](ErrorKind::Conflict).
@@ -230,8 +231,11 @@ impl Objects {
         mut change: impl FnMut(Option<&Bytes>) -> F,
     ) -> Result<Option<Bytes>> {
         let mut requests = self.begin_write(&path).await?;
-        let mut current = requests.read().await?;
         loop {
+            // A conflict shows us the object too, but that is out of date after the backoff. A write
+            // over it would mostly lose again, and be unconfirmed once its list of ids has moved on.
+            let current = requests.read().await?;
+
             // The write is conditional on the version that we check here, so a later holder cannot
             // claim the object in between.
             let metadata = current.as_ref().and_then(|object| object.fence_metadata.as_ref());
@@ -257,9 +261,8 @@ impl Objects {
 
             match requests.write(current.as_ref(), new).await? {
                 WriteResult::Written(_) => return Ok(Some(content)),
-                WriteResult::Refused(newer) => current = newer,
+                WriteResult::Refused(_) => requests.back_off().await?,
             }
-            requests.back_off().await?;
         }
     }
 

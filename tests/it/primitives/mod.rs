@@ -7,6 +7,7 @@ mod breaks;
 mod budget;
 mod building_blocks;
 mod busy_and_debug;
+mod competing_writes;
 mod contention;
 mod crowds;
 mod dead_if;
