@@ -10,7 +10,9 @@ import select
 import signal
 import subprocess
 import sys
+from datetime import datetime, timedelta
 
+import deltalake
 import pytest
 from markdown_blocks import blocks_of
 
@@ -127,3 +129,46 @@ def test_beside_a_frozen_writer(name, tmp_path):
         scene.expect(scene.start_other(), "not cleaning up")
         scene.resume("lost")
         scene.expect_table("whole")
+
+
+@pytest.mark.parametrize(
+    ("limit", "minimum_age", "table"),
+    [("freeze", "freeze", "damaged"), ("job", "freeze", "whole"), ("freeze", "job", "whole")],
+)
+def test_beside_a_writer_that_goes_on_long_after_its_freeze(limit, minimum_age, table, tmp_path, monkeypatch):
+    """Each of the two limits exceeds either the whole job, or only its freeze."""
+    with Scene("Delta", "recipe", tmp_path) as scene:
+        monkeypatch.setenv("LEASELOCK_STORE", scene.store_url)
+        orders = {}
+        exec((tmp_path / "orders.py").read_text(), orders)
+        above = {"freeze": timedelta(hours=1), "job": orders["LONGEST_JOB"]}
+        orders["LONGEST_JOB"] = above[limit]
+
+        # The writer has uploaded its file, lost the lock in a short freeze, and worked on for three hours.
+        orders["store"].write_lock("orders").break_lease(force=True, now=True)
+        since = timedelta(hours=3)
+        orders["datetime"] = clock_ahead_by(since)
+        uploaded_at = (datetime.now() - since).timestamp()
+        os.utime(tmp_path / "table/new.parquet", (uploaded_at, uploaded_at))
+
+        def vacuum():
+            hours = above[minimum_age] // timedelta(hours=1)
+            table = deltalake.DeltaTable(tmp_path / "table")
+            table.vacuum(hours, dry_run=False, enforce_retention_duration=False, full=True)
+
+        if limit == "job":
+            with pytest.raises(RuntimeError, match="not cleaning up"):
+                orders["maintain"](vacuum)
+        else:
+            orders["maintain"](vacuum)
+        scene.resume("lost")
+        scene.expect_table(table)
+
+
+def clock_ahead_by(time):
+    class Later(datetime):
+        @classmethod
+        def now(cls, zone):
+            return datetime.now(zone) + time
+
+    return Later
