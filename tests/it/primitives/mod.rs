@@ -13,6 +13,7 @@ mod crowds;
 mod dead_if;
 mod detached;
 mod each;
+mod each_page;
 mod election;
 mod errors_page;
 mod fencing;
