@@ -47,6 +47,18 @@ async fn content_other_than_json_is_refused_before_it_is_written() {
     }
 }
 
+/// As `docs/tasks/testing.md` says.
+#[tokio::test]
+async fn fake_store_refuses_other_content_only_with_a_client_of_its_user() {
+    let fake = leaselock::testing::FakeStore::new();
+    let guard = fake.store().lock("writers").acquire().await.expect("acquires");
+    guard.fence(&fake.store().objects()).put_fenced("watermark", "1234").await.expect("puts");
+
+    let as_on_s3 = fake.store().objects_on(Arc::new(InMemory::new()));
+    let error = guard.fence(&as_on_s3).put_fenced("watermark", "1234").await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidOptions, "{error}");
+}
+
 /// Lets two holders write `content`, and checks that the library returns it unchanged. Returns the
 /// bodies that the store has had.
 async fn round_trip(content: Bytes, allow_padding: bool) -> BTreeSet<Bytes> {
