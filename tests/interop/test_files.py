@@ -6,16 +6,21 @@ and must show the damage. `./test data-tools` installs the programs.
 
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 import pickle
+import re
 import shutil
 import sqlite3
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import parse_qsl, urlsplit
 
 import botocore.session
+import cloudpathlib
+import datafusion
 import duckdb
 import fsspec
 import opendal
@@ -26,20 +31,25 @@ import pyarrow.json
 import pyarrow.parquet
 import pytest
 import s3fs
+from azure.core.pipeline.transport import AioHttpTransport
 from google.auth.credentials import AnonymousCredentials
 from google.cloud import storage
 from markdown_blocks import blocks_of, blocks_tested_by
 
 import leaselock
-from checks import PATIENCE, ROOT, changed
+from checks import PATIENCE, ROOT, changed, wait_for
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-MANIFEST = blocks_of(ROOT / "docs/tools/fences.md")[0].code
+PAGE = ROOT / "docs/tools/fences.md"
+MANIFEST = blocks_of(PAGE)[0].code
 #: Its first lines open the store, which the later blocks use too.
 BEGINNING = MANIFEST.partition("with store")[0]
-DATA_FILE, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
+DATA_FILE, UPLOAD_FIRST, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
     block.code for block in blocks_tested_by(__file__, "tools/fences.md")
 ]
+#: The line of `IN_PYTHON` that publishes the draft, and what the page's text puts in its place for other clouds.
+COPY_ON_S3 = r"files\.call_s3\(.*"
+[COPY_ELSEWHERE] = re.findall(r"`(files\.cp_file\(.*?)`", PAGE.read_text())
 [POLICY] = [block.code for block in blocks_tested_by(__file__, "operate/aws.md")]
 
 ROWS = [{"id": number, "city": f"city {number}"} for number in range(1000)]
@@ -61,6 +71,8 @@ class Lake(TwoHosts):
         for name, value in self.first.env.items():
             if name.startswith(("AWS_", "GCE_", "LEASELOCK_")):
                 self.patch.setenv(name, value)
+        # Otherwise gcsfs would ask for the kind of the bucket by gRPC, which the emulator lacks.
+        self.patch.setenv("GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT", "false")
         self.store = leaselock.open(os.environ["LEASELOCK_STORE"])
         self.files = s3fs.S3FileSystem(use_listings_cache=False)
 
@@ -122,6 +134,13 @@ class TestFencedObjects(Lake):
         assert len(stored) == len(content) + 64
         assert [json.loads(line) for line in stored.splitlines()] == ROWS
         self.expect_rows(["locks/rows.jsonl"], "ndjson", ROWS)
+
+    def test_empty_content_becomes_a_line_of_blanks(self):
+        with self.store.lock("rows") as guard:
+            guard.fence().put_fenced("rows.jsonl", b"")
+
+        [line] = self.request("GET", "locks/rows.jsonl").splitlines()
+        assert line.isspace()
 
     def test_csv_is_refused_and_stays_readable(self):
         self.request("PUT", "locks/report.csv", REPORT.encode())
@@ -231,6 +250,64 @@ class TestFencedObjects(Lake):
             assert guard.fence().claim("state.json").data == b'["later"]'
 
 
+class TestDataFiles(Lake):
+    def prepare(self):
+        super().prepare()
+        self.lake = leaselock.open(f"s3://{self.bucket}", check=False)
+
+    def write(self, code, rows):
+        exec(self.placed(BEGINNING + code), {"lake": self.lake, "orders": polars.DataFrame(rows)})
+
+    def parts(self):
+        return {path.partition("/")[2] for path in self.files.glob(f"{self.bucket}/orders/**/*.parquet")}
+
+    @pytest.mark.parametrize("compares_tokens", [True, False])
+    def test_clean_up_that_freezes_after_its_claim(self, compares_tokens):
+        with pytest.raises(ZeroDivisionError):
+            self.write(changed(DATA_FILE, r"manifest\.put.*", "1 / 0"), ROWS)
+        assert len(self.parts()) == 1
+
+        former = leaselock.open(os.environ["LEASELOCK_STORE"]).lock("tables/orders", ttl=3600)
+        with pytest.raises(leaselock.Lost), former as guard:
+            manifest = guard.fence(self.lake.objects()).claim("orders/manifest.json")
+            named = json.loads(manifest.data or '{"files": []}')["files"]
+            self.store.lock("tables/orders").break_lease(force=True, now=True)
+            # In this thread, the next holder would get `Deadlock`.
+            with ThreadPoolExecutor() as pool:
+                pool.submit(self.write, DATA_FILE, ROWS).result()
+
+            for part in self.parts().difference(named):
+                token = int(part.removeprefix("orders/").removesuffix(".parquet"))
+                if token < guard.token or not compares_tokens:
+                    self.files.rm_file(f"{self.bucket}/{part}")
+            guard.confirm()
+
+        [committed] = self.files_in("orders/manifest.json")
+        assert self.parts() == ({committed} if compares_tokens else set())
+
+    @pytest.mark.parametrize("is_cleaned_up", [False, True])
+    def test_writers_upload_while_the_lock_is_busy(self, is_cleaned_up):
+        with ThreadPoolExecutor() as pool:
+            with self.store.lock("tables/orders"):
+                writers = [pool.submit(self.write, UPLOAD_FIRST, ROWS) for _ in range(2)]
+                wait_for("both uploads", lambda: len(self.parts()) == 2 or any(writer.done() for writer in writers))
+                if is_cleaned_up:
+                    self.files.rm([f"{self.bucket}/{part}" for part in self.parts()])
+            for writer in writers:
+                writer.result()
+
+        committed = self.files_in("orders/manifest.json")
+        if is_cleaned_up:
+            assert (len(committed), self.parts()) == (2, set())
+        else:
+            self.expect_rows(committed, "parquet", ROWS * 2)
+
+    def test_repeated_commit_adds_its_file_once(self):
+        self.write(UPLOAD_FIRST + UPLOAD_FIRST[UPLOAD_FIRST.index("with store") :], ROWS)
+
+        self.expect_rows(self.files_in("orders/manifest.json"), "parquet", ROWS)
+
+
 class Drafts(Lake):
     """The tests of each recipe for drafts. A subclass has its `CODE`, and patterns for three of its steps.
 
@@ -241,11 +318,12 @@ class Drafts(Lake):
     def prepare(self):
         super().prepare()
         self.root = self.bucket
+        self.writer = '#!/bin/sh\ncat rows >"$1"\n'
 
     def start(self, host, code, report, *options):
         programs = {
             "publish": self.placed(code),
-            "write-report": "#!/bin/sh\ncat rows\n",
+            "write-report": self.writer,
             "freeze": "#!/bin/sh\ntouch frozen\nuntil [ -e thawed ]; do sleep 0.1; done\n",
         }
         for name, text in programs.items():
@@ -294,11 +372,11 @@ class Drafts(Lake):
         assert not self.files.exists(draft)
 
     def test_job_that_freezes_after_its_last_check_publishes_nothing(self):
-        assert self.overtake(self.CODE, self.MOVE) != 0
+        assert self.overtake(self.CODE, self.PUBLICATION) != 0
         assert self.published() == REPORT
 
     def test_control_without_the_deletion(self):
-        self.overtake(changed(self.CODE, self.DELETION, self.NOTHING), self.MOVE)
+        self.overtake(changed(self.CODE, self.DELETION, self.NOTHING), self.PUBLICATION)
         assert self.published() == "outdated\n"
 
     def test_job_that_freezes_before_its_draft_publishes_nothing(self):
@@ -313,31 +391,45 @@ class Drafts(Lake):
 class TestDraftsInPython(Drafts):
     WORK = "def write_report(file): file.write(open('rows', 'rb').read())\n"
     CODE = BEGINNING + WORK + changed(IN_PYTHON, r'lock\("report"', r"\g<0>, ttl=3600")
-    DELETION, CONFIRMATION, MOVE = r"files\.rm_file\(path\)", r"guard\.confirm\(\)", r"files\.move"
+    DELETION, CONFIRMATION, PUBLICATION = r"files\.rm_file\(path\)", r"guard\.confirm\(\)", COPY_ON_S3
     FREEZE = "os.system('./freeze')"
     #: With this in place of a step, the controls also show that `check` does not help.
     NOTHING = "guard.check()"
+    #: Bytes. Above 150 MiB, s3fs copies in parts.
+    LARGE = 151 << 20
 
     def command(self):
         return [sys.executable, "publish"]
 
-    def test_copy_that_arrives_late_is_refused(self):
+    def overtake_last_request(self, code):
+        """Delays the request that would publish a large report, while the next holder publishes. Returns the job."""
         is_sent, may_arrive = threading.Event(), threading.Event()
 
         def hold_up(request):
-            if b"x-amz-copy-source" in request.lower():
+            # A copy in one request, or the completion of one in parts.
+            if re.match(rb"PUT \S+/report\.csv |POST \S+/report\.csv\?uploadId", request):
                 is_sent.set()
                 may_arrive.wait(PATIENCE)
 
         link = self.link_to_minio(hold_up)
-        delayed = changed(self.CODE, r"S3FileSystem\(", rf"\g<0>endpoint_url='{link}', ")
-        former = self.start(self.first, delayed, "outdated\n").runs_until("its copy", is_sent.is_set)
+        delayed = changed(code, r"S3FileSystem\(", rf"\g<0>endpoint_url='{link}', ")
+        former = self.start(self.first, delayed, "x" * self.LARGE).runs_until("its copy", is_sent.is_set)
         self.take_over(self.CODE)
         may_arrive.set()
+        return former
+
+    def test_copy_that_arrives_late_is_refused(self):
+        former = self.overtake_last_request(self.CODE)
 
         assert former.code() != 0
+        assert self.files.size(f"{self.root}/report.csv") == len(REPORT)
         assert "FileNotFoundError" in former.output()
-        assert self.published() == REPORT
+
+    @pytest.mark.parametrize("method", ["move", "cp_file"])
+    def test_control_that_copies_in_parts(self, method):
+        self.overtake_last_request(changed(self.CODE, COPY_ON_S3, f'files.{method}(draft, "lake/report.csv")')).code()
+
+        assert self.files.size(f"{self.root}/report.csv") == self.LARGE
 
     def test_work_that_fails_publishes_nothing(self):
         job = self.start(self.first, changed(self.CODE, r"\.read\(\)\)", r"\g<0>; 1 / 0"), "half")
@@ -353,6 +445,15 @@ class TestDraftsInPython(Drafts):
             assert self.published() == expected
 
 
+#: Writes 2 MB to the path that it is given, or else to stdout.
+NODE_WRITER = """node -e '
+const [path, rows] = [process.argv[1], "a,b\\n".repeat(500_000)];
+if (path) fs.writeFileSync(path, rows);
+else console.log(rows);
+process.exit(0)' "$@"
+"""
+
+
 class DraftsInTheShell(Drafts):
     CONFIRMATION, FREEZE, NOTHING = "leaselock show .*", "./freeze", "true"
 
@@ -360,9 +461,9 @@ class DraftsInTheShell(Drafts):
         return ["leaselock", "run", "--ttl=1h", *options, "report", "--", "./publish"]
 
     def test_work_that_fails_publishes_nothing(self):
-        job = self.start(self.first, changed(self.CODE, r"\./write-report", "(echo half; exit 3)"), "")
+        self.writer += "exit 3\n"
 
-        assert job.code() == 3
+        assert self.start(self.first, self.CODE, "half").code() == 3
         assert not self.files.exists(f"{self.root}/report.csv")
 
     @pytest.mark.parametrize("options", ["--once-per=1d --zone=UTC", "--once reports/1 -- leaselock run"])
@@ -372,16 +473,45 @@ class DraftsInTheShell(Drafts):
 
 
 class TestDraftsInABucket(DraftsInTheShell):
-    CODE, DELETION, MOVE = IN_A_BUCKET, r'aws s3 rm .*old"', "copy-object"
+    CODE, DELETION, PUBLICATION = IN_A_BUCKET, r'aws s3 rm .*old"', "copy-object"
+
+    def test_writer_that_exits_abruptly_publishes_all(self):
+        self.writer = f"#!/bin/sh\n{NODE_WRITER}"
+
+        assert self.start(self.first, self.CODE, "").code() == 0
+        assert len(self.published()) == 2_000_000
+
+    def test_control_with_a_pipe(self):
+        self.writer = f"#!/bin/sh\n{NODE_WRITER}"
+        piped = changed(self.CODE, r"\./write-report .*\naws s3 cp \S+", "./write-report | aws s3 cp -")
+
+        assert self.start(self.first, piped, "").code() == 0
+        assert 0 < len(self.published()) < 2_000_000
 
 
 class TestDraftsInADirectory(DraftsInTheShell):
-    CODE, DELETION, MOVE = IN_A_DIRECTORY, "rm -f .*", "mv "
+    CODE, DELETION, PUBLICATION = IN_A_DIRECTORY, "rm -f .*", "mv "
+    #: The limit on the size of a file stands in for a full disk.
+    WITHOUT_ROOM = f"#!/bin/sh\nulimit -f 16\n{NODE_WRITER}"
 
     def prepare(self):
         super().prepare()
         self.root = self.folder
         self.files = fsspec.filesystem("file", auto_mkdir=True)
+
+    def test_writer_without_room_publishes_nothing(self):
+        self.writer = self.WITHOUT_ROOM
+        job = self.start(self.first, self.CODE, "")
+
+        assert job.code() != 0
+        assert "EFBIG" in job.output()
+        assert not self.files.exists(f"{self.root}/report.csv")
+
+    def test_control_with_a_redirection(self):
+        self.writer = self.WITHOUT_ROOM
+
+        assert self.start(self.first, changed(self.CODE, r"\./write-report ", r"\g<0>>"), "").code() == 0
+        assert 0 < len(self.published()) < 2_000_000
 
 
 def settings_of(emulator):
@@ -402,6 +532,81 @@ def emulated_file_system(protocol, use_listings_cache=False):
     return fsspec.filesystem(protocol, skip_instance_cache=True, use_listings_cache=use_listings_cache, **options)
 
 
+def google_client():
+    return storage.Client("test", AnonymousCredentials(), client_options={"api_endpoint": GOOGLE})
+
+
+class TestDraftsInOtherClouds(Lake):
+    def prepare(self):
+        super().prepare()
+        self.root = f"locks/{self.bucket}"
+
+    def publish(self, files, copy):
+        """Runs the recipe on `files`, with the line `copy` in place of the one for S3."""
+        code = changed(changed(IN_PYTHON, r"s3fs\.S3FileSystem.*", "files"), COPY_ON_S3, copy)
+        names = {"store": self.store, "files": files, "write_report": lambda file: file.write(b"new")}
+        exec(code.replace('"lake', f'"{self.root}'), names)
+
+    @pytest.mark.parametrize("protocol", ["gs", "az"])
+    def test_file_is_published_and_no_draft_stays(self, protocol):
+        files = emulated_file_system(protocol)
+        report = f"{self.root}/report.csv"
+        files.pipe({report: b"old", f"{self.root}/drafts/report/7.csv": b"outdated"})
+
+        self.publish(files, COPY_ELSEWHERE)
+
+        assert files.find(self.root) == [report]
+        assert files.cat_file(report) == b"new"
+
+    def outcomes_on_azure(self, copy):
+        """Lets Azurite refuse each request of the recipe in turn. Yields the files after each run that has succeeded."""
+        files, send = emulated_file_system("az"), AioHttpTransport.send
+        sent = []
+
+        def send_all_but_one(transport, request, **options):
+            if len(sent) == refused:
+                request.headers["Authorization"] += "wrong"
+            sent.append(request)
+            return send(transport, request, **options)
+
+        for refused in itertools.count():
+            self.root = f"locks/{self.bucket}/{refused}"
+            files.pipe({f"{self.root}/report.csv": b"old", f"{self.root}/drafts/report/7.csv": b"outdated"})
+            sent.clear()
+            has_succeeded = False
+            with self.patch.context() as patch, contextlib.suppress(Exception):
+                patch.setattr(AioHttpTransport, "send", send_all_but_one)
+                self.publish(files, copy)
+                has_succeeded = True
+            if has_succeeded:
+                yield {path.removeprefix(f"{self.root}/"): files.cat_file(path) for path in files.find(self.root)}
+            if len(sent) <= refused:
+                assert refused > 0 and has_succeeded, "the last run is the only one without a refusal"
+                return
+
+    def test_refused_request_is_an_error_or_harmless(self):
+        for files in self.outcomes_on_azure(COPY_ELSEWHERE):
+            assert files == {"report.csv": b"new"}
+
+    def test_control_that_moves_with_adlfs(self):
+        outcomes = self.outcomes_on_azure('files.move(draft, "lake/report.csv"); return')
+
+        assert any(files["report.csv"] == b"old" for files in outcomes)
+
+    def test_cloudpathlib_deletes_the_target_of_a_move_but_not_of_a_copy(self):
+        client = cloudpathlib.GSClient(storage_client=google_client())
+        deleted_draft, report = (client.CloudPath(f"gs://{self.root}/{name}") for name in ("7.csv", "report.csv"))
+        report.write_text("next holder")
+
+        with pytest.raises(ValueError, match="must exist"):
+            deleted_draft.copy(report, force_overwrite_to_cloud=True)
+        assert report.read_text() == "next holder"
+
+        with pytest.raises(AttributeError):
+            deleted_draft.replace(report)
+        assert not report.exists()
+
+
 def interrupt(writer, half=b"half"):
     with contextlib.suppress(InterruptedError), writer as file:
         file.write(half)
@@ -410,11 +615,6 @@ def interrupt(writer, half=b"half"):
 
 class TestWarnings(Lake):
     """Shows that writers still do what docs/concepts/fencing.md and docs/tasks/tables.md say of them."""
-
-    def prepare(self):
-        super().prepare()
-        # Otherwise gcsfs would ask for the kind of the bucket by gRPC, which the emulator lacks.
-        self.patch.setenv("GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT", "false")
 
     def test_writers_for_s3_publish_half_a_file(self):
         interrupt(self.files.open(f"{self.bucket}/s3fs", "wb"))
@@ -432,11 +632,21 @@ class TestWarnings(Lake):
         assert files.cat_file(f"locks/{self.bucket}") == b"half"
 
     def test_client_of_google_publishes_half_a_text_file(self):
-        client = storage.Client("test", AnonymousCredentials(), client_options={"api_endpoint": GOOGLE})
-
-        interrupt(client.bucket("locks").blob(self.bucket).open("w"), "half")
+        interrupt(google_client().bucket("locks").blob(self.bucket).open("w"), "half")
 
         assert emulated_file_system("gs").cat_file(f"locks/{self.bucket}") == b"half"
+
+    @pytest.mark.parametrize("kind", ["csv", "parquet"])
+    def test_datafusion_publishes_the_rows_before_a_failure(self, kind):
+        url = f"s3://{self.bucket}/report.{kind}"
+        self.files.pipe_file(url, b"old")
+        session = datafusion.SessionContext(datafusion.SessionConfig().with_target_partitions(1))
+        session.register_object_store("s3://", datafusion.object_store.AmazonS3(self.bucket, allow_http=True))
+
+        with pytest.raises(Exception, match="Divide by zero"):
+            session.sql(f"COPY (SELECT 1 / (90000 - value) FROM range(100000)) TO '{url}'").collect()
+
+        assert 0 < getattr(polars, f"scan_{kind}")(url).collect().height <= 90_000
 
     def test_cancellation_after_a_loss_publishes_half_a_file(self):
         files = opendal.AsyncOperator("s3", bucket=self.bucket)
