@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leaselock::{Break, HolderId, Lock, LockGuard, ReleaseOutcome, Result, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind};
+use leaselock_test_support::bucket::{Bucket, FailKind, Verb};
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::clock::{ManualClock, eventually};
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use proto::record::Record;
@@ -71,19 +71,22 @@ async fn break_before_its_answer(
 ) -> (JoinHandle<Result<LockGuard>>, HolderId) {
     let written = Arc::new(Mutex::new(None));
     let (first_id, objects) = (Arc::clone(&written), one.objects.clone());
-    one.objects.on_put(move |_, _, body| {
-        let record = Record::decode(body).expect("is a record");
+    one.objects.on_applied(move |request| {
+        if request.verb != Verb::Put {
+            return;
+        }
+        let record = Record::decode(&request.body).expect("is a record");
         first_id.lock().expect("no panic").get_or_insert(record.holders[0].id);
         // `one` cannot read the outcome back.
         objects.fail_gets(true);
     });
     one.objects.fail_next_puts(1, FailKind::AfterGeneric);
     let acquiring = one.acquiring();
-    other.pass_until("the write has been applied", || one.objects.counts().creates == 1).await;
+    eventually("the write has been applied", || written.lock().expect("no panic").is_some()).await;
     assert!(other.finds_it_held().await);
     other.lock.break_lease(Break::force()).await.expect("breaks");
     let id = written.lock().expect("no panic").take().expect("was written");
-    one.objects.on_put(|_, _, _| {});
+    one.objects.on_applied(|_| {});
     (acquiring, id)
 }
 

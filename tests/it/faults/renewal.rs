@@ -709,9 +709,8 @@ async fn store_without_conditional_writes_gets_one_request() {
 async fn try_acquire_ends_when_all_writes_fail() {
     let objects = Bucket::in_memory();
     let store = open(&objects).await;
-    drop(store.lock("x").acquire().await.expect("acquires"));
+    store.lock("x").acquire().await.expect("acquires").release().await.expect("releases");
     let lock = open(&objects).await.lock("x");
-    eventually("the first guard is released", || objects.counts().updates == 1).await;
     objects.reset();
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     let tried = tokio::time::timeout(LONG, lock.try_acquire()).await.expect("does not try forever");

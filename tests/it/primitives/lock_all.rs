@@ -480,9 +480,8 @@ async fn guard_dropped_outside_any_runtime_is_released() {
         .expect("opens");
     let guard = store.lock_all(["a", "b"]).acquire().await.expect("acquires");
     std::thread::spawn(move || drop(guard)).join().expect("no panic");
-    let objects = world.bucket.clone();
-    eventually("both are released", || objects.counts().writes() >= 4).await;
     for name in ["a", "b"] {
+        eventually("it is released", || world.record(name).holders.is_empty()).await;
         let attempt = world.process().await.lock(name).try_acquire().await;
         assert!(!attempt.is_busy(), "{name}");
     }

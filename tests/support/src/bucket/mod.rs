@@ -164,7 +164,8 @@ impl Bucket {
         state.one_way_delay = Some(Arc::new(delay));
     }
 
-    /// The requests that were sent since the start or the last [`Bucket::reset`].
+    /// The requests that were sent since the start or the last [`Bucket::reset`]. A write counts
+    /// before it is applied, so a test that needs its effect has to wait for the object instead.
     pub fn counts(&self) -> Counts {
         self.connection.state().counts
     }
