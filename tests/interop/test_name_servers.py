@@ -3,6 +3,7 @@
 They run in the network of own_network.sh. So do the tests of a metadata service at its well-known address.
 """
 
+import asyncio
 import contextlib
 import json
 import os
@@ -11,10 +12,13 @@ import socketserver
 import struct
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from slow_link import slow_link
+
+import leaselock
 
 METADATA_SERVICE = ("169.254.169.254", 80)
 CLOUDS = {
@@ -33,6 +37,7 @@ class NameServer(socketserver.BaseRequestHandler):
         asks_for_ipv4 = question[-4:-2] == b"\0\1"
         answer = query[:2] + struct.pack("!5H", 0x8180, 1, asks_for_ipv4, 0, 0) + question
         if asks_for_ipv4:
+            self.server.lookups += 1
             answer += struct.pack("!3HIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton("127.0.0.1")
         connection.sendto(answer, self.client_address)
 
@@ -66,18 +71,20 @@ def web_server(address, answer):
 
 @pytest.fixture(scope="module", autouse=True)
 def name_servers():
+    """Yields the one that responds, which counts its `lookups`."""
     # In any other network, these tests could reach the real metadata service of the host.
     with socket.create_server(METADATA_SERVICE):
         pass
     with (
         socket.socket(type=socket.SOCK_DGRAM) as silent,
-        serving(socketserver.UDPServer(("127.0.0.3", 53), NameServer)),
+        serving(socketserver.UDPServer(("127.0.0.3", 53), NameServer)) as working,
     ):
+        working.lookups = 0
         silent.bind(("127.0.0.2", 53))
         began = time.monotonic()
         assert socket.gethostbyname("store.test") == "127.0.0.1"
         assert time.monotonic() - began > 4.9, "look-ups are quick, so these tests would prove nothing"
-        yield
+        yield working
 
 
 def test_job_starts_keeps_its_lease_and_is_recorded(host):
@@ -99,6 +106,31 @@ def test_job_starts_keeps_its_lease_and_is_recorded(host):
         assert host.run(*job) == "ran\n"
         assert closed, "no renewal has needed a new connection"
         assert host.run(*job) == ""
+
+
+def test_burst_of_reads_leaves_no_lookups_for_a_renewal_to_wait_behind(name_servers):
+    """Most reads begin to connect, and then take the one connection that is open (hazard H79)."""
+    test_has_ended = threading.Event()
+
+    def stall(request):
+        if b"/stalled " in request:
+            test_has_ended.wait()
+
+    with slow_link(os.environ["LEASELOCK_TEST_MINIO"], stall) as url, contextlib.ExitStack() as stack:
+        stack.callback(test_has_ended.set)
+        store = leaselock.open(url.replace("127.0.0.1", "store.test"), check=False)
+        objects = store.objects()
+        with store.lock("reader") as guard:
+            name_servers.lookups = 0
+            with ThreadPoolExecutor(10) as threads:
+                list(threads.map(objects.read, ["absent"] * 600))
+            # A request without a response replaces the connection pool, so the renewal needs a lookup.
+            with pytest.raises(TimeoutError):
+                asyncio.run(asyncio.wait_for(objects.read_async("stalled"), 1))
+
+            guard.renew()
+
+    assert 16 < name_servers.lookups < 150
 
 
 def test_first_job_can_check_the_store(host):

@@ -6,11 +6,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use hyper_util::client::legacy::connect::dns::GaiResolver;
 use object_store::client::ClientConfigKey as Key;
 use object_store::{ClientOptions, Error, Result};
 use proto::types::rng::Randomness;
 use reqwest::ClientBuilder;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use tower_service::Service;
 
 use crate::runtime::rng::SystemRandomness;
 use crate::storage::cloud::settings::means_on;
@@ -117,8 +119,10 @@ struct RandomOrder;
 impl Resolve for RandomOrder {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
-            let mut addresses: Vec<SocketAddr> =
-                tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+            // Unlike tokio's lookup, this one leaves the queue for a thread when it is dropped. A
+            // renewal would otherwise wait behind lookups that nobody needs any more (hazard H79).
+            let lookup = GaiResolver::new().call(name.as_str().parse()?);
+            let mut addresses: Vec<SocketAddr> = lookup.await?.collect();
             addresses.sort_by_cached_key(|_| SystemRandomness.bits());
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })

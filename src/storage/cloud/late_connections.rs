@@ -19,8 +19,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
-use tokio::sync::{Semaphore, oneshot};
+use futures::future::{BoxFuture, OptionFuture};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -35,6 +35,19 @@ const LATE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// For how long the spare can be taken. That covers the pause before a retry. Nothing watches the
 /// spare, so we would not notice if the server closed an older one.
 const SPARE_LIFETIME: Duration = Duration::from_secs(3);
+
+tokio::task_local! {
+    /// Is dropped when the current request ends, which closes the channel.
+    static REQUEST: watch::Sender<()>;
+}
+
+/// Runs `request`, and makes its attempt to connect a late one as soon as it ends.
+///
+/// A request takes an older connection if that comes free first. The HTTP client then goes on waiting
+/// for the attempt in a task of its own, so a burst would leave any number of attempts behind.
+pub(super) fn track_request<F: Future>(request: F) -> impl Future<Output = F::Output> {
+    REQUEST.scope(watch::Sender::new(()), request)
+}
 
 /// A connection of `reqwest`, which does not export that type.
 type Connection = Box<dyn Any + Send>;
@@ -101,14 +114,18 @@ impl LateConnections {
         self,
         server: String,
         attempt: impl Future<Output = Result<C, BoxError>>,
-        mut own_request: oneshot::Sender<Result<C, BoxError>>,
+        mut own_request: Option<watch::Receiver<()>>,
+        mut reply_to: oneshot::Sender<Result<C, BoxError>>,
     ) {
         let mut attempt = pin!(attempt);
+        let request_ended = OptionFuture::from(own_request.as_mut().map(watch::Receiver::changed));
         tokio::select! {
             biased;
-            () = own_request.closed() => {}
+            () = reply_to.closed() => {}
+            // `reply_to` stays open, so that the pool can still get a late connection and grow.
+            Some(_) = request_ended => {}
             result = &mut attempt => {
-                let _ = own_request.send(result);
+                let _ = reply_to.send(result);
                 return;
             }
         }
@@ -182,7 +199,8 @@ where
         // Each request still makes an attempt of its own, because an earlier one may hang for good.
         let attempt = self.inner.call(destination);
         let (reply_to, own) = oneshot::channel();
-        tokio::spawn(self.late_connections.clone().run_attempt(server, attempt, reply_to));
+        let request = REQUEST.try_with(watch::Sender::subscribe).ok();
+        tokio::spawn(self.late_connections.clone().run_attempt(server, attempt, request, reply_to));
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -297,6 +315,30 @@ mod tests {
         assert!(network.complete(0).await);
         connector.late_connections.close_spare();
         assert!(connector.call(STORE).now_or_never().is_none());
+    }
+
+    /// Begins an attempt for a request that then takes an older connection. Returns what the HTTP
+    /// client goes on waiting for.
+    async fn leave_attempt_behind(
+        connector: &mut Connector<Network>,
+    ) -> BoxFuture<'static, Result<usize, BoxError>> {
+        let connecting = track_request(futures::future::lazy(|_| connector.call(STORE))).await;
+        tokio::task::yield_now().await;
+        connecting
+    }
+
+    #[tokio::test]
+    async fn attempt_is_late_once_its_request_has_ended_and_still_fills_the_pool() {
+        let (network, mut connector) = after_timeout(STORE);
+        let mut connecting = Vec::new();
+        for _ in 0..MAX_LATE_ATTEMPTS {
+            connecting.push(leave_attempt_behind(&mut connector).await);
+        }
+
+        assert!(!network.complete(MAX_LATE_ATTEMPTS).await);
+        assert!(connecting.pop().unwrap().await.is_err());
+        assert!(network.complete(MAX_LATE_ATTEMPTS - 1).await);
+        assert_eq!(connecting.pop().unwrap().await.unwrap(), MAX_LATE_ATTEMPTS - 1);
     }
 
     #[tokio::test]
