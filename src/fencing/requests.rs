@@ -169,12 +169,23 @@ impl<'a> ObjectRequests<'a> {
         let transfers = Arc::clone(&self.transfers);
         let expected = expected.cloned();
         let Self { retry, padding, .. } = *self;
-        let work = async move {
-            Ok(store
-                .compare_and_swap_object(&key, expected.as_ref(), &new, padding, retry, &transfers)
-                .await)
-        };
-        self.access.client.call(work).boxed()
+        Box::pin(async move {
+            // A write that still waits for its slot has sent nothing, and would only hold up others.
+            let (_dropped_with_caller, caller_gone) = oneshot::channel::<()>();
+            let work = async move {
+                transfers.on_new_write();
+                let expected = expected.as_ref();
+                let write =
+                    store.compare_and_swap_object(&key, expected, &new, padding, retry, &transfers);
+                let is_withdrawn = caller_gone.map(|_| !transfers.has_write_begun());
+                tokio::select! {
+                    biased;
+                    true = is_withdrawn => Err(Error::new(ErrorKind::Internal, "the writer has gone")),
+                    outcome = write => Ok(outcome),
+                }
+            };
+            self.access.client.call(work).await
+        })
     }
 
     /// Writes `new` over `old`, and finds out whether it was applied.

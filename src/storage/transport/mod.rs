@@ -301,6 +301,9 @@ impl Transport {
         let kind = if mode == PutMode::Create { RequestKind::Create } else { RequestKind::Update };
         let options = PutOptions { attributes: attributes.clone(), ..mode.into() };
         let request = |extensions| {
+            if let Some(transfers) = transfers {
+                transfers.on_write_begun();
+            }
             self.objects.put_opts(key, body.clone().into(), PutOptions { extensions, ..options })
         };
 
@@ -532,7 +535,8 @@ impl Transport {
             Body::Received(bytes) => Some(bytes),
             Body::AboveLimit => None,
             Body::Pending(found, transfers) => {
-                let deadline = transfers.download_deadline(deadline);
+                // The read-back of a write keeps its own time even after the user's deadline.
+                let deadline = transfers.users_deadline().map(|users| users.max(deadline));
                 let downloaded = Box::pin(self.download(*found, timeout, deadline)).await;
                 transfers.allow_for_download(self.now().since(began));
                 Some(downloaded?)

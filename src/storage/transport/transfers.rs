@@ -5,6 +5,7 @@
 //! goes on sending the first one. So an upload gets time by its size, and a download goes on for as
 //! long as bytes arrive. Safety does not depend on these times, since each write has its condition.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::runtime::clock::BootTime;
@@ -30,6 +31,7 @@ pub(crate) struct Transfers {
     users_deadline: Option<BootTime>,
     longest_upload: Mutex<Duration>,
     longest_download: Mutex<Duration>,
+    has_write_begun: AtomicBool,
 }
 
 impl Transfers {
@@ -38,7 +40,23 @@ impl Transfers {
             users_deadline,
             longest_upload: Mutex::default(),
             longest_download: Mutex::default(),
+            has_write_begun: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the call's current write has had a slot, and so may have been sent.
+    pub(crate) fn has_write_begun(&self) -> bool {
+        self.has_write_begun.load(Ordering::Relaxed)
+    }
+
+    /// A call makes one write at a time. A retry is no new write, because an earlier attempt may still
+    /// be in flight.
+    pub(crate) fn on_new_write(&self) {
+        self.has_write_begun.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) fn on_write_begun(&self) {
+        self.has_write_begun.store(true, Ordering::Relaxed);
     }
 
     /// Until when the call may retry, if it could do so `until` then without transfers.
@@ -65,11 +83,6 @@ impl Transfers {
 
     pub(super) fn users_deadline(&self) -> Option<BootTime> {
         self.users_deadline
-    }
-
-    /// When a download has to end although bytes still arrive, if a small read could last until `usual`.
-    pub(super) fn download_deadline(&self, usual: BootTime) -> Option<BootTime> {
-        self.users_deadline.map(|deadline| deadline.max(usual))
     }
 
     pub(super) fn allow_for_upload(&self, took: Duration) {

@@ -17,6 +17,7 @@ use leaselock_test_support::proxy::{Fault, FaultProxy};
 use leaselock_test_support::relay::Relay;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::world::World;
+use object_store::ObjectStore;
 use object_store::chunked::ChunkedStore;
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
 
@@ -230,6 +231,18 @@ async fn users_timeout_includes_the_transfer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn upload_that_has_used_up_the_users_timeout_is_still_read_back() {
+    let link = SlowLink::new().await;
+    link.connection.hold_put_answers();
+    let objects = link.store.objects().timeout(10 * SECOND);
+
+    let (result, took) = link.world.clock.timed(objects.put_new("x", vec![0; 70_000])).await;
+
+    result.expect("finds its own write");
+    assert!(took > 10 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_does_not_wait_for_the_end_of_a_cancelled_transfer() {
     let link = SlowLink::with_part().await;
     let clock = &link.world.clock;
@@ -239,6 +252,61 @@ async fn shutdown_does_not_wait_for_the_end_of_a_cancelled_transfer() {
     let store = link.world.process_on(&link.connection).await;
     assert!(clock.timeout(SECOND, store.objects().put_new("x", data(9))).await.is_none());
     clock.within(31 * SECOND, store.shutdown()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_write_goes_on_only_if_it_has_its_slot() {
+    // Of 16 slots, large uploads get a third, and small ones three quarters.
+    for (bytes, begun) in [(20_000, 5), (2_000, 12)] {
+        let world = World::new().with_round_trip(4 * SECOND);
+        let store = world.builder().max_requests(16).open().await.expect("opens");
+        let objects = store.objects();
+        let writes = (0..60).map(|number| objects.put_new(format!("{number}"), vec![0; bytes]));
+
+        assert!(world.clock.timeout(SECOND, try_join_all(writes)).await.is_none());
+        world.clock.pass(60 * SECOND).await;
+
+        let stored: Vec<_> = world.raw.list(None).try_collect().await.expect("lists");
+        assert_eq!((world.bucket.counts().creates, stored.len()), (begun as u64, begun));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_write_that_has_begun_is_still_repeated() {
+    let link = SlowLink::new().await;
+    let (clock, objects) = (&link.world.clock, link.store.objects());
+    link.lose_next_write();
+
+    assert!(clock.timeout(SECOND, objects.put_new("x", "data")).await.is_none());
+    clock.pass(10 * SECOND).await;
+
+    assert!(objects.read("x").await.expect("reads").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_update_does_not_send_the_write_that_waits_after_a_conflict() {
+    let link = SlowLink::new().await;
+    let clock = &link.world.clock;
+    let store = link.world.builder_on(&link.connection).max_requests(16);
+    let objects = store.open().await.expect("opens").objects();
+    let attempts = AtomicUsize::new(0);
+    let update = objects.update("state", |_| {
+        attempts.fetch_add(1, SeqCst);
+        Ok::<_, Error>(Some(format!("[{:?}]", "x".repeat(40_000))))
+    });
+    // While its first write is in flight, a rival creates the object, and uploads take all slots.
+    let others = async {
+        clock.pass(SECOND / 2).await;
+        link.world.process().await.objects().put_new("state", "[]").await.expect("writes");
+        try_join_all((0..5).map(|number| objects.put_new(format!("{number}"), data(1)))).await
+    };
+
+    let (updated, uploaded) = tokio::join!(clock.timeout(10 * SECOND, update), others);
+    uploaded.expect("uploads");
+    clock.pass(60 * SECOND).await;
+
+    assert!(updated.is_none() && attempts.load(SeqCst) == 2);
+    assert_eq!(link.connection.counts().updates, 0);
 }
 
 #[tokio::test(start_paused = true)]
