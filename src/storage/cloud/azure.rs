@@ -25,6 +25,7 @@ const VARIABLES: ProviderVariables = ProviderVariables {
         ("AZURE_STORAGE_KEY", "azure_storage_account_key"),
         ("IDENTITY_ENDPOINT", "azure_msi_endpoint"),
     ],
+    without_option: &["AZURITE_BLOB_STORAGE_URL", "IDENTITY_HEADER"],
 };
 
 /// The hint for a person without credentials.

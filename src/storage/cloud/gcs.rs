@@ -22,6 +22,13 @@ use crate::storage::options::OpenOptions;
 const VARIABLES: ProviderVariables = ProviderVariables {
     prefix: "GOOGLE_",
     synonyms: &[("SERVICE_ACCOUNT", "google_service_account")],
+    without_option: &[
+        "CLOUDSDK_CONFIG",
+        "GCE_METADATA_HOST",
+        "GCE_METADATA_IP",
+        "GCE_METADATA_ROOT",
+        "STORAGE_EMULATOR_HOST",
+    ],
 };
 
 /// The hint for a person without credentials.

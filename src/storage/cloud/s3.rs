@@ -25,7 +25,23 @@ use crate::storage::cloud::settings::{ProviderVariables, Rank, Settings, take_op
 use crate::storage::cloud::write_headers;
 use crate::storage::options::OpenOptions;
 
-const VARIABLES: ProviderVariables = ProviderVariables { prefix: "AWS_", synonyms: &[] };
+const VARIABLES: ProviderVariables = ProviderVariables {
+    prefix: "AWS_",
+    synonyms: &[],
+    without_option: &[
+        "AWS_CONFIG_FILE",
+        "AWS_CONTAINER_AUTHORIZATION_TOKEN",
+        "AWS_DEFAULT_PROFILE",
+        "AWS_EC2_METADATA_DISABLED",
+        "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+        "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS",
+        "AWS_SECURITY_TOKEN",
+        "AWS_SHARED_CREDENTIALS_FILE",
+        "AWS_STS_REGIONAL_ENDPOINTS",
+        "AWS_USE_DUALSTACK_ENDPOINT",
+        "AWS_USE_FIPS_ENDPOINT",
+    ],
+};
 
 const KEY_ID: &str = "aws_access_key_id";
 const SECRET_KEY: &str = "aws_secret_access_key";

@@ -24,9 +24,24 @@ pub(super) struct ProviderVariables {
     pub(super) prefix: &'static str,
     /// Other variables that the provider's own tools read, each with its name in `object_store`.
     pub(super) synonyms: &'static [(&'static str, &'static str)],
+    /// Variables that we read ourselves, and that have no store option of the same name.
+    pub(super) without_option: &'static [&'static str],
 }
 
+/// The same for all providers.
+const COMMON_WITHOUT_OPTION: [&str; 6] =
+    ["ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_DIR", "SSL_CERT_FILE"];
+
 impl ProviderVariables {
+    /// The variable that works in place of an unknown `option`, which may lack the prefix.
+    fn variable_for(&self, option: &str) -> Option<&'static str> {
+        let option = option.to_ascii_uppercase();
+        let with_prefix = format!("{}{option}", self.prefix);
+        let synonyms = self.synonyms.iter().map(|(synonym, _)| synonym);
+        let mut variables = synonyms.chain(self.without_option).chain(&COMMON_WITHOUT_OPTION);
+        variables.find(|variable| **variable == option || **variable == with_prefix).copied()
+    }
+
     /// The name under which `object_store` may know a variable, such as `aws_region` for
     /// `AWS_REGION`. It is `None` for a variable that does not belong to this provider. Otherwise
     /// an unrelated one such as `TOKEN` or `ENDPOINT` would be taken for the short name of a
@@ -86,7 +101,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             option_names: BTreeSet::new(),
             variables: variables.clone(),
         };
-        settings.add_options(options)?;
+        settings.add_options(provider, options)?;
         settings.add_environment(provider, variables)?;
         // A builder would take an empty value for a real key or endpoint.
         settings.by_name.retain(|_, setting| !setting.value.is_empty());
@@ -132,13 +147,17 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
     ///
     /// # Errors
     /// An option is unknown or invalid, or two names of one setting choose different servers.
-    fn add_options(&mut self, options: &BTreeMap<String, String>) -> Result<()> {
+    fn add_options(
+        &mut self,
+        provider: &ProviderVariables,
+        options: &BTreeMap<String, String>,
+    ) -> Result<()> {
         // For each setting that chooses the server, the option that has set it, and its value.
         let mut locations = BTreeMap::new();
 
         for (option, value) in options {
             let key: K = parse_key(&option.to_ascii_lowercase())
-                .ok_or_else(|| unknown_option(option, value))?;
+                .ok_or_else(|| unknown_option(option, value, provider.variable_for(option)))?;
             let name = key.as_ref();
             if WITHOUT_EFFECT.contains(&name) {
                 continue;
@@ -179,7 +198,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         if self.option_names.contains(name) || yields_to_variable {
             return Ok(());
         }
-        let key = name.parse().map_err(|_| unknown_option(name, value))?;
+        let key = name.parse().map_err(|_| unknown_option(name, value, None))?;
         self.insert(key, clean_value(origin, name, value)?);
         if rank == Rank::Option {
             self.option_names.insert(name.to_owned());
@@ -278,9 +297,13 @@ pub(super) fn take_option(
 /// The error for an option that `object_store` does not know. To ignore a mistyped endpoint would
 /// send the requests to another server. `value` is never shown: if it is empty, `option_name` hides
 /// the name too, which may then be a secret.
-fn unknown_option(name: &str, value: &str) -> Error {
+fn unknown_option(name: &str, value: &str, variable: Option<&str>) -> Error {
+    let hint = match variable {
+        Some(variable) => format!("set the environment variable {variable} instead"),
+        None => "leave it out, or use the name of the provider's variable for that setting".into(),
+    };
     Error::new(ErrorKind::InvalidUrl, format!("unknown store option: {}", option_name(name, value)))
-        .with_hint("leave it out, or use the name of the provider's variable for that setting")
+        .with_hint(hint)
 }
 
 fn contradiction(one: &str, other: &str) -> Error {
@@ -431,7 +454,7 @@ mod tests {
         let load = |second: &str| {
             let options = [("aws_endpoint", "https://a"), ("endpoint", second)];
             let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            let provider = ProviderVariables { prefix: "AWS_", synonyms: &[] };
+            let provider = ProviderVariables { prefix: "AWS_", synonyms: &[], without_option: &[] };
             Settings::<object_store::aws::AmazonS3ConfigKey>::load(
                 &provider,
                 &Variables::default(),

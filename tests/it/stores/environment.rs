@@ -169,6 +169,24 @@ mod variables {
     }
 
     #[tokio::test]
+    async fn refused_option_names_the_variable_that_works() {
+        for (url, option, hint) in [
+            ("s3://b", "aws_use_dualstack_endpoint", "variable AWS_USE_DUALSTACK_ENDPOINT "),
+            ("s3://b", "use_fips_endpoint", "variable AWS_USE_FIPS_ENDPOINT "),
+            ("s3://b", "AWS_CONFIG_FILE", "variable AWS_CONFIG_FILE "),
+            ("s3://b", "https_proxy", "variable HTTPS_PROXY "),
+            ("az://c", "azure_storage_key", "variable AZURE_STORAGE_KEY "),
+            ("gs://b", "storage_emulator_host", "variable STORAGE_EMULATOR_HOST "),
+            ("gs://b", "aws_use_fips_endpoint", "leave it out"),
+            ("s3://b", "aws_regoin", "leave it out"),
+        ] {
+            let error = given(url, &[]).option(option, "true").open().await.expect_err(option);
+            assert_eq!(error.kind(), ErrorKind::InvalidUrl, "{error:?}");
+            assert!(error.hint().expect("has a hint").contains(hint), "{error:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn stores_that_differ_only_in_their_variables_keep_their_own_server_and_keys() {
         let (one, other) = (Server::start().await, Server::start().await);
 
