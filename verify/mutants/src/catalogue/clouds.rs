@@ -1,7 +1,7 @@
 //! Mistakes in the clients of the clouds.
 
 use super::Mutant;
-use crate::check::Check::Rust;
+use crate::check::Check::{Rust, Unit};
 use crate::edit::replace;
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -45,6 +45,38 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a large download is begun again although its bytes keep arriving",
         caught_by: Rust("it", "faults::slow_links::transfers_may_take_minutes"),
         edits: &[replace("src/storage/transport/mod.rs", "meta.size > LARGE_DOWNLOAD", "false")],
+    },
+    Mutant {
+        name: "cancelled-upload-stays-queued",
+        mistake: "a write is sent although its caller had gone before it got a slot",
+        caught_by: Rust(
+            "it",
+            "faults::slow_links::cancelled_write_goes_on_only_if_it_has_its_slot",
+        ),
+        edits: &[replace("src/fencing/requests.rs", "!transfers.has_write_begun()", "false")],
+    },
+    Mutant {
+        name: "cancelled-upload-is-abandoned",
+        mistake: "a write that has begun ends with its caller",
+        caught_by: Rust(
+            "it",
+            "faults::slow_links::cancelled_write_that_has_begun_is_still_repeated",
+        ),
+        edits: &[replace("src/storage/transport/mod.rs", "transfers.on_write_begun()", "()")],
+    },
+    Mutant {
+        name: "attempts-to-connect-pile-up",
+        mistake: "the attempt of a request that has taken another connection never counts as late",
+        caught_by: Unit(
+            "src/lib.rs",
+            "storage::cloud::late_connections::tests::\
+             attempt_is_late_once_its_request_has_ended_and_still_fills_the_pool",
+        ),
+        edits: &[replace(
+            "src/storage/cloud/late_connections.rs",
+            "REQUEST.try_with(watch::Sender::subscribe).ok()",
+            "None",
+        )],
     },
     // Undoes 89ed5fc5.
     Mutant {
