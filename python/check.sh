@@ -22,14 +22,14 @@ small="DuckDB polars pyarrow"
 # shellcheck disable=SC2046,SC2086
 if [[ $# == 0 ]]; then
     (from_requirements python-tools tests/requirements.txt \
-        mypy==2.4.1 pyright==1.1.414 pytest-xdist==3.9.0 deltalake==1.8.0 zarr==3.1.6 \
+        mypy==2.4.1 pyright==1.1.414 "$pinned_xdist" deltalake==1.8.0 zarr==3.1.6 \
         $("$interop/recipe_packages.py" $small))
 fi
 for recipe in "$@"; do
     (
         [[ $recipe != Icechunk && $recipe != Zarr ]] || install_newer_python
         # shellcheck disable=SC2046
-        from_pypi "recipes/$recipe" pytest==9.2.0 $("$interop/recipe_packages.py" "$recipe")
+        from_pypi "recipes/$recipe" "$pinned_pytest" $("$interop/recipe_packages.py" "$recipe")
     )
 done
 

@@ -66,10 +66,14 @@ from_conda() { # folder packages…
     PATH=$folder/bin:$PATH
 }
 
+# The list for the Python package pins pytest for all steps, because people and workflows also give that list to pip.
+pinned_pytest=$(grep '^pytest==' "$repository/python/tests/requirements.txt")
+pinned_xdist=pytest-xdist==3.9.0
+
 # The programs and Python packages that every step may use. They share one environment, because each
 # further one takes several seconds to create.
 install_common_tools() {
-    from_requirements tools "$repository/scripts/requirements.txt"
+    from_requirements tools "$repository/scripts/requirements.txt" "$pinned_pytest" "$pinned_xdist"
 }
 
 # The current releases of Icechunk and Zarr no longer run on Python 3.11. After this, `from_pypi` uses the newer one.
