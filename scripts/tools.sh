@@ -81,6 +81,10 @@ install_newer_python() {
     from_conda python-3.12 python==3.12.12
 }
 
+install_minio() {
+    from_conda minio minio-server==2025.01.20.14.49.07
+}
+
 # Node.js with npm.
 install_node() {
     from_conda node nodejs==22.22.3
