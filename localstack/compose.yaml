@@ -5,15 +5,6 @@
 name: leaselock
 
 services:
-  minio:
-    image: quay.io/minio/minio:RELEASE.2025-09-07T16-13-09Z
-    command: server /data
-    environment:
-      MINIO_ROOT_USER: minioadmin
-      MINIO_ROOT_PASSWORD: minioadmin
-    tmpfs: /data
-    ports: ["127.0.0.1:9000:9000"]
-
   localstack:
     image: localstack/localstack:4.14.0
     environment:
