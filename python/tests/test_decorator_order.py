@@ -3,9 +3,11 @@
 import asyncio
 import contextlib
 import sqlite3
+import uuid
 
 import beartype
 import django
+import pydantic
 import pytest
 import tenacity
 from django.conf import settings
@@ -132,3 +134,43 @@ def test_beartype_below_our_decorator_refuses_only_wrong_calls(by_customer):
 def test_control_with_beartype_above_our_decorator_refuses_a_correct_call(by_customer):
     with pytest.raises(beartype.roar.BeartypeCallHintParamViolation):
         beartype.beartype(by_customer(greet))(7, "Hello")
+
+
+ORDER = uuid.UUID("3f2b8c1e-9d4a-4e7b-a5c6-0d1e2f3a4b5c")
+
+
+def payments_for_spellings_of_one_order(decorate):
+    payments = []
+
+    @decorate
+    def pay(order: uuid.UUID):
+        payments.append(order)
+
+    for spelling in [ORDER, str(ORDER), str(ORDER).upper(), ORDER.hex]:
+        pay(spelling)
+    return payments
+
+
+def test_pydantic_above_once_pays_an_order_once_however_it_is_spelt(store):
+    once = store.once("pay/{order}")
+    assert payments_for_spellings_of_one_order(lambda pay: pydantic.validate_call(once(pay))) == [ORDER]
+
+
+def test_control_with_pydantic_below_once_pays_an_order_three_times(store):
+    once = store.once("pay/{order}")
+    assert payments_for_spellings_of_one_order(lambda pay: once(pydantic.validate_call(pay))) == [ORDER] * 3
+
+
+class Order(pydantic.BaseModel):
+    id: uuid.UUID
+
+
+@pytest.mark.parametrize("primitive", ["once", "lock"])
+def test_pydantic_above_our_decorator_accepts_a_model_and_a_typed_guard(store, primitive):
+    @pydantic.validate_call
+    @getattr(store, primitive)("pay/{order.id}")
+    def pay(guard: leaselock.Guard | leaselock.Run, order: Order) -> bool:
+        return guard.is_held
+
+    assert pay({"id": ORDER.hex})
+    assert list(store.names()) == [f"pay/{ORDER}"]
