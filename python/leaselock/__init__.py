@@ -53,7 +53,7 @@ from . import _leaselock
 _is_first_import = "modules" not in _leaselock.first_import
 sys.modules.update(_leaselock.first_import.get("modules", {}))
 
-from . import _exit, _public_names, _storage_options, _store, _threads, errors
+from . import _arguments, _exit, _public_names, _storage_options, _store, _threads, errors
 from ._lease_options import Polling as Polling
 from ._leaselock import __version__ as __version__
 from ._store import PruneProgress as PruneProgress, Quorum as Quorum, Store as Store
@@ -145,7 +145,7 @@ def open(  # noqa: A001 (leaselock.open)
         url, obstore_options, obstore_provider = _storage_options.from_obstore(url)
         given = {**obstore_options, **given}
         credential_provider = credential_provider or obstore_provider
-    if create:
+    if _arguments.to_bool(create):
         given["create"] = True
     if credential_provider is not None and not callable(credential_provider):
         kind = type(credential_provider).__name__

@@ -8,6 +8,8 @@ can refuse it, and then puts the user's own spelling back into that error.
 
 from __future__ import annotations
 
+from ._arguments import to_bool
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Iterator, Mapping
@@ -93,7 +95,7 @@ def _renamed(url: str, given: Mapping[str, Any]) -> Iterator[tuple[str, str, str
         if name in ("client_kwargs", "s3_additional_kwargs"):  # s3fs passes them to boto3.
             yield from _renamed(url, value)
         elif name == "use_ssl":
-            yield name, "allow_http", _text(not value)
+            yield name, "allow_http", _text(not to_bool(value))
         else:
             yield name, _our_name(url, name), _text(value)
 
