@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
-import { readdirSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { test } from "node:test";
 import { runInNewContext } from "node:vm";
 import * as leaselock from "leaselock";
+import { FakeStore } from "leaselock/testing";
 import { directory, withCode } from "./support.mjs";
 
 const { open, Quorum } = leaselock;
@@ -72,7 +73,6 @@ test("an option with a wrong name or value is refused", () => {
     [{ ttlMs: null }, /not null/],
     [{ timeoutMs: -1 }, /not -1/],
     [{ timeoutMs: Number.NaN }, /not NaN/],
-    [{ fair: "false" }, /true or false/],
     [{ note: "\ud800" }, /lone surrogate/],
     [{ payload: cycle }, /cannot be written as JSON/],
     [{ payload: () => {} }, /a JSON value, not a function/],
@@ -87,6 +87,34 @@ test("an option with a wrong name or value is refused", () => {
     assert.throws(() => store.semaphore("a", 2, { permits: count }), withCode("InvalidOptions", /permits/));
   }
   assert.throws(() => new Quorum([store, {}, null]), withCode("InvalidOptions", /must be a Store/));
+});
+
+test('every switch refuses a string, because "false" would count as true', async (t) => {
+  const { store, assertEmpty } = untouchedStore(t);
+  const ofLeases = ["autoRenew", "fair", "storeClock", "localHandoff"];
+  const ofAttempts = ["trustKey", "keepOutput"];
+  const calls = [
+    [(options) => open("memory:///", options), ["create", "check"]],
+    [(options) => new FakeStore(options), ["skipWaits"]],
+    [(options) => store.lock("a", options), ofLeases],
+    [(options) => store.once("a", options), ofAttempts],
+    [(options) => store.each("a", options), ofAttempts],
+    [(options) => store.each("a").run(["b"], assert.fail, options), ["wait"]],
+    [(options) => store.once("a").forget(options), ["force"]],
+    [(options) => store.objects(options), ["allowPadding"]],
+  ];
+
+  for (const [call, switches] of calls) {
+    for (const name of switches) {
+      await assert.rejects(async () => call({ [name]: "false" }), withCode("InvalidOptions", /must be true or false/));
+    }
+  }
+  assertEmpty();
+
+  const sources = new URL("../ts/", import.meta.url);
+  const code = readdirSync(sources).map((file) => readFileSync(new URL(file, sources), "utf8"));
+  const declared = code.join("").match(/\w+(?=\?: boolean \| undefined)/g);
+  assert.deepEqual(new Set(calls.flatMap(([, switches]) => switches)), new Set(declared));
 });
 
 test("a wrong call rejects before any request", async (t) => {
