@@ -21,7 +21,7 @@ with DAG(dag_id="nightly", schedule="@daily", start_date=datetime(2026, 1, 1), c
         task_id="close",
         # Closes each day once, even if two schedulers start it. The outer lock keeps two days apart.
         # A cleared task succeeds without running. To close a day again, first run `leaselock forget close/DAY`.
-        bash_command=f"exec leaselock run --require-store close -- leaselock run --once close/{DAY} -- close-the-day {DAY}",
+        bash_command=f"exec leaselock run --require-store close -- leaselock run --max-hold 2h --once close/{DAY} -- close-the-day {DAY}",
         env={"LEASELOCK_STORE": "s3://BUCKET/PREFIX"},
         append_env=True,
     )
