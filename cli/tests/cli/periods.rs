@@ -151,6 +151,7 @@ fn no_option_hides_a_period_that_other_zone_rules_would_skip() {
 
         assert_code(&output, 78);
         assert!(stderr(&output).contains("same release of the time zone database"));
+        assert!(stderr(&output).contains("on a host that has the scheduler's rules"));
         assert_eq!(stdout(&output), "");
     }
 }

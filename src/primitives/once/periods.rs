@@ -451,7 +451,8 @@ impl<'a> PeriodCall<'a> {
             self.period.end_text(),
         );
         let hint = "give all hosts the same release of the time zone database; to run this period, \
-                    call again on another host, or after that time";
+                    call again on a host that has the scheduler's rules, because a later call on \
+                    this host would make it skip the next run";
         Err(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
     }
 
