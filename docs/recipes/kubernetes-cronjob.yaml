@@ -23,7 +23,7 @@ spec:
           containers:
             - name: nightly
               image: IMAGE-WITH-LEASELOCK
-              command: [leaselock, run, --require-store, --once-per, "0 3 * * *", --zone, Europe/Berlin, etl/nightly, --, nightly]
+              command: [leaselock, run, --require-store, --once-per, "0 3 * * *", --timezone, Europe/Berlin, etl/nightly, --, nightly]
               env:
                 - name: LEASELOCK_STORE
                   value: s3://BUCKET/PREFIX

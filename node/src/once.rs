@@ -29,7 +29,7 @@ pub(crate) struct AttemptOptions {
 #[derive(Deserialize)]
 struct ScheduleOptions {
     schedule: Option<String>,
-    zone: Option<String>,
+    timezone: Option<String>,
 }
 
 /// An attempt that the caller is to make.
@@ -67,10 +67,10 @@ impl Once {
     /// `options` is the JSON text of all options but the fingerprint, and of the schedule.
     #[napi(constructor, catch_unwind)]
     pub fn new(store: &Store, key: String, options: String) -> napi::Result<Self> {
-        let ScheduleOptions { schedule, zone } = options::parse(&options)?;
+        let ScheduleOptions { schedule, timezone } = options::parse(&options)?;
         let once = match schedule {
             Some(text) => {
-                let schedule = Schedule::parse(&text, zone.as_deref());
+                let schedule = Schedule::parse(&text, timezone.as_deref());
                 store.inner.once_per(key, schedule.map_err(errors::from_library)?)
             }
             None => store.inner.once(key),

@@ -9,7 +9,7 @@ function fail() {
 test("a key and scheduled work run again after their success is forgotten", async (t) => {
   const { store } = fakeStore(t);
 
-  for (const once of [store.once("pay/1"), store.oncePer("nightly", "3650d", { zone: "UTC" })]) {
+  for (const once of [store.once("pay/1"), store.oncePer("nightly", "3650d", { timezone: "UTC" })]) {
     await once.run(() => ({ in_cents: 5 }));
     const erased = await once.forget({ force: true, reason: "refunded", by: "ana" });
 

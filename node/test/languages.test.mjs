@@ -158,8 +158,8 @@ test("an integer that JavaScript would round is no result", { skip }, async (t) 
 
   await assert.rejects(open(url).once("a").run(never), withCode("ResultMissing", /integer 9007199254740993/));
 
-  await python(url, "store.once_per('job', '3650d', zone='UTC').run(lambda: 2**53 + 1)");
-  const job = open(url).oncePer("job", "3650d", { zone: "UTC" });
+  await python(url, "store.once_per('job', '3650d', timezone='UTC').run(lambda: 2**53 + 1)");
+  const job = open(url).oncePer("job", "3650d", { timezone: "UTC" });
   await assert.rejects(job.run(never), withCode("ResultMissing", /integer 9007199254740993/));
 });
 

@@ -14,7 +14,7 @@ const exclusive = {
   lockAll: (store, work) => store.lockAll(["job/a", "job/b"]).run(work),
   lead: (store, work) => store.election("job/a").lead(work),
   once: (store, work) => store.once("job/a").run(work),
-  oncePer: (store, work) => store.oncePer("job/a", "3650d", { zone: "UTC" }).run(work),
+  oncePer: (store, work) => store.oncePer("job/a", "3650d", { timezone: "UTC" }).run(work),
   each: (store, work) => store.each("job").run(["a"], work),
 };
 

@@ -365,14 +365,14 @@ test("encode and decode store other results", async () => {
 test("a result that a new decode refuses is missing, and no failure of the work", async () => {
   const store = open("memory:///");
   await store.once("a").run(() => ({ id: 7 }));
-  await store.oncePer("b", "3650d", { zone: "UTC" }).run(() => ({ id: 7 }));
+  await store.oncePer("b", "3650d", { timezone: "UTC" }).run(() => ({ id: 7 }));
 
   const read = (receipt) => receipt.amount.cents;
   for (const decode of [read, async (receipt) => read(receipt)]) {
     const codec = { encode: String, decode };
     const isMissing = (error) => error instanceof ResultMissingError && error.cause instanceof TypeError;
     await assert.rejects(store.once("a", codec).run(never), isMissing);
-    assert.equal(await store.oncePer("b", "3650d", { ...codec, zone: "UTC" }).run(never), undefined);
+    assert.equal(await store.oncePer("b", "3650d", { ...codec, timezone: "UTC" }).run(never), undefined);
   }
 });
 
@@ -475,7 +475,7 @@ test("wrong options are refused before the work", async () => {
   for (const options of [
     { retention: 5 },
     { maxAttempts: 0 },
-    { zone: "UTC" },
+    { timezone: "UTC" },
     { encode: same },
     { decode: same },
     { encode: async (value) => value, decode: same },
@@ -492,7 +492,7 @@ const DECADE = "3650d";
 
 test("work with a schedule runs once in each period, and is told of missed ones", async (t) => {
   const fake = fakeStore(t);
-  const job = fake.store.oncePer("job", DECADE, { zone: "Asia/Kolkata" });
+  const job = fake.store.oncePer("job", DECADE, { timezone: "Asia/Kolkata" });
   let period;
 
   await job.run((run) => {
@@ -513,7 +513,7 @@ test("work with a schedule runs once in each period, and is told of missed ones"
 test("a retry on a host with other zone rules gets the same period", async (t) => {
   // These periods start in the winters of 2026, 2034 and 2041, an hour earlier by the new rules.
   const program = `
-    const job = require("leaselock").open(process.argv[1]).oncePer("job", "2600d", { zone: "America/Vancouver" });
+    const job = require("leaselock").open(process.argv[1]).oncePer("job", "2600d", { timezone: "America/Vancouver" });
     job.run(({ period }) => Promise.reject(period)).catch(({ start, end }) => console.log(start, end));
   `;
   const periodOn = async (release, url) => {
@@ -563,7 +563,7 @@ test("a scheduled job succeeds with a result that cannot be stored, and later ca
   };
 
   for (const [key, result] of Object.entries(results)) {
-    const job = (store) => store.oncePer(key, DECADE, { zone: "UTC" });
+    const job = (store) => store.oncePer(key, DECADE, { timezone: "UTC" });
 
     assert.equal(await job(fake.store).run(() => result), result, key);
     assert.equal(await job(fake.otherProcess).run(never), undefined, key);
@@ -574,7 +574,7 @@ test("a scheduled job succeeds with a result that cannot be stored, and later ca
 test("a scheduled job succeeds if its encode throws, and the next period has a result again", async (t) => {
   const fake = fakeStore(t);
   const codec = { encode: (date) => date.toISOString(), decode: (text) => new Date(text) };
-  const job = fake.store.oncePer("job", DECADE, { zone: "UTC", ...codec });
+  const job = fake.store.oncePer("job", DECADE, { timezone: "UTC", ...codec });
 
   assert.equal(await job.run(() => "no date"), "no date");
   assert.equal(await job.run(never), undefined);
@@ -586,7 +586,7 @@ test("a scheduled job succeeds if its encode throws, and the next period has a r
 
 test("a scheduled job still fails by the missing result of a key that its work calls", async () => {
   const store = open("memory:///");
-  const job = store.oncePer("job", DECADE, { zone: "UTC" });
+  const job = store.oncePer("job", DECADE, { timezone: "UTC" });
   const work = () => store.once("inner").run(() => new Date());
 
   await assert.rejects(job.run(work), ResultMissingError);
@@ -614,7 +614,7 @@ test("a wrong schedule is refused at once", () => {
     ["61 * * * *"],
     [undefined],
     [60_000],
-    ["@daily", { zone: "Europe/Atlantis" }],
+    ["@daily", { timezone: "Europe/Atlantis" }],
     ["5m", { retentionMs: DAY }],
   ]) {
     assert.throws(() => store.oncePer("job", schedule, options), withCode("InvalidOptions"));

@@ -12,7 +12,7 @@ test("the message of an error is stored only on request", async (t) => {
   for (const keepOutput of [undefined, true]) {
     const store = open(directory(t));
     await assert.rejects(store.once("once", { keepOutput }).run(fail), RangeError);
-    await assert.rejects(store.oncePer("per", "3650d", { zone: "UTC", keepOutput }).run(fail), RangeError);
+    await assert.rejects(store.oncePer("per", "3650d", { timezone: "UTC", keepOutput }).run(fail), RangeError);
     await assert.rejects(store.each("keys", { keepOutput }).run(["a"], fail), ItemsFailedError);
 
     for (const key of ["once", "per", "keys/a"]) {

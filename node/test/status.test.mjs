@@ -4,7 +4,7 @@ import { fakeStore, withCode } from "./support.mjs";
 
 test("status says why a scheduled job is failing, until it is retired", async (t) => {
   const { store } = fakeStore(t);
-  const report = store.oncePer("etl/report", "3650d", { zone: "UTC" });
+  const report = store.oncePer("etl/report", "3650d", { timezone: "UTC" });
   await assert.rejects(report.run(() => null.length));
 
   const { ok, jobs } = await store.status(["etl/"], { graceMs: 1000 });

@@ -22,7 +22,7 @@ test("import and require give one FakeStore, whose stores are ordinary and separ
 
 test("a busy key holds its work back", async (t) => {
   const fake = fakeStore(t);
-  const keys = [fake.store.once("pay/1"), fake.store.oncePer("nightly", "3650d", { zone: "UTC" })];
+  const keys = [fake.store.once("pay/1"), fake.store.oncePer("nightly", "3650d", { timezone: "UTC" })];
 
   for (const once of keys) {
     const busy = await fake.makeBusy(once.key);

@@ -32,7 +32,7 @@ function variablesFor(server) {
 test("missed periods are reported before the work begins, and a loss only by its guard", async (t) => {
   const warnings = collectWarnings(t);
   const fake = fakeStore(t);
-  const job = fake.store.oncePer("job", "3650d", { zone: "UTC" });
+  const job = fake.store.oncePer("job", "3650d", { timezone: "UTC" });
 
   await job.run(() => {});
   await fake.store.lock("a").acquire();
@@ -46,7 +46,7 @@ test("missed periods are reported before the work begins, and a loss only by its
 test("a scheduled job warns of a result that is not stored only if that looks like a mistake", async (t) => {
   const warnings = collectWarnings(t);
   const { store } = fakeStore(t);
-  const job = (key, codec) => store.oncePer(key, "3650d", { zone: "UTC", ...codec });
+  const job = (key, codec) => store.oncePer(key, "3650d", { timezone: "UTC", ...codec });
 
   await job("date").run(() => new Date());
   await assert.rejects(store.once("unscheduled").run(() => Date.now));
@@ -74,9 +74,9 @@ test("a batch whose work returns functions says so once", async (t) => {
 test("a call that is skipped for the success of another schedule says so", async (t) => {
   const warnings = collectWarnings(t);
   const { store } = fakeStore(t);
-  await store.oncePer("job", "3650d", { zone: "UTC" }).run(() => {});
+  await store.oncePer("job", "3650d", { timezone: "UTC" }).run(() => {});
 
-  await store.oncePer("job", "87600h", { zone: "UTC" }).run(assert.fail);
+  await store.oncePer("job", "87600h", { timezone: "UTC" }).run(assert.fail);
 
   assert.match(warnings[0], /LEASELOCK_SCHEDULE: job: not run .* another schedule, "3650d"/);
 });

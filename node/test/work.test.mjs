@@ -62,7 +62,7 @@ test("an Observable is refused, and what only looks like one is a result", async
 
   await assert.rejects(store.lock("lock").run(work), isRefused);
   await assert.rejects(store.once("once").run(work), isRefused);
-  await assert.rejects(store.oncePer("job", "3650d", { zone: "UTC" }).run(work), isRefused);
+  await assert.rejects(store.oncePer("job", "3650d", { timezone: "UTC" }).run(work), isRefused);
   await assert.rejects(store.each("mail").run(["a"], work), ({ cause }) => isRefused(cause));
   assert.equal(await store.once("once").run(() => lastValueFrom(of("not done before"))), "not done before");
 
@@ -92,7 +92,7 @@ test("an item is not done while its result has a lazy query or a nested promise"
 const everyMethod = {
   ...underLock,
   once: (store, work) => store.once("a").run(work),
-  oncePer: (store, work) => store.oncePer("a", "3650d", { zone: "UTC" }).run(work),
+  oncePer: (store, work) => store.oncePer("a", "3650d", { timezone: "UTC" }).run(work),
   each: async (store, work) => {
     const batch = store.each("job").run(["a"], work);
     await batch.catch((error) => Promise.reject(error.cause));

@@ -72,7 +72,7 @@ store.once("a", { encode: (date: Date) => date.toISOString() });
 // @ts-expect-error: `encode` must return plain data.
 store.once("a", { encode: (date: Date) => ({ date }), decode: ({ date }: { date: Date }) => date });
 
-const daily = store.oncePer("a", "@daily", { zone: "UTC" });
+const daily = store.oncePer("a", "@daily", { timezone: "UTC" });
 // Even a string may be too long to be stored.
 exactly<string | undefined>()(await daily.run(({ period }) => period.start.toJSON()));
 exactly<Date | undefined>()(await daily.run(async () => new Date()));

@@ -41,7 +41,7 @@ export interface OncePerOptions extends Omit<OnceOptions, "retentionMs"> {
    * Your scheduler's time zone, such as "Europe/Berlin" or "UTC". Every schedule needs one, unless it has even intervals of
    * at most an hour, as "10m" has.
    */
-  zone?: string | undefined;
+  timezone?: string | undefined;
 }
 
 /**
@@ -155,7 +155,7 @@ const SHARED_OPTIONS = {
 export const ONCE_OPTIONS = { ...SHARED_OPTIONS, retentionMs };
 
 /** @internal */
-export const ONCE_PER_OPTIONS = { ...SHARED_OPTIONS, zone: checkText };
+export const ONCE_PER_OPTIONS = { ...SHARED_OPTIONS, timezone: checkText };
 
 /** Returns bytes, or JSON text. */
 function checkFingerprint(value: unknown, what: string): Uint8Array | string {

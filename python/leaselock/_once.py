@@ -67,7 +67,7 @@ class Once:
     ) -> None:
         self._store = store
         self._key = to_name(key)
-        # The arguments `schedule` and `zone` of `Store.once_per`.
+        # The arguments `schedule` and `timezone` of `Store.once_per`.
         self._schedule = schedule
         self._options = Options(options, ONCE_OPTIONS)
         self._fingerprint = self._options.get("fingerprint")

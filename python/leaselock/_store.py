@@ -186,7 +186,7 @@ class Store(BaseStore):
         key: str,
         schedule: str | timedelta,
         *,
-        zone: str | tzinfo | None = None,
+        timezone: str | tzinfo | None = None,
         **options: Unpack[OnceOptions],
     ) -> Once:
         """Returns a `Once` whose work succeeds once in each period of `schedule`.
@@ -209,7 +209,7 @@ class Store(BaseStore):
 
         - schedule: a cron expression such as "30 1 * * *", a word such as
           "@daily", or a duration such as "10m" or a `timedelta`.
-        - zone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
+        - timezone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
           `ZoneInfo`. Every schedule needs one, unless it has even intervals of
           at most an hour, as "10m" has.
         - `Store.once` explains the other options. Attempts count within a
@@ -217,7 +217,7 @@ class Store(BaseStore):
         """
         from ._once import Once, schedule_as_texts
 
-        once = Once(self, key, schedule_as_texts(schedule, zone), **options)
+        once = Once(self, key, schedule_as_texts(schedule, timezone), **options)
         once._handle()  # A wrong schedule should raise here, and not at the first run.
         return once
 

@@ -28,7 +28,7 @@ def test_message_is_stored_only_on_request(shared_url, command, options, text):
     with pytest.raises(OSError):
         store.once("blocking", **options).run(fail)
     with pytest.raises(OSError):
-        asyncio.run(store.once_per("asyncio", "3650d", zone="UTC", **options).run_async(fail_async))
+        asyncio.run(store.once_per("asyncio", "3650d", timezone="UTC", **options).run_async(fail_async))
     with pytest.raises(leaselock.ItemsFailed):
         store.each("batch", **options).run(["a"], fail)
 

@@ -81,7 +81,7 @@ def test_work_is_done_even_if_its_result_cannot_be_stored(store, kind, in_asynci
 
 
 def scheduled_job(**options):
-    return leaselock.open("memory:///").once_per("report", "3650d", zone="UTC", **options)
+    return leaselock.open("memory:///").once_per("report", "3650d", timezone="UTC", **options)
 
 
 @pytest.mark.parametrize("kind", UNSTORABLE)
@@ -123,7 +123,7 @@ def test_only_work_without_a_schedule_warns_of_a_missing_result(store, caplog):
     class Model:
         def __call__(self): ...
 
-    store.once_per("quiet-job", "3650d", zone="UTC").run(Model)
+    store.once_per("quiet-job", "3650d", timezone="UTC").run(Model)
     with pytest.raises(leaselock.ResultMissing):
         store.once("loud-payment").run(object)
 
@@ -201,8 +201,8 @@ def test_result_that_a_new_decoder_refuses_is_missing_and_not_a_failure_of_the_w
 
 
 def test_scheduled_job_only_warns_of_a_result_that_a_new_decoder_refuses(store, caplog):
-    store.once_per("job", "3650d", zone="UTC").run(lambda: {"id": 7})
-    job = store.once_per("job", "3650d", zone="UTC", encode=str, decode=lambda receipt: receipt["amount"])
+    store.once_per("job", "3650d", timezone="UTC").run(lambda: {"id": 7})
+    job = store.once_per("job", "3650d", timezone="UTC", encode=str, decode=lambda receipt: receipt["amount"])
     assert job.run(never) is None
     assert "cannot be decoded" in caplog.text
 

@@ -26,8 +26,8 @@ def never():
 
 
 def test_call_that_is_skipped_for_another_schedule_says_so(store, caplog):
-    store.once_per("job", DECADE, zone="UTC").run(lambda: 1)
-    store.once_per("job", "87600h", zone="UTC").run(never)
+    store.once_per("job", DECADE, timezone="UTC").run(lambda: 1)
+    store.once_per("job", "87600h", timezone="UTC").run(never)
     eventually("the warning", lambda: 'under another schedule, "3650d"' in caplog.text)
 
 
@@ -36,13 +36,13 @@ def test_only_scheduled_work_gets_a_scheduled_run():
         return [isinstance(guard, leaselock.ScheduledRun), isinstance(guard.period, leaselock.Period)]
 
     with FakeStore() as fake:
-        assert fake.store.once_per("a", DECADE, zone="UTC")(describe)() == [True, True]
+        assert fake.store.once_per("a", DECADE, timezone="UTC")(describe)() == [True, True]
         assert fake.store.once("b")(describe)() == [False, False]
 
 
 def test_scheduled_run_from_start_counts_as_an_attempt():
     with FakeStore() as fake:
-        job = fake.store.once_per("a", DECADE, zone="UTC")
+        job = fake.store.once_per("a", DECADE, timezone="UTC")
         job.start().fail("first")
         asyncio.run(job.start_async()).fail("second")
         assert job.inspect()["attempts"] == 2
@@ -51,7 +51,7 @@ def test_scheduled_run_from_start_counts_as_an_attempt():
 def test_decorated_work_is_told_its_period_and_runs_once_in_it(url):
     periods = []
 
-    @leaselock.open(url).once_per("nightly", DECADE, zone="Asia/Kolkata")
+    @leaselock.open(url).once_per("nightly", DECADE, timezone="Asia/Kolkata")
     def nightly(guard):
         periods.append(guard.period)
         return len(periods)
@@ -65,7 +65,7 @@ def test_decorated_work_is_told_its_period_and_runs_once_in_it(url):
 
 @pytest.mark.skipif(sys.platform == "win32", reason="ZoneInfo needs the package tzdata there")
 def test_zone_may_be_a_zoneinfo(store):
-    with store.once_per("job", DECADE, zone=ZoneInfo("Asia/Kolkata")).start() as run:
+    with store.once_per("job", DECADE, timezone=ZoneInfo("Asia/Kolkata")).start() as run:
         assert str(run.period).endswith("T00:00:00+05:30")
         run.finish(None)
 
@@ -75,7 +75,7 @@ def test_retry_on_a_host_with_other_zone_rules_gets_the_same_period(shared_url, 
     # These periods start in the winters of 2026, 2034 and 2041, an hour earlier by the new rules.
     program = """if True:
         import sys, leaselock
-        run = leaselock.open(sys.argv[1]).once_per("job", "2600d", zone="America/Vancouver").start()
+        run = leaselock.open(sys.argv[1]).once_per("job", "2600d", timezone="America/Vancouver").start()
         print(run.period.start.isoformat(), run.period.end.isoformat())
         run.fail("to be retried")
     """
@@ -93,21 +93,21 @@ def test_retry_on_a_host_with_other_zone_rules_gets_the_same_period(shared_url, 
 
 def test_schedule_may_be_a_timedelta(store):
     decade = timedelta(days=3650)
-    with store.once_per("job", decade, zone=timezone.utc).start() as run:
+    with store.once_per("job", decade, timezone=timezone.utc).start() as run:
         assert run.period.end - run.period.start == decade
         run.finish(None)
 
     with pytest.raises(leaselock.InvalidOptions, match="whole seconds"):
         store.once_per("job", timedelta(seconds=1.5)).run(never)
     with pytest.raises(leaselock.InvalidOptions, match="not a known time zone"):
-        store.once_per("job", decade, zone=timezone(timedelta(hours=2))).run(never)
+        store.once_per("job", decade, timezone=timezone(timedelta(hours=2))).run(never)
     with pytest.raises(TypeError, match="or a timedelta, not 600"):
         store.once_per("job", 600)
 
 
 def test_later_period_runs_again_and_is_told_of_the_missed_ones():
     with FakeStore() as fake:
-        job = fake.store.once_per("job", DECADE, zone="UTC")
+        job = fake.store.once_per("job", DECADE, timezone="UTC")
         job.run(lambda: 1)
         fake.advance(timedelta(days=3 * 3650))
 
@@ -155,7 +155,7 @@ def test_coroutine_and_pickle_keep_the_schedule(shared_url):
         return "first"
 
     store = leaselock.open(shared_url)
-    job = pickle.loads(pickle.dumps(store.once_per("job", DECADE, zone="Europe/Berlin", ttl=60)))
+    job = pickle.loads(pickle.dumps(store.once_per("job", DECADE, timezone="Europe/Berlin", ttl=60)))
 
     assert asyncio.run(job.run_async(work)) == "first"
     assert job.inspect()["period"]["schedule"] == "3650d (Europe/Berlin)"
@@ -164,7 +164,7 @@ def test_coroutine_and_pickle_keep_the_schedule(shared_url):
 
 
 def test_single_attempt(store):
-    job = store.once_per("job", DECADE, zone="UTC", max_attempts=1)
+    job = store.once_per("job", DECADE, timezone="UTC", max_attempts=1)
     with pytest.raises(ZeroDivisionError):
         job.run(lambda: 1 / 0)
     with pytest.raises(leaselock.GaveUp):
@@ -189,4 +189,4 @@ def test_run_without_a_schedule_has_no_period(store):
 )
 def test_wrong_schedule_is_refused_at_once(store, schedule, zone, message):
     with pytest.raises(leaselock.InvalidOptions, match=message):
-        store.once_per("job", schedule, zone=zone)
+        store.once_per("job", schedule, timezone=zone)

@@ -561,9 +561,9 @@ def test_program_without_logging_gets_warnings_but_no_import_after_the_hook_of_a
 
         pay(1)
         store.lock("dropped").acquire()
-        store.once_per("nightly", "3650d", zone="UTC").run(lambda: print)
-        store.once_per("other", "3650d", zone="UTC").run(list)
-        store.once_per("other", "3650d", zone="UTC", encode=str, decode=int).run(print)
+        store.once_per("nightly", "3650d", timezone="UTC").run(lambda: print)
+        store.once_per("other", "3650d", timezone="UTC").run(list)
+        store.once_per("other", "3650d", timezone="UTC", encode=str, decode=int).run(print)
         store.each("built-in").run([1], abs)
         try:
             store.each("batch", max_attempts=1).run([1, 2], lambda item: item.reel, concurrency=2)
@@ -590,7 +590,7 @@ def test_warning_that_cannot_be_written_does_not_end_the_work():
     code = """
         import os, leaselock
         os.dup2(os.open(os.devnull, os.O_RDONLY), 2)
-        print(leaselock.open("memory:///").once_per("nightly", "3650d", zone="UTC").run(lambda: print))
+        print(leaselock.open("memory:///").once_per("nightly", "3650d", timezone="UTC").run(lambda: print))
     """
     assert bare_python(code).stdout == "<built-in function print>\n"
 

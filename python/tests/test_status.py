@@ -29,7 +29,7 @@ def test_status_is_false_until_the_job_has_succeeded(store):
 
 def test_status_finds_a_scheduled_job_until_it_is_retired(store):
     with pytest.raises(ZeroDivisionError):
-        store.once_per("report", "3650d", zone="UTC").run(lambda: 1 / 0)
+        store.once_per("report", "3650d", timezone="UTC").run(lambda: 1 / 0)
 
     (job,) = store.status(grace=60)["jobs"]
     assert (job["name"], job["health"]) == ("report", "failing")
@@ -60,7 +60,7 @@ def assert_has_type(value, kind):
 
 
 def test_status_returns_what_its_types_declare(store):
-    job = store.once_per("report", "3650d", zone="UTC")
+    job = store.once_per("report", "3650d", timezone="UTC")
     job.start().fail("first")
     with job.start() as run:
         [running] = store.status()["jobs"]

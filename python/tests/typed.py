@@ -119,7 +119,7 @@ def pay_with_key(store: leaselock.Store, url: str) -> str:
 
 
 def scheduled_work_always_has_a_period(store: leaselock.Store) -> int:
-    @store.once_per("nightly", "30 1 * * *", zone="Europe/Berlin")
+    @store.once_per("nightly", "30 1 * * *", timezone="Europe/Berlin")
     def nightly(guard: leaselock.ScheduledRun) -> int:
         return guard.period.start.day
 

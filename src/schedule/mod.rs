@@ -80,7 +80,7 @@ impl Schedule {
     ///   multiples on the zone's clock, counted from the start of 1970. So `1d` is `@daily`, and
     ///   `6h` is `0 */6 * * *`.
     ///
-    /// `zone` is the time zone in which your scheduler reads the schedule, such as `Europe/Berlin` or
+    /// `timezone` is the time zone in which your scheduler reads the schedule, such as `Europe/Berlin` or
     /// `UTC`. Only a schedule with even intervals of at most an hour, such as `10m` or `@hourly`,
     /// needs none, and then has UTC. The zone's rules are read now, from the host's
     /// database or the folder `$TZDIR`, or from a built-in copy if they are missing there.
@@ -90,7 +90,7 @@ impl Schedule {
     /// [`ErrorKind::InvalidOptions`] if the text is none of these, if it never fires, or if the
     /// zone is unknown or missing. For the expressions of many other schedulers, the
     /// [hint](Error::hint) says what to write.
-    pub fn parse(text: &str, zone: Option<&str>) -> Result<Self> {
+    pub fn parse(text: &str, timezone: Option<&str>) -> Result<Self> {
         let expression = text.split_whitespace().collect::<Vec<_>>().join(" ");
         let pattern =
             Pattern::parse(&expression).map_err(|error| match dialects::hint(&expression) {
@@ -98,7 +98,7 @@ impl Schedule {
                 None => error,
             })?;
 
-        let zone = match zone {
+        let zone = match timezone {
             Some(name) => Zone::find(name)?,
             None if pattern.suits_every_zone() => Zone::UTC,
             // Not even the host's zone is a good guess: a scheduler in Berlin may start a container
@@ -130,7 +130,7 @@ impl Schedule {
     #[doc(hidden)]
     #[must_use]
     pub fn with_zone_rules(self, tzif: &[u8]) -> Self {
-        let zone = Zone::from_tzif(self.zone(), tzif).expect("is a TZif file");
+        let zone = Zone::from_tzif(self.timezone(), tzif).expect("is a TZif file");
         Self { zone, ..self }
     }
 
@@ -140,7 +140,7 @@ impl Schedule {
     }
 
     /// The name of the time zone, such as `Europe/Berlin` or `UTC`.
-    pub fn zone(&self) -> &str {
+    pub fn timezone(&self) -> &str {
         self.zone.name()
     }
 
@@ -240,7 +240,7 @@ impl Schedule {
 fn missing_zone(expression: &str) -> Error {
     let message = format!("the schedule {expression:?} needs a time zone");
     let hint = "give the zone of the scheduler that starts the job, such as Europe/Berlin or UTC, in \
-                the option zone (--zone for the command)";
+                the option timezone (--timezone for the command)";
     Error::new(ErrorKind::InvalidOptions, message).with_hint(hint)
 }
 
@@ -253,7 +253,7 @@ fn round_up(time: SystemTime) -> i64 {
 
 impl PartialEq for Schedule {
     fn eq(&self, other: &Self) -> bool {
-        self.expression == other.expression && self.zone() == other.zone()
+        self.expression == other.expression && self.timezone() == other.timezone()
     }
 }
 
@@ -261,7 +261,7 @@ impl Eq for Schedule {}
 
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.zone() {
+        match self.timezone() {
             "UTC" => f.write_str(&self.expression),
             zone => write!(f, "{} ({zone})", self.expression),
         }
@@ -270,7 +270,7 @@ impl fmt::Display for Schedule {
 
 impl fmt::Debug for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Schedule").field(&self.expression).field(&self.zone()).finish()
+        f.debug_tuple("Schedule").field(&self.expression).field(&self.timezone()).finish()
     }
 }
 

@@ -346,7 +346,7 @@ fn schedule_without_a_zone_gives_each_firing_its_own_period_in_any_zone() {
     ];
     for text in even.concat() {
         let without_zone = Schedule::parse(text, None).unwrap();
-        assert_eq!(without_zone.zone(), "UTC");
+        assert_eq!(without_zone.timezone(), "UTC");
 
         for zone in ["Asia/Kathmandu", "Asia/Kolkata", BERLIN] {
             for period in periods(&schedule(text, zone), at("2024-05-31T23:00:00Z")).take(50) {

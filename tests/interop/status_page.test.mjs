@@ -14,7 +14,7 @@ const { chromium } = createRequire(import.meta.url)("playwright-core");
 
 const PHONE = 360;
 const DESKTOP = 1000;
-const SCHEDULED = ["run", "--once-per", "3650d", "--zone", "UTC", "--keep-stderr"];
+const SCHEDULED = ["run", "--once-per", "3650d", "--timezone", "UTC", "--keep-stderr"];
 
 const browser = await chromium.launch({
   executablePath: execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim(),

@@ -466,7 +466,7 @@ class DraftsInTheShell(Drafts):
         assert self.start(self.first, self.CODE, "half").code() == 3
         assert not self.files.exists(f"{self.root}/report.csv")
 
-    @pytest.mark.parametrize("options", ["--once-per=1d --zone=UTC", "--once reports/1 -- leaselock run"])
+    @pytest.mark.parametrize("options", ["--once-per=1d --timezone=UTC", "--once reports/1 -- leaselock run"])
     def test_under_once(self, options):
         assert self.start(self.first, self.CODE, REPORT, *options.split()).code() == 0
         assert self.published() == REPORT

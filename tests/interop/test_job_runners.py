@@ -371,7 +371,7 @@ app.conf.beat_schedule = {
     "load": {"task": "tasks.load", "schedule": schedules.crontab(minute=0)},
     "tick": {"task": "tasks.tick", "schedule": 1},
 }
-nightly = leaselock.open("memory:///").once_per("nightly", "30 2 * * *", zone="Europe/Berlin")
+nightly = leaselock.open("memory:///").once_per("nightly", "30 2 * * *", timezone="Europe/Berlin")
 
 @app.task
 def load():

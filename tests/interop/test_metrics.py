@@ -65,7 +65,7 @@ def test_status_reaches_the_alerts(host):
     shell(CRON_LINE)
     expect('ALERTS{alertname="LeaselockNoJobs", store=~"file:.*"}', None)
 
-    scheduled = "leaselock run --once-per 3650d --zone UTC"
+    scheduled = "leaselock run --once-per 3650d --timezone UTC"
     shell(f"{scheduled} backup -- true && {CRON_LINE}")
     expect("time() - leaselock_check_last_success_timestamp_seconds < 3600", "backup")
     expect("ALERTS")

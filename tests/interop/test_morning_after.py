@@ -41,7 +41,7 @@ class Night:
         return self.machine.start(*on_host, "leaselock", "-q", *arguments)
 
     def cron(self, host, job, script):
-        options = [f"--once-per={PERIOD}s", "--zone=UTC", f"--ttl={PERIOD // 3}s", "--keep-stderr"]
+        options = [f"--once-per={PERIOD}s", "--timezone=UTC", f"--ttl={PERIOD // 3}s", "--keep-stderr"]
         return self.start(host, "run", *options, "--max-attempts=2", job, "--", "sh", "-c", script)
 
     def play(self, number):

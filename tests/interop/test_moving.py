@@ -23,7 +23,7 @@ ERASE_PAYMENTS, ERASE_JOBS = (
 #: Each kind of work that a store remembers. It writes its name into the file `ran`.
 WORK = """
     leaselock run --once 'payments/Zoë 50%' -- echo payment >>ran
-    leaselock run --once-per 3650d --zone UTC nightly -- echo job >>ran
+    leaselock run --once-per 3650d --timezone UTC nightly -- echo job >>ran
     echo in/item | leaselock each import -- echo >>ran
     leaselock run --once --retention 1s expired -- echo expired >>ran
 """
@@ -165,7 +165,7 @@ class TestLoops(TwoHosts):
     def schedule(self):
         for number in (1, 2):
             self.first.run(
-                "leaselock", "run", "--once-per", "3650d", "--zone", "UTC", f"users/ana/{number}", "--", "true"
+                "leaselock", "run", "--once-per", "3650d", "--timezone", "UTC", f"users/ana/{number}", "--", "true"
             )
 
     def exit_code(self, script, failing=""):

@@ -132,7 +132,7 @@ def hold_every_kind(holder, observer):
 
 
 def schedule_and_batch(holder, observer):
-    holder.run("run", "--once-per", "3650d", "--zone", "UTC", "app/nightly", "--", "true")
+    holder.run("run", "--once-per", "3650d", "--timezone", "UTC", "app/nightly", "--", "true")
     holder.run("resize", "app/semaphore", "2")
 
     # The second call finds the keys by a listing, and surveys them.

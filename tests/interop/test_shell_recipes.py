@@ -96,7 +96,7 @@ def text(name):
 
 def in_one_period(recipe):
     """Replaces the schedule after --once-per by one of ten years, because a period must not end in the middle of a check."""
-    schedule = "3650d" if "--zone" in recipe else "3650d --zone Europe/Berlin"
+    schedule = "3650d" if "--timezone" in recipe else "3650d --timezone Europe/Berlin"
     return re.sub(r"""(--once-per,? )('[^']*'|"[^"]*"|\w+)""", rf"\g<1>{schedule}", recipe)
 
 
@@ -196,7 +196,7 @@ def test_cron(site):
     expect([run(close), run(close)], [0, 0], "close-the-day, twice")
     expect(len(host.lines()), 1, "runs of close-the-day")
     host.clear()
-    with host.held("--once-per", "3650d", "--zone", "Europe/Berlin", "sync/orders"):
+    with host.held("--once-per", "3650d", "--timezone", "Europe/Berlin", "sync/orders"):
         expect(run(sync), 0, "sync-orders beside a run")
     expect(host.lines(), [], "runs of sync-orders beside a run")
     expect(run(sync), 0, "sync-orders")
@@ -220,7 +220,7 @@ def line_of(page):
 
 
 #: The beginning of a scheduled job's line. Its period does not end during a check.
-SCHEDULED = "leaselock run --once-per 3650d --zone UTC"
+SCHEDULED = "leaselock run --once-per 3650d --timezone UTC"
 
 
 def test_jobs_that_share_a_lock(site):
@@ -327,7 +327,7 @@ def test_systemd_timer(site):
     (host.folder / "nightly.timer").write_text(text("nightly.timer"))
     command = exec_start(service)
     expect(
-        "'0 3 * * *' --zone Europe/Berlin" in command, "03:00:00 Europe/Berlin" in text("nightly.timer"), "the schedule"
+        "'0 3 * * *' --timezone Europe/Berlin" in command, "03:00:00 Europe/Berlin" in text("nightly.timer"), "the schedule"
     )
     expect(host.exit_code(shlex.split(in_one_period(command))), 0, "ExecStart")
     expect(host.exit_code(shlex.split(in_one_period(command))), 0, "ExecStart on a second host")
@@ -819,7 +819,7 @@ def test_kubernetes(site):
     host = HostWithStubs(site)
     host.stub("nightly")
     spec = yaml.safe_load(text("kubernetes-cronjob.yaml"))["spec"]
-    options = f'--once-per, "{spec["schedule"]}", --zone, {spec["timeZone"]},'
+    options = f'--once-per, "{spec["schedule"]}", --timezone, {spec["timeZone"]},'
     expect(options in text("kubernetes-cronjob.yaml"), True, "whether the command has the CronJob's schedule")
     manifest = yaml.safe_load(in_one_period(text("kubernetes-cronjob.yaml")))
     job = manifest["spec"]["jobTemplate"]["spec"]

@@ -148,7 +148,7 @@ fn instead_of(unknown: &str) -> Option<&'static str> {
             "--wait limits the wait for a lock, and --max-hold of `run` limits how long the \
              command runs"
         }
-        "--tz" | "--timezone" | "--time-zone" => "--zone sets the time zone of --once-per",
+        "--tz" | "--zone" | "--time-zone" => "--timezone sets the time zone of --once-per",
         "--cron" | "--schedule" => {
             "`run --once-per SCHEDULE` skips a command that has succeeded in this period"
         }

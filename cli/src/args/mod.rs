@@ -71,7 +71,7 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
         ("retry-after", "once"),
         ("fingerprint", "once"),
         ("trust-key", "once"),
-        ("zone", "once-per"),
+        ("timezone", "once-per"),
         ("permits", "limit"),
     ];
 

@@ -173,15 +173,15 @@ pub(crate) struct ScheduleArgs {
     /// Your scheduler's time zone, such as Europe/Berlin or UTC
     ///
     /// Every SCHEDULE needs one, unless it has even intervals of at most an hour, as 10m has.
-    #[arg(long, value_name = "ZONE")]
+    #[arg(long, value_name = "TIMEZONE")]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
-    zone: Option<String>,
+    timezone: Option<String>,
 }
 
 impl ScheduleArgs {
     /// The schedule of `--once-per`, if that is given.
     pub(crate) fn parse(&self) -> leaselock::Result<Option<Schedule>> {
-        let parse = |text| Schedule::parse(text, self.zone.as_deref());
+        let parse = |text| Schedule::parse(text, self.timezone.as_deref());
         self.once_per.as_deref().map(parse).transpose()
     }
 }

@@ -89,7 +89,7 @@ fn other_mistakes_are_not_blamed_on_flock() {
         "run -n job sh -c true",
         "run --tll 5s job -- rm -x /run/job.lock",
         "run --once /data/a.csv -- true",
-        "run --once-per 1d --zone UTC /data/a.csv -- true",
+        "run --once-per 1d --timezone UTC /data/a.csv -- true",
     ] {
         let text = says(&sandbox, line, 64, "");
         assert!(!text.contains("flock"), "{line}: {text}");
@@ -171,7 +171,8 @@ fn words_of_other_tools_lead_to_ours() {
     for (line, ours) in [
         ("once a -- true", "run --once KEY"),
         ("logs a", "`history LOCK`"),
-        ("run --once-per @daily --tz=UTC a -- true", "--zone"),
+        ("run --once-per @daily --tz=UTC a -- true", "--timezone"),
+        ("run --once-per @daily --zone UTC a -- true", "--timezone"),
         ("run --retries 3 a -- true", "--max-attempts"),
         ("each -P4 a -- true", "--jobs"),
         ("show a logs", "unexpected argument"),
@@ -186,7 +187,7 @@ fn file_after_a_format_of_status_leads_to_a_redirection() {
     says(&sandbox, "status --html out.html", 64, "write >out.html");
     says(&sandbox, "status --prometheus /var/jobs.prom", 64, "write >/var/jobs.prom");
 
-    says(&sandbox, "run --once-per 3650d --zone UTC out.html -- true", 0, "");
+    says(&sandbox, "run --once-per 3650d --timezone UTC out.html -- true", 0, "");
     says(&sandbox, "status --html out.html", 0, "<table");
 }
 

@@ -7,7 +7,8 @@ use crate::support::{Sandbox, assert_code, stderr, stdout, unfolded, wait_until}
 
 /// The line of the crontab. Its period is ten years, so that it does not end during a test.
 fn scheduled<'a>(options: &[&'a str], program: &'a str) -> Vec<&'a str> {
-    [&["run", "--once-per", "3650d", "--zone", "UTC"], options, &["etl", "--", program]].concat()
+    [&["run", "--once-per", "3650d", "--timezone", "UTC"], options, &["etl", "--", program]]
+        .concat()
 }
 
 const STATUS: &[&str] = &["status", "etl"];

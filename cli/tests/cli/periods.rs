@@ -15,7 +15,7 @@ use crate::support::{
 
 /// Ten years, so that no period ends during a test.
 const DECADE: &str = "3650d";
-const IN_UTC: [&str; 3] = [DECADE, "--zone", "UTC"];
+const IN_UTC: [&str; 3] = [DECADE, "--timezone", "UTC"];
 
 /// Prints what the job is told.
 const JOB: &str = "echo $LEASELOCK_PERIOD $LEASELOCK_PERIOD_END $LEASELOCK_MISSED_PERIODS";
@@ -31,7 +31,7 @@ fn run(sandbox: &Sandbox, options: &[&str], script: &str) -> Output {
 #[test]
 fn job_is_told_its_period_and_runs_once_in_it() {
     let sandbox = Sandbox::new();
-    let options = [DECADE, "--zone", "Asia/Kolkata"];
+    let options = [DECADE, "--timezone", "Asia/Kolkata"];
 
     let first = run(&sandbox, &options, JOB);
     let second = run(&sandbox, &options, JOB);
@@ -56,7 +56,7 @@ fn job_is_told_its_period_and_runs_once_in_it() {
 #[test]
 fn call_that_is_skipped_for_another_schedule_says_so_whoever_began_the_period() {
     // This has the same firing times.
-    let other = ["87600h", "--zone", "UTC"];
+    let other = ["87600h", "--timezone", "UTC"];
     for first in [IN_UTC, other] {
         let sandbox = Sandbox::new();
         assert_code(&run(&sandbox, &first, "exit 1"), 1);
@@ -79,7 +79,7 @@ fn run_that_is_killed_in_the_next_period_gives_that_no_success() {
     let sandbox = Sandbox::new();
     let script = r#"touch "$LEASELOCK_DONE_FILE"; date -d $LEASELOCK_PERIOD_END +%s > end
         exec sleep 1000"#;
-    let options = ["5s", "--zone", "UTC"];
+    let options = ["5s", "--timezone", "UTC"];
     let running = Running::start(&mut sandbox.leaselock(&arguments(&options, script)));
     let end: u64 = line_of(&sandbox.file("end")).parse().unwrap();
     wait_until("the next period", || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() > end);
@@ -96,7 +96,7 @@ fn show_spells_a_period_as_the_job_has_got_it() {
     for zone in ["UTC", "Europe/Berlin", "Asia/Kathmandu"] {
         let sandbox = Sandbox::new();
         let script = "echo period $LEASELOCK_PERIOD to $LEASELOCK_PERIOD_END";
-        let got = stdout(&run(&sandbox, &[DECADE, "--zone", zone], script));
+        let got = stdout(&run(&sandbox, &[DECADE, "--timezone", zone], script));
 
         let shown = stdout(&sandbox.output(&["show", "a"]));
         let line = shown.lines().find(|line| line.starts_with("period")).unwrap();
@@ -107,7 +107,7 @@ fn show_spells_a_period_as_the_job_has_got_it() {
 #[test]
 fn hosts_with_different_zone_rules_share_one_period_and_its_spelling() {
     // These periods start in the winters of 2026, 2034 and 2041, an hour earlier by the new rules.
-    let options = ["2600d", "--zone", "America/Vancouver"];
+    let options = ["2600d", "--timezone", "America/Vancouver"];
     for (first, second, offset) in [("2026f", "2025b", "-07:00"), ("2025b", "2026f", "-08:00")] {
         let sandbox = Sandbox::new();
         let on = |release: &str, arguments: &[&str]| {
@@ -226,7 +226,7 @@ fn call_behind_a_pause_ends_with_its_period_and_shows_the_note() {
 #[test]
 fn single_attempt_is_not_repeated_until_it_is_forgotten() {
     let sandbox = Sandbox::new();
-    let options = [DECADE, "--zone", "UTC", "--max-attempts", "1"];
+    let options = [DECADE, "--timezone", "UTC", "--max-attempts", "1"];
     assert_code(&run(&sandbox, &options, "exit 3"), 3);
 
     let refused = run(&sandbox, &options, JOB);
@@ -242,10 +242,10 @@ fn wrong_options_are_refused_before_anything_is_stored() {
     let sandbox = Sandbox::new();
     for (options, word) in [
         (&["61 * * * *"][..], "61"),
-        (&["@daily"], "--zone"),
-        (&["*/5 9-23 * * *"], "--zone"),
+        (&["@daily"], "--timezone"),
+        (&["*/5 9-23 * * *"], "--timezone"),
         (&["0 0 1 * * *"], "write '0 1 * * *'"),
-        (&["@daily", "--zone", "Europe/Atlantis"], "Atlantis"),
+        (&["@daily", "--timezone", "Europe/Atlantis"], "Atlantis"),
         (&["5m", "--retention", "1d"], "--retention"),
         (&["5m", "--shared"], "--shared"),
         (&["5m", "b"], "--once-per works with one LOCK"),
@@ -254,14 +254,14 @@ fn wrong_options_are_refused_before_anything_is_stored() {
         assert_code(&output, 64);
         assert!(stderr(&output).contains(word), "{}", stderr(&output));
     }
-    assert_code(&sandbox.output(&["run", "--zone", "UTC", "a", "--", "true"]), 64);
+    assert_code(&sandbox.output(&["run", "--timezone", "UTC", "a", "--", "true"]), 64);
     assert_eq!(sandbox.stored(), [""; 0]);
 }
 
 #[test]
 fn hold_tells_the_period_in_its_event() {
     let sandbox = Sandbox::new();
-    let mut command = sandbox.leaselock(&["hold", "--once-per", DECADE, "--zone", "UTC", "a"]);
+    let mut command = sandbox.leaselock(&["hold", "--once-per", DECADE, "--timezone", "UTC", "a"]);
     let mut hold = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut events = BufReader::new(hold.stdout.take().unwrap()).lines();
 

@@ -37,7 +37,7 @@ fn only_a_store_that_cannot_be_read_fails_the_call() {
     let sandbox = Sandbox::new();
     assert_eq!(gauge(&sandbox, &[], "jobs"), 0.0);
 
-    let failing = ["run", "--once-per=3650d", "--zone=UTC", "job", "--", "false"];
+    let failing = ["run", "--once-per=3650d", "--timezone=UTC", "job", "--", "false"];
     assert_code(&sandbox.output(&failing), 1);
     assert_eq!(gauge(&sandbox, &[], "jobs"), 1.0);
     assert_eq!(gauge(&sandbox, &[], r#"succeeded_within_seconds{lock="job","#), 0.0);

@@ -64,7 +64,7 @@ fn status_that_cannot_tell_has_another_code_than_a_late_job() {
 
 /// Runs the job `name`, whose period does not end during the test.
 fn run_scheduled(sandbox: &Sandbox, name: &str, code: i32) {
-    run(sandbox, &["--once-per", "3650d", "--zone", "UTC", name], code);
+    run(sandbox, &["--once-per", "3650d", "--timezone", "UTC", name], code);
 }
 
 #[test]
@@ -116,7 +116,8 @@ fn status_that_finds_no_job_fails_and_says_where_it_has_looked() {
 #[test]
 fn status_and_forget_describe_a_crash_alike() {
     let sandbox = Sandbox::new();
-    let job = ["run", "--once-per", "3650d", "--zone", "UTC", "--ttl", SHORT_TTL_ARG, "job", "--"];
+    let job =
+        ["run", "--once-per", "3650d", "--timezone", "UTC", "--ttl", SHORT_TTL_ARG, "job", "--"];
     let script = ["sh", "-c", "echo >begun; exec sleep 60"];
     let running = Running::start(&mut sandbox.leaselock(&[&job[..], &script].concat()));
     line_of(&sandbox.file("begun"));

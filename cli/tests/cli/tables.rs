@@ -47,7 +47,18 @@ fn every_table_fits_80_columns_and_loses_nothing() {
         record["history"][0]["owner"]["host"] = json!(HOST);
         record["holders"][0]["owner"]["host"] = json!(HOST);
     });
-    succeeds(&["run", "--once-per", "3650d", "--zone", "UTC", "--owner", OWNER, "a", "--", "true"]);
+    succeeds(&[
+        "run",
+        "--once-per",
+        "3650d",
+        "--timezone",
+        "UTC",
+        "--owner",
+        OWNER,
+        "a",
+        "--",
+        "true",
+    ]);
     assert_code(&sandbox.output(&["run", "--once", "--owner", OWNER, "b", "--", "false"]), 1);
     let wait = ["run", "--fair", "--owner", OWNER, NAME, "--", "true"];
     let waiter = Running::start(&mut sandbox.leaselock(&wait));

@@ -121,9 +121,9 @@ hazard(
 /** A scene that misses two periods. With `input`, it exits as soon as its last call has returned. */
 async function missPeriods({ require, input }) {
   const fake = new (require("leaselock/testing").FakeStore)();
-  await fake.store.oncePer("job", "3650d", { zone: "UTC" }).run(() => {});
+  await fake.store.oncePer("job", "3650d", { timezone: "UTC" }).run(() => {});
   await fake.advance(3 * 3650 * 86_400_000);
-  await fake.store.oncePer("job", "3650d", { zone: "UTC" }).run(() => input && process.exit(0));
+  await fake.store.oncePer("job", "3650d", { timezone: "UTC" }).run(() => input && process.exit(0));
   return null;
 }
 
@@ -142,7 +142,7 @@ hazard("a worker gets its warnings, and still ends by itself", async ({ start })
       const codes = [];
       process.on("warning", ({ code }) => codes.push(code));
       const fake = new (require("leaselock/testing").FakeStore)();
-      const job = fake.store.oncePer("job", "3650d", { zone: "UTC" });
+      const job = fake.store.oncePer("job", "3650d", { timezone: "UTC" });
       await job.run(() => {});
       await fake.advance(3 * 3650 * 86_400_000);
       await job.run(() => {});

@@ -300,7 +300,7 @@ impl<'a> PeriodCall<'a> {
         }
         self.has_warned_of_zone_rules = true;
 
-        let (name, zone, own) = (&self.target.name, self.schedule.zone(), &self.period);
+        let (name, zone, own) = (&self.target.name, self.schedule.timezone(), &self.period);
         let recorded = start_text(recorded);
         tracing::warn!(
             target: WARNINGS,
@@ -447,7 +447,7 @@ impl<'a> PeriodCall<'a> {
              one is due, but by this host's rules that starts only at {}",
             self.target.name,
             start_text(recorded),
-            self.schedule.zone(),
+            self.schedule.timezone(),
             self.period.end_text(),
         );
         let hint = "give all hosts the same release of the time zone database; to run this period, \
