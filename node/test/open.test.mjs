@@ -28,7 +28,7 @@ test("open refuses wrong arguments", () => {
 
 test("a directory is created only on request, and a prefix is a folder in it", async (t) => {
   const url = `${directory(t)}/new`;
-  assert.throws(() => open(url), withCode("StoreAbsent"));
+  assert.throws(() => open(url), withCode("StoreNotFound"));
 
   await open(url, { create: true, prefix: "team" })
     .lock("a")

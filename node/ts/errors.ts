@@ -8,7 +8,7 @@ export type ErrorCode =
   | "InvalidOptions"
   | "InvalidUrl"
   | "MissingCredentials"
-  | "StoreAbsent"
+  | "StoreNotFound"
   | "PermissionDenied"
   | "Unavailable"
   | "UnfitStore"

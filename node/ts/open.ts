@@ -49,7 +49,7 @@ const OPEN_OPTIONS = {
  * `process.env` now, so set your variables first. Open a store once, and use it for all locks.
  *
  * @throws {LeaselockError} With the code "InvalidUrl", "InvalidOptions" or "MissingCredentials". For a directory, also
- *   "StoreAbsent" or "PermissionDenied".
+ *   "StoreNotFound" or "PermissionDenied".
  */
 export function open(url: string, options?: OpenOptions): Store {
   checkText(url, "the URL of the store", "InvalidUrl");

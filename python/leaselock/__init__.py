@@ -137,7 +137,7 @@ def open(  # noqa: A001 (leaselock.open)
     variables, the new store reuses the credentials and connections.
 
     Raises `InvalidUrl`, `InvalidOptions` or `MissingCredentials`. If the store
-    is a directory, it can also raise `StoreAbsent` or `PermissionDenied`.
+    is a directory, it can also raise `StoreNotFound` or `PermissionDenied`.
     """
     given = {**(storage_options or {}), **options}
     if not isinstance(url, str):

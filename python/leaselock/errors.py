@@ -137,7 +137,7 @@ class PermissionDenied(LeaselockError, PermissionError):
     """The store denies access."""
 
 
-class StoreAbsent(LeaselockError, FileNotFoundError):
+class StoreNotFound(LeaselockError, FileNotFoundError):
     """The bucket or directory does not exist."""
 
 

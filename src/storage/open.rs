@@ -425,7 +425,7 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
     let kind = match error {
         PermissionDenied { .. } => ErrorKind::PermissionDenied,
         // Whatever else is wrong, there is no usable store at this path.
-        _ => ErrorKind::StoreAbsent,
+        _ => ErrorKind::StoreNotFound,
     };
     let unusable = Error::new(kind, format!("the directory {} cannot hold locks", root.display()));
 

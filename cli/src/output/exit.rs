@@ -145,7 +145,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
             (DENIED, Some("allow reading, writing and listing below the prefix"))
         }
         // The bucket or container does not exist, or the directory is missing or unusable.
-        ErrorKind::StoreAbsent => (CONFIGURATION, Some("create it, or correct --store")),
+        ErrorKind::StoreNotFound => (CONFIGURATION, Some("create it, or correct --store")),
         // The store has failed the check of its conditional writes.
         ErrorKind::UnfitStore => (
             CONFIGURATION,

@@ -306,7 +306,7 @@ fn problem(trial: Result<()>, what: &str, if_denied: &str, if_refused: &str) -> 
         _ if is_refusal(&error) => (ErrorKind::UnfitStore, if_refused),
         ErrorKind::PermissionDenied => (ErrorKind::PermissionDenied, if_denied),
         ErrorKind::Unavailable => (ErrorKind::Unavailable, TRY_AGAIN),
-        ErrorKind::StoreAbsent => (ErrorKind::StoreAbsent, error.hint().unwrap_or(if_refused)),
+        ErrorKind::StoreNotFound => (ErrorKind::StoreNotFound, error.hint().unwrap_or(if_refused)),
         _ => (ErrorKind::UnfitStore, if_refused),
     };
     let message = if is_refusal(&error) {

@@ -13,7 +13,7 @@
 use std::error::Error as StdError;
 
 use proto::types::error::ErrorKind::{
-    InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, UnfitStore,
+    InvalidName, InvalidUrl, PermissionDenied, StoreNotFound, UnfitStore,
 };
 use proto::types::error::{Error, ErrorKind, chain};
 
@@ -302,14 +302,14 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             (S3, Codes(&["NoSuchBucket"])),
             (Azure, Codes(&["ContainerNotFound", "ContainerBeingDeleted"])),
         ],
-        outlook: Outlook::Permanent(StoreAbsent),
+        outlook: Outlook::Permanent(StoreNotFound),
         message: "the bucket or container does not exist",
         hint: "create it, or correct the store's URL or endpoint",
     },
     // A blob that is missing has the code `BlobNotFound`.
     KnownAnswer {
         signs: &[(Azure, Codes(&["ResourceNotFound", "InvalidUri"]))],
-        outlook: Outlook::Permanent(StoreAbsent),
+        outlook: Outlook::Permanent(StoreNotFound),
         message: "the server finds no such account or container",
         hint: "check both names, the endpoint and the credentials; Azurite's endpoint ends with the \
                account's name, and under a host name with dots it needs --disableProductStyleUrl",

@@ -22,7 +22,7 @@ use leaselock_directory::DirectoryError;
 use object_store::path::Path;
 use proto::storage::{StoreFull, StoreTimeBounds, Throttled};
 use proto::types::error::ErrorKind::{
-    InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, Unavailable, UnfitStore,
+    InvalidName, InvalidUrl, PermissionDenied, StoreNotFound, Unavailable, UnfitStore,
 };
 use proto::types::error::{Error, ErrorKind, Summary, chain, with_causes};
 
@@ -384,7 +384,7 @@ impl RequestError {
         // is empty for a listing of the whole store.
         let text = ErrorText::of(&*cause);
         let location = match text.bucket_address(key.as_ref()) {
-            Some(bucket) if kind == StoreAbsent => format!(" ({bucket})"),
+            Some(bucket) if kind == StoreNotFound => format!(" ({bucket})"),
             _ if key.as_ref().is_empty() => String::new(),
             _ => format!(" ({key})"),
         };

@@ -85,7 +85,7 @@ fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
 /// of these kinds is transient: a person has to act, so callers fail at once.
 #[cfg(unix)]
 fn explain_directory_error(error: &DirectoryError) -> Error {
-    use ErrorKind::{InvalidName, OutsideRoot, StoreAbsent, UnfitStore, UnreadableRecord};
+    use ErrorKind::{InvalidName, OutsideRoot, StoreNotFound, UnfitStore, UnreadableRecord};
 
     let explained = |kind, hint: &str| Error::new(kind, error.to_string()).with_hint(hint);
     match error {
@@ -96,7 +96,7 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
             let create =
                 format!("run `leaselock --store '{url}' init`, or set the option create=true");
             let hint = format!("if it belongs to a share, mount that. To create it, {create}");
-            explained(StoreAbsent, &hint)
+            explained(StoreNotFound, &hint)
         }
         DirectoryError::MountedBucket(..) => {
             explained(UnfitStore, "use the bucket directly, by its s3://, gs:// or az:// URL")
@@ -200,7 +200,7 @@ pub(in crate::storage) fn wrong_region(region: &str) -> Option<Error> {
 pub(in crate::storage) fn missing_place(body: &str) -> Error {
     let answer = io::Error::other(body);
     let explanation = explain_response(&answer).unwrap_or_else(|| {
-        Error::new(ErrorKind::StoreAbsent, "the server finds no bucket at this address").with_hint(
+        Error::new(ErrorKind::StoreNotFound, "the server finds no bucket at this address").with_hint(
             "check the name of the bucket, and the path of the endpoint, which must not contain it",
         )
     });

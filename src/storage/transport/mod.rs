@@ -620,7 +620,7 @@ impl Transport {
             Err(timed_out) => RequestError::Indeterminate(timed_out.into()),
         };
         // With a wrong address, it would not help to wait.
-        if matches!(failure, RequestError::Denied { kind: ErrorKind::StoreAbsent, .. }) {
+        if matches!(failure, RequestError::Denied { kind: ErrorKind::StoreNotFound, .. }) {
             return Err(failure);
         }
 

@@ -77,7 +77,7 @@ async fn secrets_in_a_url_are_never_shown() {
 async fn file_instead_of_a_directory_is_an_absent_store() {
     let file = tempfile::NamedTempFile::new().expect("is made");
     let error = fails_to_open(&format!("file://{}", file.path().display())).await;
-    assert_eq!(error.kind(), ErrorKind::StoreAbsent, "{error:?}");
+    assert_eq!(error.kind(), ErrorKind::StoreNotFound, "{error:?}");
 }
 
 #[tokio::test]
@@ -225,7 +225,7 @@ async fn check_absent_bucket(backend: Backend) {
     let url = backend.fresh_url();
     let store = leaselock::open(in_bucket(&url, "no-such-bucket-here")).await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("is absent");
-    assert_eq!(error.kind(), ErrorKind::StoreAbsent, "{error:?}");
+    assert_eq!(error.kind(), ErrorKind::StoreNotFound, "{error:?}");
 }
 
 #[tokio::test]

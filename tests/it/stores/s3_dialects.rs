@@ -113,5 +113,5 @@ async fn listing_of_a_missing_bucket_is_an_error() {
     let store = Store::builder(url).open().await.expect("opens");
     let error =
         store.listing("").records().next().await.expect("has an item").expect_err("is missing");
-    assert_eq!(error.kind(), ErrorKind::StoreAbsent, "{error:?}");
+    assert_eq!(error.kind(), ErrorKind::StoreNotFound, "{error:?}");
 }

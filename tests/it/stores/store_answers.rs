@@ -604,7 +604,7 @@ async fn missing_bucket_is_named_with_its_endpoint() {
     let of_listing = store.listing("").records().try_next().await.expect_err("is missing");
 
     for error in [of_read, of_listing] {
-        assert_says(&error, ErrorKind::StoreAbsent, &[&format!("({endpoint}/lake)")]);
+        assert_says(&error, ErrorKind::StoreNotFound, &[&format!("({endpoint}/lake)")]);
     }
 }
 
@@ -631,7 +631,7 @@ async fn missing_account_or_path_is_neither_an_unfit_store_nor_an_outage() {
                     store.listing("").names().try_next().await.expect_err("is missing");
 
                 for error in [of_write, of_listing] {
-                    assert_says(&error, ErrorKind::StoreAbsent, &[code, &server, "endpoint"]);
+                    assert_says(&error, ErrorKind::StoreNotFound, &[code, &server, "endpoint"]);
                 }
             }
         }
@@ -649,7 +649,7 @@ async fn listing_that_finds_no_bucket_is_no_outage_after_a_success_either() {
 
     let error = store.listing("").names().try_next().await.expect_err("is missing");
 
-    assert_says(&error, ErrorKind::StoreAbsent, &["NoSuchKey", "path of the endpoint"]);
+    assert_says(&error, ErrorKind::StoreNotFound, &["NoSuchKey", "path of the endpoint"]);
 }
 
 #[tokio::test]
@@ -663,7 +663,7 @@ async fn endpoint_of_azurite_without_its_account_is_named_as_the_cause() {
     let of_listing = store.listing("").names().try_next().await.expect_err("is missing");
 
     for error in [of_read, of_write, of_listing] {
-        assert_says(&error, ErrorKind::StoreAbsent, &["ends with the account's name"]);
+        assert_says(&error, ErrorKind::StoreNotFound, &["ends with the account's name"]);
     }
 }
 

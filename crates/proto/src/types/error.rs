@@ -29,7 +29,7 @@ pub enum ErrorKind {
     /// No credentials for the store were found.
     MissingCredentials,
     /// The bucket or container does not exist.
-    StoreAbsent,
+    StoreNotFound,
     /// The store refuses the request, and will do so until a person acts. Usually the credentials
     /// are wrong or do not permit it. The account or its encryption key may also be disabled, or the
     /// object archived or immutable. The [hint](Error::hint) says what to do.
@@ -105,7 +105,7 @@ impl ErrorKind {
             Self::InvalidOptions => "invalid_options",
             Self::InvalidUrl => "invalid_url",
             Self::MissingCredentials => "missing_credentials",
-            Self::StoreAbsent => "store_absent",
+            Self::StoreNotFound => "store_not_found",
             Self::PermissionDenied => "permission_denied",
             Self::Unavailable => "unavailable",
             Self::UnfitStore => "unfit_store",
