@@ -82,22 +82,22 @@ class Polling:
     """How often a process that waits for a busy lock polls it, which means
     reading it from the store. Pass this as the option `polling` of a lock.
 
-    - shortest, longest: the limits of the pause between two polls, by
+    - min_interval, max_interval: the limits of the pause between two polls, by
       default 0.005 and 5 seconds. The pauses are short when a wait begins,
       and get longer while the lock stays busy.
 
     The first waiter in a lock's queue polls at least twice a second, unless
-    `shortest` forbids that or `longest` is above 5 seconds. Every waiter in
+    `min_interval` forbids that or `max_interval` is above 5 seconds. Every waiter in
     the queue polls at least three times per TTL, and every 20 seconds.
     """
 
     __slots__ = ("__weakref__", "_bounds")
 
-    def __init__(self, *, shortest: Seconds | None = None, longest: Seconds | None = None) -> None:
+    def __init__(self, *, min_interval: Seconds | None = None, max_interval: Seconds | None = None) -> None:
         usual_shortest, usual_longest = _leaselock.polling_bounds(False)
         self._bounds = (
-            usual_shortest if shortest is None else round(to_seconds(shortest), 6),
-            usual_longest if longest is None else round(to_seconds(longest), 6),
+            usual_shortest if min_interval is None else round(to_seconds(min_interval), 6),
+            usual_longest if max_interval is None else round(to_seconds(max_interval), 6),
         )
 
     @classmethod
@@ -105,16 +105,16 @@ class Polling:
         """For locks that are held for milliseconds. A waiter notices a release
         within about 3 ms, at the cost of about 200 reads a second.
         """
-        shortest, longest = _leaselock.polling_bounds(True)
-        return cls(shortest=shortest, longest=longest)
+        min_interval, max_interval = _leaselock.polling_bounds(True)
+        return cls(min_interval=min_interval, max_interval=max_interval)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        shortest, longest = self._bounds
-        return pickled_call(Polling, named={"shortest": shortest, "longest": longest})
+        min_interval, max_interval = self._bounds
+        return pickled_call(Polling, named={"min_interval": min_interval, "max_interval": max_interval})
 
     def __repr__(self) -> str:
-        shortest, longest = [f"{seconds:f}".rstrip("0").rstrip(".") for seconds in self._bounds]
-        return f"leaselock.Polling(shortest={shortest}, longest={longest})"
+        min_interval, max_interval = [f"{seconds:f}".rstrip("0").rstrip(".") for seconds in self._bounds]
+        return f"leaselock.Polling(min_interval={min_interval}, max_interval={max_interval})"
 
 
 def _to_bounds(polling: object) -> tuple[float, float]:

@@ -136,5 +136,5 @@ def test_times_are_rounded_to_milliseconds(store):
 
 
 def test_polling_is_shown_as_the_call_that_makes_it():
-    assert repr(leaselock.Polling()) == "leaselock.Polling(shortest=0.005, longest=5)"
+    assert repr(leaselock.Polling()) == "leaselock.Polling(min_interval=0.005, max_interval=5)"
     assert repr(eval(repr(leaselock.Polling.fast()))) == repr(leaselock.Polling.fast())

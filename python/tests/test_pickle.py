@@ -21,7 +21,7 @@ def copy(thing):
 
 
 def test_locks_of_all_kinds_can_be_pickled(store):
-    options = {"ttl": timedelta(seconds=7), "owner": "me", "polling": leaselock.Polling(longest=1), "timeout": 1}
+    options = {"ttl": timedelta(seconds=7), "owner": "me", "polling": leaselock.Polling(max_interval=1), "timeout": 1}
     for lock in [
         *(
             store.lock("a", payload={"a": 1}, **options),

@@ -186,7 +186,7 @@ def test_concurrent_updates_all_count(url):
 
 def test_contradictory_polling_is_refused(store):
     with pytest.raises(leaselock.InvalidOptions, match="longest pause"):
-        store.lock("x", polling=leaselock.Polling(shortest=2, longest=1)).acquire()
+        store.lock("x", polling=leaselock.Polling(min_interval=2, max_interval=1)).acquire()
 
 
 def test_once_checks_its_options_and_key_at_once(store):

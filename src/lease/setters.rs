@@ -136,7 +136,7 @@ macro_rules! further_setters {
             queue(on: bool) = on, as in "false";
 
             /// How often a waiter polls. `PollPolicy::fast()` suits a lock that is held for
-            /// milliseconds, and `PollPolicy::new().longest(…)` one that is held for hours.
+            /// milliseconds, and `PollPolicy::new().max_interval(…)` one that is held for hours.
             polling(polling: proto::lease::PollPolicy) = polling,
                 as in "PollPolicy::fast()";
         }

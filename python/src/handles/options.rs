@@ -62,7 +62,8 @@ impl OptionsHandle {
         options.store_clock = self.store_clock.unwrap_or(options.store_clock);
         options.local_handoff = self.local_handoff.unwrap_or(options.local_handoff);
         if let Some((shortest, longest)) = self.polling {
-            options.polling = PollPolicy::new().shortest(shortest.into()).longest(longest.into());
+            options.polling =
+                PollPolicy::new().min_interval(shortest.into()).max_interval(longest.into());
         }
 
         let Some(number) = dead_if else { return options };

@@ -249,7 +249,7 @@ async fn lock_with_its_own_lease_renews_at_the_given_interval() {
 
 #[tokio::test]
 async fn waiter_polls_as_it_is_told() {
-    let rarely = PollPolicy::new().shortest(60 * SECOND).longest(60 * SECOND);
+    let rarely = PollPolicy::new().min_interval(60 * SECOND).max_interval(60 * SECOND);
     for primitive in [LockAll, Election, Once] {
         let mut reads = Vec::new();
         for polling in [rarely, PollPolicy::fast()] {

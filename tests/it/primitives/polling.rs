@@ -29,7 +29,7 @@ async fn new_process(world: &World) -> Store {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn waiters_poll_often_at_the_front_and_rarely_behind_or_when_told_so() {
-    let rarely = PollPolicy::new().longest(15 * SECOND);
+    let rarely = PollPolicy::new().max_interval(15 * SECOND);
     // The policy of the first waiter, and its reads in a minute. It renews its ticket six times.
     for (policy, expected) in [(PollPolicy::new(), 115..=140), (rarely, 5..=8)] {
         let world = new_world();
@@ -58,7 +58,7 @@ async fn waiters_poll_often_at_the_front_and_rarely_behind_or_when_told_so() {
 #[tokio::test(start_paused = true)]
 async fn waiter_with_a_ticket_polls_as_often_as_it_renews_whatever_its_policy_says() {
     let hour = 3600 * SECOND;
-    let rarely = PollPolicy::new().shortest(hour).longest(hour);
+    let rarely = PollPolicy::new().min_interval(hour).max_interval(hour);
     for (ttl, most) in [(6 * SECOND, 2 * SECOND), (hour, 20 * SECOND)] {
         let world = new_world();
         let (holder, waiter) = (new_process(&world).await, new_process(&world).await);
@@ -79,7 +79,8 @@ async fn waiter_with_a_ticket_polls_as_often_as_it_renews_whatever_its_policy_sa
 async fn task_that_polls_rarely_does_not_slow_down_another_of_its_process() {
     let world = new_world();
     let (holder, lock) = (new_process(&world).await.lock("x"), new_process(&world).await.lock("x"));
-    let steady = lock.clone().polling(PollPolicy::new().shortest(4 * SECOND).longest(4 * SECOND));
+    let steady =
+        lock.clone().polling(PollPolicy::new().min_interval(4 * SECOND).max_interval(4 * SECOND));
     let other_task = async {
         world.clock.pass(SECOND / 2).await;
         steady.acquire().await.expect("acquires").release().await.expect("releases");

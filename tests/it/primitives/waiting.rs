@@ -35,7 +35,7 @@ async fn lock_without_queue(world: &World<ManualClock>) -> (Lock, Bucket) {
 
 /// A waiter that polls so often that it misses no holder.
 fn waiter(lock: Lock) -> JoinHandle<LockGuard> {
-    let often = PollPolicy::fast().longest(Duration::from_millis(50));
+    let often = PollPolicy::fast().max_interval(Duration::from_millis(50));
     let lock = lock.polling(often);
     tokio::spawn(async move { lock.acquire().await.expect("acquires") })
 }
@@ -155,7 +155,7 @@ async fn waiter_at_its_timeout_takes_no_ticket() {
     let others = new_lock(&world).await.auto_renew(false);
     let first = others.acquire().await.expect("acquires");
     // The waiter polls after 7.5 to 10 s, and at its timeout.
-    let rarely = PollPolicy::new().shortest(10 * SECOND).longest(10 * SECOND);
+    let rarely = PollPolicy::new().min_interval(10 * SECOND).max_interval(10 * SECOND);
     let lock = new_lock(&world).await.polling(rarely);
     let waiting = tokio::spawn(async move { lock.acquire_timeout(11 * SECOND).await });
     run_ready_tasks().await;
@@ -199,7 +199,8 @@ async fn frequent_poller_does_not_wait_behind_a_rare_one() {
     let world = new_world();
     let guard = new_lock(&world).await.acquire().await.expect("acquires");
     let lock = new_lock(&world).await;
-    let rarely = lock.clone().polling(PollPolicy::new().shortest(20 * SECOND).longest(20 * SECOND));
+    let rarely =
+        lock.clone().polling(PollPolicy::new().min_interval(20 * SECOND).max_interval(20 * SECOND));
     let patient = tokio::spawn(async move { rarely.acquire().await.map(drop) });
     run_ready_tasks().await;
     let waiting = waiter(lock);

@@ -29,34 +29,34 @@ const LONGEST_AT_FRONT: Duration = Duration::from_millis(500);
 /// The first waiter behind more than four holders with tickets has to list the queue at each poll.
 /// That costs far more than a read, so its pauses grow to 3 s.
 ///
-/// Every pause lies between the [`shortest`](Self::shortest) and the [`longest`](Self::longest), and
+/// Every pause lies between the [`min_interval`](Self::min_interval) and the [`max_interval`](Self::max_interval), and
 /// jitter then shortens it by up to a quarter. There is one exception, because others wait behind a
 /// ticket: its owner polls at least three times per TTL, and at least every 20 s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PollPolicy {
-    pub(crate) shortest: Duration,
-    pub(crate) longest: Duration,
+    pub(crate) min_interval: Duration,
+    pub(crate) max_interval: Duration,
 }
 
 impl PollPolicy {
     /// The default: pauses from 5 ms to 5 s.
     #[must_use]
     pub const fn new() -> Self {
-        Self { shortest: Duration::from_millis(5), longest: DEFAULT_LONGEST }
+        Self { min_interval: Duration::from_millis(5), max_interval: DEFAULT_LONGEST }
     }
 
     /// Pauses of 2 to 6 ms. A waiter notices a free lock within about 3 ms, for some 200 reads per
     /// second.
     #[must_use]
     pub const fn fast() -> Self {
-        Self { shortest: Duration::from_millis(2), longest: Duration::from_millis(6) }
+        Self { min_interval: Duration::from_millis(2), max_interval: Duration::from_millis(6) }
     }
 
     /// Sets the shortest pause: from 1 ms to the longest pause. A value outside these bounds is
     /// refused by the acquisition that uses the policy.
     #[must_use]
-    pub const fn shortest(self, pause: Duration) -> Self {
-        Self { shortest: pause, ..self }
+    pub const fn min_interval(self, pause: Duration) -> Self {
+        Self { min_interval: pause, ..self }
     }
 
     /// Sets the longest pause: from the shortest pause to 1 h. A value outside these bounds is
@@ -65,27 +65,27 @@ impl PollPolicy {
     /// More than the default of 5 s asks for fewer requests, so it also replaces the bound of 0.5 s
     /// at the front of the queue.
     #[must_use]
-    pub const fn longest(self, pause: Duration) -> Self {
-        Self { longest: pause, ..self }
+    pub const fn max_interval(self, pause: Duration) -> Self {
+        Self { max_interval: pause, ..self }
     }
 
     /// The shortest and the longest pause.
     #[must_use]
     #[doc(hidden)]
     pub const fn bounds(self) -> (Duration, Duration) {
-        (self.shortest, self.longest)
+        (self.min_interval, self.max_interval)
     }
 
     /// The longest pause of a waiter whose turn is next, before the policy's bounds are applied.
     pub(crate) fn longest_at_front(self) -> Duration {
-        if self.longest > DEFAULT_LONGEST { self.longest } else { LONGEST_AT_FRONT }
+        if self.max_interval > DEFAULT_LONGEST { self.max_interval } else { LONGEST_AT_FRONT }
     }
 
     /// The policy for polls that two waiters share, with which neither pauses longer than alone.
     pub(crate) fn as_often_as_both(self, other: Self) -> Self {
         Self {
-            shortest: self.shortest.min(other.shortest),
-            longest: self.longest.min(other.longest),
+            min_interval: self.min_interval.min(other.min_interval),
+            max_interval: self.max_interval.min(other.max_interval),
         }
     }
 
@@ -98,8 +98,16 @@ impl PollPolicy {
     pub fn check(self) -> Result<Self> {
         // A pause of zero would be a busy loop, and a longest one below the shortest leaves none that
         // satisfies both.
-        check_duration("the shortest pause between polls", self.shortest, MILLISECOND..=MAX_DELAY)?;
-        check_duration("the longest pause between polls", self.longest, self.shortest..=MAX_DELAY)?;
+        check_duration(
+            "the shortest pause between polls",
+            self.min_interval,
+            MILLISECOND..=MAX_DELAY,
+        )?;
+        check_duration(
+            "the longest pause between polls",
+            self.max_interval,
+            self.min_interval..=MAX_DELAY,
+        )?;
         Ok(self)
     }
 }
@@ -122,7 +130,7 @@ mod tests {
 
     #[test]
     fn longest_pause_must_not_be_below_the_shortest() {
-        let policy = PollPolicy::new().shortest(Duration::from_secs(6));
+        let policy = PollPolicy::new().min_interval(Duration::from_secs(6));
 
         assert_eq!(
             policy.check().unwrap_err().to_string(),
@@ -133,8 +141,11 @@ mod tests {
     #[test]
     fn shared_polls_take_the_lower_of_each_bound() {
         let steady = Duration::from_secs(4);
-        let shared = PollPolicy::new().shortest(steady).longest(steady);
+        let shared = PollPolicy::new().min_interval(steady).max_interval(steady);
 
-        assert_eq!(shared.as_often_as_both(PollPolicy::new()), PollPolicy::new().longest(steady));
+        assert_eq!(
+            shared.as_often_as_both(PollPolicy::new()),
+            PollPolicy::new().max_interval(steady)
+        );
     }
 }

@@ -172,7 +172,7 @@ impl Config {
 
     /// The config of a lease with this `ttl`.
     pub(super) fn lease_config(&self, process: u8, ttl: Duration) -> Arc<LeaseConfig> {
-        let never = PollPolicy::new().shortest(HOUR).longest(HOUR);
+        let never = PollPolicy::new().min_interval(HOUR).max_interval(HOUR);
         Arc::new(LeaseConfig {
             store_clock: self.store_clock.is_some(),
             local_handoff: self.program(process).local_handoff,

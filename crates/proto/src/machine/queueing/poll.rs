@@ -169,7 +169,7 @@ impl PollSchedule {
         round_trip: Duration,
         rng: &dyn Randomness,
     ) -> BootTime {
-        self.poll_by(now.plus(self.policy.longest));
+        self.poll_by(now.plus(self.policy.max_interval));
 
         let planned = self.next_poll.unwrap_or_else(|| {
             let pause = match self.outlook {
@@ -177,7 +177,7 @@ impl PollSchedule {
                 // A thousand others may be polling too, so we do not send one read after the other.
                 None => (now.since(self.since) / PARTS_OF_A_WAIT).max(round_trip),
             };
-            let pause = pause.clamp(self.policy.shortest, self.policy.longest);
+            let pause = pause.clamp(self.policy.min_interval, self.policy.max_interval);
             // Without jitter, waiters who saw the same record would all poll at the same instant.
             now.plus(pause / 4 * 3 + rng.up_to(pause / 4))
         });
@@ -347,9 +347,9 @@ mod tests {
     fn policy_that_asks_for_rare_polls_holds_at_the_front_too() {
         let default = PollPolicy::new();
         for (policy, expected) in [
-            (default.longest(ms(15_000)), 15_000),
-            (default.shortest(ms(2000)), 2000),
-            (default.longest(ms(1000)), 500),
+            (default.max_interval(ms(15_000)), 15_000),
+            (default.min_interval(ms(2000)), 2000),
+            (default.max_interval(ms(1000)), 500),
             (PollPolicy::fast(), 6),
         ] {
             let mut schedule = PollSchedule::new(policy, START);
@@ -426,9 +426,9 @@ mod tests {
     #[test]
     fn error_for_an_invalid_policy_names_the_bound() {
         let refused = |policy: PollPolicy| policy.check().unwrap_err().to_string();
-        assert!(refused(PollPolicy::new().shortest(ms(0))).contains("1ms"));
-        assert!(refused(PollPolicy::new().longest(ms(4))).contains("5ms"));
-        assert!(refused(PollPolicy::new().longest(61 * MINUTE)).contains("3600s"));
+        assert!(refused(PollPolicy::new().min_interval(ms(0))).contains("1ms"));
+        assert!(refused(PollPolicy::new().max_interval(ms(4))).contains("5ms"));
+        assert!(refused(PollPolicy::new().max_interval(61 * MINUTE)).contains("3600s"));
         assert_eq!(PollPolicy::fast().check().unwrap(), PollPolicy::fast());
     }
 }
