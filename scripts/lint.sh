@@ -66,7 +66,10 @@ while IFS= read -r -d '' file; do
     detect_language "$file"
     case $language in
         '') continue ;;
-        shell) shell_files+=("$file") ;;
+        shell)
+            # The steps use each other's variables, so shellcheck only understands them through ./test.
+            [[ $file == test || $file == scripts/steps/* ]] || shell_files+=("$file")
+            ;;
         python) python_files+=("$file") ;;
     esac
     if ! has_proper_name "$file" "$language"; then
@@ -82,7 +85,8 @@ if ((${#shell_files[@]} == 0 || ${#python_files[@]} == 0)); then
 fi
 
 shellcheck --external-sources -- "${shell_files[@]}" || failed=1
+shellcheck --external-sources --check-sourced test || failed=1
 ruff check --quiet --no-cache -- "${python_files[@]}" || failed=1
 ruff format --check --quiet --no-cache -- "${python_files[@]}" || failed=1
-echo "linted ${#shell_files[@]} shell scripts and ${#python_files[@]} Python files"
+echo "linted ./test with its steps, ${#shell_files[@]} other shell scripts and ${#python_files[@]} Python files"
 exit "$failed"

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Selects and runs the steps that ./test describes. ./test sources this file, in the root of the
+# Selects and runs the steps of scripts/steps/. ./test sources this file, in the root of the
 # repository.
 #
-# A step is a function of ./test, with a description that `step` records. A suite is a named set of
+# A step is a function, with a description that `step` records. A suite is a named set of
 # steps. Before the first step runs, `main` installs the system packages of all selected steps.
 #
 # The long suites run each step in a process of its own, and go on after one has failed. Otherwise all
@@ -16,7 +16,7 @@ step_names=()
 # The descriptions and properties of all steps, by "STEP.KEY".
 declare -A step_properties
 
-# Describes the step that the function NAME runs. The comment above the steps in ./test has the keys.
+# Describes the step that the function NAME runs. A comment in ./test has the keys.
 step() { # name description [key=value…]
     local name=$1 setting
     step_names+=("$name")

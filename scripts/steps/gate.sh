@@ -1,0 +1,133 @@
+# shellcheck shell=bash
+# The gate, which CI runs after the short suite: all that is quick enough for every change. Its later steps
+# use the build of `lints`, so their order matters.
+
+step format "Checks the formatting of the Rust code" \
+    suite=gate
+format() { cargo fmt --all --check; }
+
+step scripts "Lints all shell and Python files, and checks that scripts have extensions" \
+    suite=gate
+scripts() (
+    install_shellcheck
+    scripts/lint.sh
+)
+
+step runner "Checks that each suite reports a step that fails, and that the long ones then go on" \
+    suite=gate
+runner() { scripts/test_runner.sh; }
+
+step dependencies "Checks the licences, bans, sources and advisories of the dependencies" \
+    suite=gate
+dependencies() {
+    cargo-deny --workspace check bans licenses sources
+    # No package registry has the database of advisories.
+    if cargo-deny --workspace fetch db >/dev/null 2>&1; then
+        cargo-deny --workspace check advisories
+    elif [[ -n ${GITHUB_ACTIONS-} ]]; then
+        # A release relies on this step.
+        echo "the database of advisories is unreachable" >&2
+        return 1
+    else
+        echo "NOT CHECKED: advisories, because their database is unreachable"
+    fi
+}
+
+step lints "Builds the library, the command, the bindings, the simulation and their tests, with clippy as the compiler" \
+    suite=gate
+lints() {
+    # The later steps keep this, or they would compile our code again.
+    export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/clippy.sh
+    build_targets --lib --bin={leaselock,fault-proxy,leaselock-sim} --example report
+    cargo test -q "${workspace[@]}" "${gate_targets[@]}" --no-run
+}
+
+step tests "Runs the quick Rust tests of the library and the command that the short suite leaves out" \
+    suite=gate emulators="$all_emulators" packages="$test_packages"
+tests() {
+    local slow
+    slow=$(ignored_because slow "${gate_targets[@]}")
+    run_rust_tests default "($gate_tests) & not ($short_tests) & not $slow" "${gate_targets[@]}"
+}
+
+step doc-tests "Runs the examples in the Rust documentation" \
+    suite=gate
+doc-tests() { cargo test -q "${workspace[@]}" --doc; }
+
+step python "Tests the Python package and its types" \
+    suite=gate emulators="$all_emulators" prepare=prepare_python
+prepare_python() { python/check.sh --install; }
+python() { # [--slow]
+    build
+    await_emulators
+    (
+        install_node
+        LEASELOCK_EXTENSION=$python_extension LEASELOCK_COMMAND=$PWD/$leaselock python/check.sh "$@"
+    )
+}
+
+step node "Lints the Node.js package, and tests it and its types on the oldest Node.js" \
+    suite=gate emulators="$all_emulators" packages=openssl
+node() { # [--slow]
+    build
+    await_emulators
+    (
+        use_python_package
+        LEASELOCK_ADDON=$node_addon LEASELOCK_COMMAND=$PWD/$leaselock node/check.sh "$@"
+    )
+}
+
+step documents "Runs the code blocks and transcripts of the documents, and checks the generated pages" \
+    suite=gate
+documents() (
+    use_python_package
+    # The program of the Rust tutorial.
+    build_targets --example report
+    from_conda jq jq==1.8.2
+    use_python_tools
+    use_node_package
+    scripts/docs/command_reference.py --check "$leaselock"
+    scripts/docs/python_reference.py --check
+    node_reference --check
+    scripts/docs/check_pages.py --command "$leaselock"
+)
+
+step nightly-batch "Plays the nights, the repairs and the pruning of the recurring batch in each.md" \
+    suite=gate
+nightly-batch() {
+    build
+    run_interop test_nightly_batch.py
+}
+
+step long-lists "Runs the recipes for long lists in each.md on odd names, a bad file and a list that changes" \
+    suite=gate
+long-lists() (
+    use_python_package
+    run_interop test_long_lists.py
+)
+
+step update-references "Generates the reference pages from the command's help and the comments of the two packages"
+update-references() (
+    use_python_package
+    scripts/docs/command_reference.py "$leaselock"
+    scripts/docs/python_reference.py
+    node/check.sh --javascript
+    node_reference
+)
+
+step short-simulation "Runs the first 30 seeds of the simulation, and 15 with batches" \
+    suite=gate
+short-simulation() {
+    # An optimised build would take longer than these seeds.
+    build_targets --bin leaselock-sim
+    simulate_unoptimised --seeds 30
+    simulate_unoptimised --seeds 15 --only-each
+}
+
+simulate_unoptimised() { # options
+    if ! target/debug/leaselock-sim "$@" >target/simulation.log 2>&1; then
+        cat target/simulation.log
+        return 1
+    fi
+    grep ' seeds, ' target/simulation.log
+}

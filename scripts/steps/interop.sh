@@ -1,0 +1,251 @@
+# shellcheck shell=bash
+# The suite `interop`: the recipes and examples of the documents, in other people's programs.
+
+step shell-recipes "Runs the recipes for schedulers and shells, with stand-ins for the schedulers" \
+    suite=interop packages="git make systemd"
+shell-recipes() {
+    build
+    run_interop test_shell_recipes.py -n 2
+}
+
+# Only root can mount directories.
+step directories "Tests locks in a directory on a network share, and after a power failure" \
+    suite=interop root_packages="sshfs openssh-server"
+directories() {
+    build
+    tests/interop/directories.sh "$leaselock"
+}
+
+# It starts a MinIO of its own, but can only use one that is installed.
+step name-servers "Runs jobs with glibc's resolver and a silent name server, in a network namespace" \
+    suite=interop emulators=minio packages="iproute2 util-linux"
+name-servers() {
+    if ! unshare --map-root-user --net --mount true 2>/dev/null; then
+        left_out+=("the silent name server, which needs namespaces that this host does not allow")
+        return
+    fi
+    await_emulators
+    (
+        use_python_package
+        LEASELOCK_COMMAND=$PWD/$leaselock tests/interop/own_network.sh pytest tests/interop/test_name_servers.py
+    )
+}
+
+step refused-servers "Tests that S3 servers which let several writers win are refused" \
+    suite=interop
+refused-servers() {
+    build
+    tests/interop/unfit.sh "$leaselock"
+}
+
+step programs "Runs the recipes for Terraform, restic, Litestream, rclone and migrations in these programs" \
+    suite=interop emulators="ministack minio"
+programs() {
+    build
+    await_emulators
+    (
+        from_conda recipe-programs litestream==0.5.10 opentofu==1.11.5 rclone==1.73.3 restic==0.18.1 terraform==1.15.5
+        from_conda postgres postgresql==18.6
+        from_npm migration-tools dbmate@2.36.0 knex@3.3.0 pg@8.23.1
+        run_interop test_programs.py -n 10 --dist worksteal
+    )
+}
+
+step object-keys "Reads and lists the keys of fenced objects with boto3, Azure's SDK, pyarrow and obstore" \
+    suite=interop emulators="minio azurite"
+object-keys() {
+    build
+    await_emulators
+    (
+        use_python_package
+        use_node_package
+        from_pypi key-readers azure-storage-blob==12.31.1 boto3==1.43.117 obstore==0.12.1 pyarrow==26.0.1 "$pinned_pytest"
+        run_interop test_keys.py
+    )
+}
+
+step moving "Moves a store between directories and buckets, as docs/operate/incidents.md says" \
+    suite=interop emulators=minio
+moving() {
+    build
+    await_emulators
+    (
+        from_conda copying-programs jq==1.8.2 rclone==1.73.3 rsync==3.4.4
+        run_interop test_moving.py -n 4
+    )
+}
+
+step data-tools "Runs the recipes for Airflow, dlt, five table formats and files, and reads fenced objects in other tools" \
+    suite=interop emulators="$all_emulators" prepare=prepare_data_tools
+data_tools=(Airflow Delta Iceberg Icechunk Lance Zarr dlt)
+prepare_data_tools() { python/check.sh --install "${data_tools[@]}"; }
+data-tools() {
+    build
+    await_emulators
+    LEASELOCK_EXTENSION=$python_extension python/check.sh "${data_tools[@]}"
+    (
+        use_python_package
+        install_node
+        from_conda jq jq==1.8.2
+        # It has an environment of its own, so that its dependencies need not agree with those of s3fs.
+        from_pypi aws-command awscli==1.46.2
+        from_pypi file-tools adlfs==2026.8.0 cloudpathlib==0.26.0 datafusion==55.0.0 duckdb==2.0.1 gcsfs==2026.12.0 \
+            google-cloud-storage==3.17.1 opendal==0.47.12 polars==2.2.0 psutil==7.2.2 pyarrow==26.0.1 "$pinned_pytest" \
+            "$(sed -n 's/^# pip install //p' docs/tools/fences.md)"
+        run_interop test_files.py
+    )
+}
+
+step pipeline "Kills, stops and freezes the loader of docs/tasks/pipelines.md, and reads its table in DuckDB" \
+    suite=interop emulators="minio azurite"
+pipeline() {
+    build_targets --example loader
+    await_emulators
+    (
+        from_pypi pipeline-readers adlfs==2026.8.0 duckdb==2.0.1 psutil==7.2.2 "$pinned_pytest" "$pinned_xdist" \
+            s3fs==2026.9.0
+        run_interop test_pipeline.py -n 3 --dist worksteal
+    )
+}
+
+step databases "Runs the fence in SQL on PostgreSQL, MariaDB and DuckDB" \
+    suite=interop packages="mariadb-server-core util-linux"
+databases() (
+    from_conda postgres postgresql==18.6
+    # Unlike DuckDB 2, this version has no count of rows.
+    from_pypi sql-drivers duckdb==1.5.6 psutil==7.2.2 'psycopg[binary]==3.3.9' PyMySQL==1.2.4 "$pinned_pytest"
+    run_interop test_databases.py
+)
+
+step table-maintenance "Runs the recipe for table maintenance in five table formats, beside slow and frozen jobs" \
+    suite=interop
+table-maintenance() (
+    use_python_package
+    install_newer_python
+    from_pypi table-formats deltalake==1.8.0 'ducklake-sdk[polars]==0.0.21' icechunk==2.4.1 polars==2.2.0 \
+        pyarrow==26.0.1 'pyiceberg[pyarrow,sql-sqlite]==0.12.0' pylance==15.0.0 zarr==3.5.0 \
+        "$pinned_pytest" "$pinned_xdist"
+    run_interop test_table_maintenance.py -n 7 --dist worksteal
+)
+
+step permissions "Does each role's work, and runs and prunes the payment example, with only the shipped policies" \
+    suite=interop emulators="ministack azurite gcs"
+permissions() {
+    build
+    await_emulators
+    (
+        use_python_package
+        use_python_tools
+        install_iam_evaluator
+        run_interop test_permissions.py
+    )
+}
+
+step schemas "Checks the workflows and manifests against their schemas" \
+    suite=interop
+schemas() (
+    from_pypi schemas check-jsonschema==0.39.0 kubernetes-validate==1.37.0
+    from_conda actionlint actionlint==1.7.12
+    # Without shellcheck, actionlint silently skips the scripts inside a workflow.
+    install_shellcheck
+    actionlint .github/workflows/*.yml
+    cd docs/recipes
+    actionlint github-actions*.yml
+    check-jsonschema --builtin-schema vendor.gitlab-ci gitlab-ci.yml
+    kubernetes-validate --strict kubernetes-cronjob.yaml
+)
+
+step job-runners "Runs the recipes of docs/tasks/job-runners.md in Airflow, Celery, Dagster, Prefect, RQ, Snakemake and dbt" \
+    suite=interop emulators="ministack minio"
+job-runners() {
+    build
+    await_emulators
+    python/check.sh --install Airflow Celery Dagster Prefect RQ Snakemake dbt
+    (
+        from_conda runner-servers postgresql==18.6 redis-server==8.8.0
+        run_interop test_job_runners.py -n 10 --dist worksteal
+    )
+}
+
+step runtimes "Runs the examples for Lambda, its durable functions, Dask, Ray, Spark and Temporal in those runtimes" \
+    suite=interop emulators=minio packages=default-jre-headless
+runtimes() {
+    build
+    await_emulators
+    # The pages pin the packages. In a subshell, so that the tests keep their own Python.
+    # shellcheck disable=SC2046 # The output is a list.
+    (from_pypi runtimes aws-durable-execution-sdk-python-testing==1.4.0 \
+        $(sed -n 's/^# pip install //p' docs/tasks/functions.md docs/tools/detached-leases.md | sort -u))
+    (
+        from_conda temporal temporalio-cli==1.7.0
+        # One at a time: Spark and Ray each keep two cores busy while they start, so other tests would lose their leases.
+        run_interop test_runtimes.py
+    )
+}
+
+step node-neighbours "Runs the Node.js package on Bun and Deno, through three bundlers, and in Lambda's client" \
+    suite=interop emulators=minio packages="make openssl xz-utils"
+node-neighbours() {
+    build
+    LEASELOCK_ADDON=$node_addon node/check.sh --build
+    await_emulators
+    LEASELOCK_COMMAND=$PWD/$leaselock node/test/hazards/run.sh bun deno bundlers lambda
+}
+
+step clusters "Runs the recipes for dead holders and clusters with gh, kubectl and Slurm" \
+    suite=interop packages="openssl slurmctld slurmd slurm-client"
+clusters() (
+    build
+    from_conda platform-programs etcd==3.4.16 gh==2.102.0 jq==1.8.2 kubernetes-client==1.34.3 kubernetes-server==1.34.3
+    run_interop test_clusters.py
+)
+
+step languages "Runs the examples of 'leaselock hold' in Go and Bash" \
+    suite=interop
+languages() (
+    build
+    from_conda languages bash==5.2.37 go-nocgo==1.26.3 jq==1.8.2
+    run_interop test_languages.py
+)
+
+step redlock "Runs the programs of 'Move from Redlock' on Redis and MinIO: blocked, frozen and cut off" \
+    suite=interop emulators=minio
+redlock() {
+    await_emulators
+    (
+        use_node_package
+        from_conda redis redis-server==8.8.0
+        from_npm redlock ioredis@6.2.0 redlock@5.0.0-beta.2
+        command node --test tests/interop/redlock.test.mjs
+    )
+}
+
+# It needs Debian or Ubuntu.
+step schedulers "Compares periods with the firings of cron and systemd when the clocks change" \
+    suite=interop packages="systemd util-linux"
+schedulers() {
+    local options=()
+    if ! unshare --mount --map-root-user true 2>/dev/null; then
+        options+=(--deselect test_schedulers.py::test_cron)
+        left_out+=("Debian's cron, which needs a mount namespace that this host does not allow")
+    fi
+    build_targets --example periods
+    install_cron
+    run_interop test_schedulers.py "${options[@]}"
+}
+
+# It needs Debian, Ubuntu, or Prometheus with promtool and the node exporter.
+step metrics "Follows status through a real Prometheus to its alerts" \
+    suite=interop
+metrics() (
+    build
+    install_prometheus
+    promtool test rules docs/alerts/leaselock.test.yml
+    run_interop test_metrics.py
+)
+
+step ceph "Tests locks on a real Ceph; needs root on Debian or Ubuntu"
+ceph() {
+    build
+    tests/interop/ceph.sh "$leaselock"
+}

@@ -1,0 +1,307 @@
+# shellcheck shell=bash
+# The suite `release`: other systems, old compilers, the examples and the packages.
+
+step npm-packages "Packs the Node.js package, installs it into an empty project, and lints the result" \
+    suite=release
+npm-packages() {
+    build
+    packaging/npm/check.sh "$node_addon"
+}
+
+# No suite has it, because `site-in-browser` begins with it.
+step site "Builds the documents into target/site, and checks their links"
+site() (
+    from_conda site-programs lychee==0.23.0 mdbook==0.5.2
+    scripts/docs/build_site.py
+    # Links to other sites are left out, so that the result depends on this repository alone.
+    local check=(lychee --offline --include-fragments --no-progress)
+    "${check[@]}" ./*.md 'docs/**/*.md' {python,node,verify,localstack,crates/*}/README.md
+    "${check[@]}" --root-dir "$PWD/target/site" --exclude-path '404.html|print.html|/rustdoc/' 'target/site/**/*.html'
+)
+
+step site-in-browser "Checks in Chromium that the site's pages and pictures fit, and that its tabs and search work" \
+    suite=release packages="chromium fontconfig fonts-dejavu-core"
+site-in-browser() (
+    site
+    from_npm browser playwright-core@1.64.1
+    command node --test scripts/docs/site.test.mjs
+)
+
+step morning-after "Plays a bad night on three hosts, and looks at the page of 'status --html' in Chromium" \
+    suite=release packages="chromium fontconfig fonts-dejavu-core procps util-linux"
+morning-after() (
+    build
+    run_interop test_morning_after.py
+    from_npm browser playwright-core@1.64.1
+    LEASELOCK_COMMAND=$PWD/$leaselock command node --test tests/interop/status_page.test.mjs
+)
+
+step more-lints "Runs clippy on what the gate does not build, and on the library with each feature alone" \
+    suite=release
+more-lints() {
+    local feature
+    cargo clippy -q "${workspace[@]}" --all-targets -- -D warnings
+    cargo clippy -q -p leaselock -- -D warnings
+    for feature in aws azure gcp schedule; do cargo clippy -q -p leaselock --features "$feature" -- -D warnings; done
+}
+
+# Type-checks the library, the command and the two bindings for another system.
+check_for() { # target folder
+    local target=$1 ring crates
+    # The C code of ring needs the SDK of Apple or Microsoft. Cargo skips a build script if the
+    # configuration has its results.
+    ring=$(cargo pkgid ring | sed 's/.*@//; s/\./_/g')
+    for crates in "-p leaselock-cli -p leaselock-node -p leaselock-python" "-p leaselock-cli --no-default-features"; do
+        # shellcheck disable=SC2086 # The variable is a list.
+        RUSTFLAGS=-Dwarnings cargo check --locked --target "$target" --target-dir "$2" $crates \
+            --config "target.$target.ring_core_${ring}_.rustc-link-lib=[]"
+    done
+}
+
+# Zig cannot link them without Apple's SDK, because our dependencies use the frameworks Security and CoreFoundation.
+step macos "Type-checks the library, the command and the packages for Python and Node.js for macOS on ARM and Intel" \
+    suite=release
+macos() (
+    use_cross_compiler
+    check_for aarch64-apple-darwin target/macos
+    check_for x86_64-apple-darwin target/macos
+    # The tests that the workflow runs on macOS. They need more C code, which `true` pretends to compile.
+    local packages
+    packages=$(grep -oP '^ *packages=\(\K[^)]+' .github/workflows/test.yml)
+    # shellcheck disable=SC2086 # The variable is a list.
+    CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true RUSTFLAGS=-Dwarnings \
+        cargo check --target aarch64-apple-darwin --target-dir target/macos --all-targets $packages
+)
+
+step windows "Tests the library, the command and the Python package for Windows, under Wine" \
+    suite=release emulators="ministack minio azurite" packages="gcc-mingw-w64-x86-64-win32 wine"
+windows() {
+    build
+    await_emulators
+    (
+        from_conda windows-rust rust==1.96.0 rust-src==1.96.0 rust-std-x86_64-pc-windows-msvc==1.96.0
+        install_windows_python
+        # Users build with Microsoft's linker, which we lack. So we check that target, and run MinGW's.
+        check_for x86_64-pc-windows-msvc target/windows
+
+        # conda-forge has no standard library for MinGW, so cargo builds it, which is unstable.
+        export RUSTC_BOOTSTRAP=1 CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
+        local built=target/windows/x86_64-pc-windows-gnu/debug
+        local options=(
+            -q --locked '-Zbuild-std=std,panic_unwind' --target x86_64-pc-windows-gnu --target-dir target/windows
+            -p leaselock -p leaselock-cli -p leaselock-proto
+        )
+        cargo build "${options[@]}" -p leaselock-python --lib --bins --test it
+        start_wine
+
+        cargo test "${options[@]}" --lib -- --include-ignored
+        cargo test "${options[@]}" --test it -- --include-ignored --test-threads 6 \
+            conformance::{memory,ministack,azurite}::
+        LEASELOCK_WINDOWS_COMMAND=$built/leaselock.exe run_interop test_windows.py
+
+        local packages=target/windows-python/Lib/site-packages
+        rm -rf "$packages/leaselock"
+        cp -r python/leaselock "$packages"
+        cp "$built/_leaselock.dll" "$packages/leaselock/_leaselock.pyd"
+        # Python does not start under Wine 8 if one of its standard streams is a file. Our Windows has no Node.js.
+        true | LEASELOCK_COMMAND=$built/leaselock.exe wine target/windows-python/python.exe \
+            -m pytest -p no:cacheprovider python/tests -k 'not gcs and not javascript' 2>&1 | cat
+    )
+}
+
+step documentation "Builds the Rust documentation, in which warnings are errors" \
+    suite=release
+documentation() {
+    local -x RUSTDOCFLAGS="-D warnings"
+    # The command has the name of the library, so their pages cannot be in the folder at the same time.
+    cargo doc "${workspace[@]}" --no-deps --bin leaselock
+    cargo clean --doc
+    cargo doc "${workspace[@]}" --no-deps
+}
+
+# It repeats tests on purpose: nextest gives each a process of its own, and `cargo test` does not. Its Python has only
+# the packages of the list, so it also rehearses the workflow's job for macOS.
+step usual-commands "Runs cargo test, pytest and npm test as CONTRIBUTING.md gives them, without emulators" \
+    suite=release packages=openssl
+usual-commands() (
+    unset CI PYTHONPATH "${!LEASELOCK_@}"
+    install_node
+    from_requirements usual-python python/tests/requirements.txt "$pinned_maturin"
+    export VIRTUAL_ENV=$PWD/target/usual-python
+
+    local commands line
+    # grep fails the step if the table is gone.
+    commands=$(sed -n '/^## The usual commands/,/^## /p' CONTRIBUTING.md | grep '^|.*`' | cut -d '`' -f 2)
+    while read -r line; do
+        echo "-- $line"
+        with_default_hangup bash -c "$line" </dev/null
+    done <<<"$commands"
+)
+
+step oldest-versions "Uses the library with the oldest supported compiler and dependencies" \
+    suite=release
+oldest-versions() (
+    from_conda oldest-rust rust==1.88.0
+    mkdir -p target/oldest
+    cd target/oldest
+    cat >Cargo.toml <<END
+package = { name = "oldest", edition = "2024" }
+bin = [{ name = "oldest", path = "../../examples/report.rs" }]
+test = [{ name = "composition", path = "../../tests/composition.rs" }]
+workspace = {}
+profile.dev.debug = false
+
+[dependencies]
+leaselock.path = "../.."
+tokio = "=1.40.0"
+tracing = "0.1.37"
+END
+    RUSTC_BOOTSTRAP=1 cargo generate-lockfile -q -Z minimal-versions
+    LEASELOCK_STORE=memory:/// cargo run -q --locked
+    cargo test -q --locked --test composition
+)
+
+# A program that depends on the library ignores our Cargo.lock.
+step newest-versions "Tests the library on each store with the newest dependencies that the compiler allows" \
+    suite=release emulators="$all_emulators"
+newest-versions() {
+    # This workspace consists of links to ours, but gets a Cargo.lock of its own.
+    local folder=target/newest entry slow
+    rm -rf "$folder"
+    mkdir -p "$folder"
+    for entry in * .config; do
+        [[ $entry == target || $entry == Cargo.lock ]] || ln -s "../../$entry" "$folder"
+    done
+
+    # Cargo would otherwise choose the versions for our oldest compiler.
+    local compiler
+    compiler=$(rustc --version | grep -oE '[0-9]+\.[0-9]+\.[0-9]+')
+    rm "$folder/Cargo.toml"
+    sed "s/^rust-version = .*/rust-version = \"$compiler\"/" Cargo.toml >"$folder/Cargo.toml"
+    cp Cargo.lock "$folder"
+    cargo update --manifest-path "$folder/Cargo.toml"
+
+    # After the step `lints`, each new deprecation would be an error.
+    local -x RUSTC_WORKSPACE_WRAPPER=
+    # With the usual target folder, only what the updates affect is built again.
+    local targets=(--manifest-path "$folder/Cargo.toml" --target-dir target --test it)
+    slow=$(ignored_because slow "${targets[@]}")
+    run_rust_tests default "test(/^stores::/) & not $slow" "${targets[@]}"
+}
+
+step examples "Builds every Rust example, and runs those that need no input" \
+    suite=release emulators="$all_emulators"
+examples() {
+    local example
+    build_targets --examples --bin prometheus-example
+    await_emulators
+    for example in examples/*.rs examples/*/main.rs; do
+        example=$(basename "${example%/main.rs}" .rs)
+        # It needs inputs and a bucket, which the step `pipeline` gives it.
+        [[ $example != loader ]] || continue
+        echo "-- $example"
+        "target/debug/examples/$example"
+    done
+    target/debug/prometheus-example
+    target/debug/examples/check_store
+    target/debug/examples/counter
+    echo "-- quorum on servers, one of which is killed and restarted"
+    target/debug/examples/quorum 20 --emulators
+}
+
+step measurements "Runs short measurements of benches/, which also check exclusion and tokens" \
+    suite=release packages=openssl
+measurements() {
+    local package=(--manifest-path benches/Cargo.toml --target-dir target/benches/cargo --features peers)
+    # The package is outside the workspace, so no other step looks at it.
+    cargo fmt --check --manifest-path benches/Cargo.toml
+    cargo clippy -q "${package[@]}" --all-targets -- -D warnings
+    cargo test -q "${package[@]}" --bin peers
+    echo "-- crowds, only small ones"
+    cargo run -q "${package[@]}" --bin crowds -- crowds --max-size 128 --spreads 1 --seeds 1
+    echo "-- speed, only short scenes"
+    cargo run -q "${package[@]}" --bin crowds -- speed --scenes lock,lock-all,duplicate,standby --seeds 1
+    echo "-- the Node.js package, only one round"
+    benches/run.sh node --rounds 1
+}
+
+packaging_tools="buildah curl debian-archive-keyring dpkg make mmdebstrap musl-tools podman qemu-user-static runc"
+
+# It needs Debian or Ubuntu on x86-64, and root for the containers.
+step packages "Builds the packages for Linux, installs them in each way, and runs them on ARM, musl and glibc 2.17" \
+    suite=release emulators=minio packages="$packaging_tools"
+packages() { # [--optimise]
+    rm -rf target/built
+    (
+        [[ ${1-} == --optimise ]] || disable_optimisation
+        build_bindings x86_64-unknown-linux-gnu
+    )
+    (
+        use_cross_compiler
+        # This one is always optimised, because a test limits its size.
+        packaging/build.sh x86_64-unknown-linux-musl command
+        disable_optimisation
+        packaging/build.sh aarch64-unknown-linux-musl command
+        build_bindings x86_64-unknown-linux-musl
+        build_bindings aarch64-unknown-linux-gnu
+        build_bindings aarch64-unknown-linux-musl
+    )
+    packaging/pack.sh
+    await_emulators
+    try_packages
+}
+
+step full-packages "The same with optimised packages for Python and Node.js on x86-64, before a release" \
+    emulators=minio packages="$packaging_tools"
+full-packages() { packages --optimise; }
+
+# Optimising takes minutes for each package, and does not change how it is packed or installed.
+disable_optimisation() { export CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off; }
+
+# Builds the wheel and then the addon, and checks that they share one build of the library. An update of
+# PyO3, napi or maturin could otherwise end the sharing without anyone noticing.
+build_bindings() { # target
+    packaging/build.sh "$1" python node
+    local library wheel=(target/built/"$1"/leaselock-*.whl)
+    for library in target/"$1"/release/deps/libleaselock-*.rlib; do
+        if [[ ! -e $library || $library -nt ${wheel[0]} ]]; then
+            echo "The addon for $1 did not reuse the wheel's build of the library: see packaging/build.sh." >&2
+            echo "Compare the features in: cargo tree --all-features -f '{p} {f}' -p leaselock-python (or -node)" >&2
+            return 1
+        fi
+    done
+}
+
+# In a subshell, so that none of these programs stays in PATH.
+try_packages() (
+    (from_pypi installers pipx==1.21.8 uv==0.14.0)
+    (from_conda installer-programs act==0.2.87 ruby==4.0.6)
+    install_node
+    PATH=$PATH:$PWD/target/installers/bin:$PWD/target/installer-programs/bin run_interop test_installers.py
+
+    from_debian arm64 musl nodejs python3
+    # The Node.js for musl needs a newer one than Debian 12 has.
+    from_debian amd64 musl
+    install_musl_node
+    install_musl_python
+    local platform
+    for platform in native arm-glibc x86-64-musl arm-musl; do
+        echo "-- $platform"
+        tests/interop/packed_on_platform.py target/packages --platform "$platform" --store "$LEASELOCK_TEST_MINIO"
+    done
+
+    (CONDA_OVERRIDE_GLIBC=2.17 from_conda old-linux nodejs==20.20.2 patchelf==0.17.2 python==3.11.17 sysroot_linux-64==2.17)
+    packaging/try_old_glibc.sh target/packages target/old-linux
+)
+
+step source-packages "Builds the crates, the documentation and the sdist as the registries and pip would" \
+    suite=release
+source-packages() (
+    # Cargo 1.95 builds each of our crates against packaged copies of the others. With a target folder that
+    # was used before, it would reuse the old copies, because their version has not changed.
+    folder=$(mktemp -d)
+    trap 'rm -rf "$folder"' EXIT
+    cargo publish --dry-run --allow-dirty --locked --workspace --target-dir "$folder"
+    packaging/check_docs_rs.py
+    packaging/try_sdist.sh
+)
