@@ -33,9 +33,9 @@ impl Store {
         Each::new(self.clone(), prefix.into())
     }
 
-    /// A question about how jobs are doing. It covers all work that runs
-    /// [once in each period](Self::once_per), or the jobs that you name.
-    /// It also notices a job that nobody starts, which no error of a job would tell you.
+    /// Creates a query for the status of jobs. It covers all work that runs [once in each
+    /// period](Self::once_per), or the jobs that you name. It also notices a job that nobody
+    /// starts, which no error of a job would tell you.
     ///
     /// This method needs the feature `schedule`.
     ///

@@ -283,9 +283,9 @@ impl Store {
         self.diagnose_for(Purpose::Routine).await
     }
 
-    /// As [`diagnose`](Self::diagnose), for a store that was seen to let two writers win and has been
-    /// repaired since. If it passes, and no other check has seen that fault meanwhile, the store gives
-    /// out locks again. This is `leaselock doctor --force`.
+    /// [Diagnoses](Self::diagnose) a store that let two writers win and has since been repaired. If it
+    /// passes, and no other check has seen that fault meanwhile, the store gives out locks again. This
+    /// is `leaselock doctor --force`.
     ///
     /// **Never call it as a routine.** A store with a rare fault passes most checks.
     ///

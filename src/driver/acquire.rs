@@ -94,7 +94,7 @@ macro_rules! waiting_methods {
             self.$contend($($argument,)* proto::machine::Wait::Forever).await
         }
 
-        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), without waiting.")]
+        /// Acquires the lock if it is free, without waiting.
         ///
         /// # Errors
         /// [`Busy`](crate::ErrorKind::Busy) if somebody else is in the way; the error names the
@@ -108,8 +108,8 @@ macro_rules! waiting_methods {
             self.$contend($($argument,)* proto::machine::Wait::Try).await
         }
 
-        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), waiting for at")]
-        /// most `limit`. A limit of zero does not wait; `None` waits forever.
+        /// Acquires the lock, waiting for at most `limit`. A limit of zero does not wait; `None`
+        /// waits forever.
         ///
         /// # Errors
         /// [`Busy`](crate::ErrorKind::Busy) if somebody else is still in the way at the limit; the

@@ -184,7 +184,7 @@ impl LockGuard {
         self.state.is_held()
     }
 
-    /// Like [`is_held`](Self::is_held), for loops that end with an error.
+    /// Returns an error if the lock is not [held](Self::is_held), for use with `?` in loops.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -379,8 +379,8 @@ impl LockGuard {
         self.state.mark(Explanation::failed(reason));
     }
 
-    /// As [`mark_failed`](Self::mark_failed), for work that was stopped before its end. The history
-    /// says [`Interrupted`](crate::inspect::EndReason::Interrupted).
+    /// Marks the work as stopped before it finished, like [`mark_failed`](Self::mark_failed). The
+    /// history says [`Interrupted`](crate::inspect::EndReason::Interrupted).
     ///
     /// It says that without this call if work given to [`run`](Self::run) has not returned by the
     /// time of the release, or if a [shutdown](crate::Store::shutdown) releases the guard.
@@ -850,8 +850,9 @@ impl LockGuard {
         self.state.occupancy.as_ref().map_or(1, |occupancy| occupancy.limit)
     }
 
-    /// As [`release`](Self::release), for a guard that tasks share. The guard is invalid for all of
-    /// them at once. Only the first call writes, and every later release gives the same outcome.
+    /// [Releases](Self::release) the lock through a guard that tasks share. The guard is invalid
+    /// for all of them at once. Only the first call writes, and every later release gives the same
+    /// outcome.
     ///
     /// **It does not wait for the work of the other tasks,** and [`lost`](Self::lost) does not tell
     /// them of a release. They must work inside [`run`](Self::run), or await
@@ -882,8 +883,8 @@ impl LockGuard {
         self.release_once(ReleaseKind::Release)
     }
 
-    /// As [`release_shared`](Self::release_shared), for a lock under which no work has begun, for
-    /// example because its caller has gone.
+    /// Releases a lock under which no work has begun, for example because its caller has gone. Like
+    /// [`release_shared`](Self::release_shared), it works on a shared guard.
     ///
     /// The next holder's [`previous`](Self::previous) then skips this hold. An ordinary release would
     /// hide from it that the last real holder has crashed.

@@ -106,7 +106,7 @@ impl Lock {
         self.target.guard(&self.options, Wait::Forever).await
     }
 
-    /// As [`acquire`](Self::acquire), without waiting.
+    /// Acquires the lock if it is free, without waiting.
     ///
     /// A busy lock is an error, as with tokio's `try_lock`, so `?` never lets your code go on
     /// without the lock. The lock also counts as busy if another process takes it during this call.
@@ -139,9 +139,9 @@ impl Lock {
         self.target.guard(&self.options, Wait::Try).await
     }
 
-    /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait;
-    /// `None` waits forever. A waiter that gives up leaves the lock's queue before this returns, which
-    /// adds a request, but at most 2 s.
+    /// Acquires the lock, waiting for at most `limit`. A limit of zero does not wait; `None` waits
+    /// forever. A waiter that gives up leaves the lock's queue before this returns, which adds a
+    /// request, but at most 2 s.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -369,7 +369,7 @@ impl MultiLockGuard {
         self.guards.iter().all(LockGuard::is_held)
     }
 
-    /// Like [`is_held`](Self::is_held), for loops that end with an error.
+    /// Returns an error unless all locks are [held](Self::is_held), for use with `?` in loops.
     ///
     /// # Errors
     /// As [`LockGuard::check`].
@@ -515,8 +515,7 @@ impl MultiLockGuard {
 /// For the command and the packages for other languages.
 #[doc(hidden)]
 impl MultiLockGuard {
-    /// As [`release`](Self::release), for a guard that tasks share: see
-    /// [`LockGuard::release_shared`].
+    /// Releases all locks through a guard that tasks share: see [`LockGuard::release_shared`].
     ///
     /// # Errors
     /// As [`release`](Self::release).
@@ -528,8 +527,7 @@ impl MultiLockGuard {
         combine_releases(outcomes, self.guards.len()).boxed()
     }
 
-    /// As [`release_shared`](Self::release_shared), for locks under which no work has begun: see
-    /// [`LockGuard::release_unused`].
+    /// Releases locks under which no work has begun: see [`LockGuard::release_unused`].
     ///
     /// # Errors
     /// As [`release`](Self::release).

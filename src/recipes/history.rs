@@ -36,7 +36,7 @@ pub struct History {
     pub batches: Vec<BatchHistory>,
 }
 
-/// What a batch has done in the time that was asked for.
+/// A summary of one batch's activity in the requested time range.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct BatchHistory {

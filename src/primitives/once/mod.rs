@@ -366,8 +366,8 @@ impl Once {
         self
     }
 
-    /// As [`fingerprint`](Self::fingerprint), for a value such as a struct. Values that are equal
-    /// as JSON have the same fingerprint, in every language.
+    /// Sets the [fingerprint](Self::fingerprint) from a serializable value, such as a struct.
+    /// Values that are equal as JSON have the same fingerprint, in every language.
     ///
     /// The order of a sequence matters, so use a `BTreeSet` and not a `HashSet`.
     ///
@@ -497,7 +497,7 @@ impl Once {
         self.run_and_record(self.start().await?, work).await
     }
 
-    /// As [`run`](Self::run), without waiting for another run.
+    /// [Runs](Self::run) `work` unless it has already run, without waiting for another run.
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another run is in progress. Otherwise as [`run`](Self::run),
@@ -530,8 +530,8 @@ impl Once {
         self.run_and_record(self.try_start().await?, work).await
     }
 
-    /// As [`run`](Self::run), waiting for at most `limit` for another run. `limit` does not limit
-    /// the work.
+    /// [Runs](Self::run) `work` unless it has already run, waiting for at most `limit` for another
+    /// run. `limit` does not limit the work.
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another run is still in progress at the limit. Otherwise as
@@ -610,7 +610,7 @@ impl Once {
         self.boxed_contend(Wait::Forever).await
     }
 
-    /// As [`start`](Self::start), without waiting.
+    /// [Starts](Self::start) a run unless the work is done, without waiting.
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another run is in progress. Otherwise as
@@ -639,8 +639,8 @@ impl Once {
         self.boxed_contend(Wait::Try).await
     }
 
-    /// As [`start`](Self::start), waiting for at most `limit`. A limit of zero does not wait;
-    /// `None` waits forever.
+    /// [Starts](Self::start) a run unless the work is done, waiting for at most `limit`. A limit of
+    /// zero does not wait; `None` waits forever.
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another run is still in progress at the limit. Otherwise as

@@ -177,8 +177,8 @@ impl Run {
 /// For the command and the packages for other languages.
 #[doc(hidden)]
 impl Run {
-    /// As [`finish`](Self::finish), for programs that encode results themselves or report a lost
-    /// lease.
+    /// [Finishes](Self::finish) the run with a JSON string, for programs that encode results
+    /// themselves or report a lost lease.
     ///
     /// `result` is JSON text, which later callers get as it is, less its white space. Or else it is
     /// the reason why there is none to store, for example because your encoder has failed. Later

@@ -17,7 +17,7 @@ use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::each::survey::{is_certainly_done, read_keys};
 use crate::recipes::json::rfc3339_or_null;
 
-/// How a batch stands, as counted from its records: see [`Each::inspect`](super::Each::inspect).
+/// The status of a batch, counted from its records: see [`Each::inspect`](super::Each::inspect).
 ///
 /// An item that nobody has begun has no record, so this cannot tell whether a list is complete.
 #[derive(Clone, Debug, Serialize)]

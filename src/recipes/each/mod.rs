@@ -241,7 +241,7 @@ impl Each {
         conclude(vec![Box::pin(work_through(self.start(items)?, work)).await?])
     }
 
-    /// As [`run`](Self::run), but works on up to `concurrency` items at a time, all in the caller's task.
+    /// [Runs](Self::run) `work` on up to `concurrency` items at a time, all in the caller's task.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

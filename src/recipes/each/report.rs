@@ -22,7 +22,7 @@ pub struct Progress {
     pub ran_here: usize,
 }
 
-/// What has become of the items of a batch.
+/// The outcome of a batch: how many items are done, and which failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {

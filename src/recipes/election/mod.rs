@@ -174,7 +174,7 @@ impl Election {
         Ok(self.begin_term(guard))
     }
 
-    /// As [`campaign`](Self::campaign), without waiting.
+    /// Becomes the leader if nobody else leads, without waiting.
     ///
     /// # Errors
     /// As [`Lock::try_acquire`]: [`Busy`](ErrorKind::Busy) if somebody else leads.
@@ -186,8 +186,8 @@ impl Election {
         Ok(self.begin_term(guard))
     }
 
-    /// As [`campaign`](Self::campaign), waiting for at most `limit`. A limit of zero does not wait;
-    /// `None` waits forever.
+    /// Campaigns until elected, waiting for at most `limit`. A limit of zero does not wait; `None`
+    /// waits forever.
     ///
     /// # Errors
     /// With a limit, as [`Lock::acquire_timeout`]: [`Busy`](ErrorKind::Busy) if somebody else still
@@ -231,7 +231,8 @@ impl Election {
         Ok(output.expect("only a stop ends a campaign without an error"))
     }
 
-    /// As [`lead`](Self::lead), and shuts down gracefully when `stop` completes, whatever its output.
+    /// Runs `work` as the [leader](Self::lead), and shuts down gracefully when `stop` completes,
+    /// whatever its output.
     ///
     /// - A standby gives up its campaign, and returns `None` at once. If a write of that campaign is
     ///   on its way, it first waits up to 2 s to undo it.

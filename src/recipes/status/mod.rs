@@ -29,7 +29,7 @@ pub use crate::recipes::status::verdict::{
 /// How many jobs are read at a time.
 const CONCURRENT_JOBS: usize = 64;
 
-/// A question about jobs. Make one with [`Store::status`](crate::Store::status).
+/// A query for the status of jobs. Create one with [`Store::status`](crate::Store::status).
 #[derive(Clone)]
 #[must_use = "`read` asks the question"]
 pub struct StatusQuery {

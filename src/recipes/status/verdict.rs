@@ -22,7 +22,7 @@ pub struct Overview {
     pub jobs: Vec<JobStatus>,
 }
 
-/// How one job is doing.
+/// The status of one job: its health, holders and recent runs.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct JobStatus {
@@ -68,7 +68,8 @@ pub struct JobStatus {
     pub warning: Option<String>,
 }
 
-/// How a job is doing. All but the first three always need attention.
+/// The health of a job, such as late or failing. All variants but the first three always need
+/// attention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -118,7 +119,7 @@ pub struct PeriodVerdict {
     pub outcome: PeriodOutcome,
 }
 
-/// What has come of a period.
+/// The outcome of one period of a scheduled job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]

@@ -53,7 +53,7 @@ pub enum Status {
     Fails,
 }
 
-/// What a diagnosis has found about one feature.
+/// A store's support for one feature, according to a diagnosis.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Support {

@@ -1,4 +1,6 @@
 //! What each primitive does for its users, and what it costs.
+//!
+//! The tests of a plain lock are in `stores/conformance.rs`, which runs them on every store.
 
 mod attempts;
 mod bad_input;
