@@ -1,5 +1,5 @@
-//! Locks on a store of your own: implement the four functions of `ConditionalStore`. Two processes take turns
-//! with a lock here. The program needs no async runtime of its own.
+//! Locks on a custom storage backend: implement the four methods of `ConditionalStore`. Two processes take
+//! turns with a lock here. The program needs no async runtime of its own.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! A lock in a handler for AWS Lambda: `cargo run --example lambda_handler -- [STORE-URL]`.
+//! A lock in an AWS Lambda handler: `cargo run --example lambda_handler -- [STORE-URL]`.
 //!
 //! The platform freezes a function as soon as its handler returns, and drops the event if that was a
 //! success. So the handler releases the lock on every path before it returns, and fails whenever its

@@ -1,5 +1,6 @@
-//! Two candidates, one leader at a time, and an observer: `cargo run --example leader_loop`.
-//! An operator removes the first leader, and later shuts both candidates down gracefully.
+//! Leader election with two candidates, one leader at a time, and an observer:
+//! `cargo run --example leader_loop`. An operator removes the first leader, and later shuts both
+//! candidates down gracefully.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Any free one of a pool: jobs share a few test databases, and each takes whichever is free.
+//! A resource pool: jobs share a few test databases, and each takes whichever is free.
 //!
 //! A semaphore would limit the number of jobs, but not tell a job *which* database is its own. So
 //! each member has a lock. Run it with `cargo run --example pool`.

@@ -1,11 +1,12 @@
-//! Workers count under a lock over three stores, while one of the stores fails and returns:
-//! `cargo run --example quorum -- [SECONDS]`.
+//! Workers increment a counter under a quorum lock over three stores, while one of the stores fails
+//! and recovers: `cargo run --example quorum -- [SECONDS]`.
 //!
 //! The stores are directories, and one of them becomes unreachable. With `--emulators` they are servers, and
 //! one gets SIGKILL and restarts (see `localstack/README.md`).
 //!
-//! Fails if two workers hold the lock at once, if an increment is lost, if a token does not rise, if the work
-//! stops without the failed store, or if a store does not take part, either at the start or after its return.
+//! Fails if two workers hold the lock concurrently, if an increment is lost, if a token does not increase, if
+//! the work stops without the failed store, or if a store does not take part, either at the start or after it
+//! recovers.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

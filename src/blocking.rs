@@ -4,7 +4,7 @@
 //! requests and timers run in the library's own runtime. So it is enough to park the thread until
 //! they are woken.
 
-/// Waits on this thread for a future of the library.
+/// Blocks the current thread until one of the library's futures completes.
 ///
 /// A program that only blocks still keeps its leases, because requests and renewals run on the
 /// library's own thread. Code within the future may call `block_on` again.

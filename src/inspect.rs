@@ -1,8 +1,8 @@
-//! What readers see of a lock, or of work that runs once.
+//! Read-only views of the state of a lock, or of work that runs once.
 //!
 //! [`Lock::inspect`](crate::Lock::inspect) and [`Store::listing`](crate::Store::listing) return a
-//! [`LockInfo`], and the error for a busy lock carries one. It only informs: it may be out of date as
-//! soon as it is returned, and no acquisition is decided by it.
+//! [`LockInfo`], and the error for a busy lock carries one. It is informational: it may be out of
+//! date as soon as it is returned, and no acquisition is decided by it.
 
 use std::sync::OnceLock;
 use std::time::SystemTime;

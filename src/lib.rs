@@ -1,28 +1,30 @@
-//! Distributed locks with no lock server: leases on the object storage you already have.
+//! Distributed locks on object storage (Amazon S3, Azure Blob Storage, Google Cloud Storage), with
+//! no lock server to run.
 //!
-//! A lock is one small record on a store with conditional writes: S3 and compatible stores, Azure
-//! Blob Storage, Google Cloud Storage, a directory, or any [`object_store::ObjectStore`]. The
-//! library renews leases in the background.
+//! A distributed lock is a lease in one small record, changed only by conditional writes
+//! (compare-and-swap). It suits serverless functions, batch jobs and data pipelines, and also works
+//! on S3-compatible stores, a directory, or any [`object_store::ObjectStore`] with conditional
+//! writes. The library renews leases in the background.
 //!
-//! # What is promised, and what is not
+//! # Guarantees and their limits
 //!
-//! 1. **A lock has at most one holder in the store:** its record never names two, even if the clocks
-//!    of the hosts are wrong. Two processes can still work at the same time if somebody deletes the
+//! 1. **A lock has at most one holder in the store:** its record never names two, even if the hosts'
+//!    clocks are wrong. Two processes can still work at the same time if somebody deletes the
 //!    record, if an operator frees the lock without waiting for its holder, if the holder's process
-//!    forks, or if its virtual machine is copied.
-//! 2. **Every holder gets a larger [token](LockGuard::token) than all before it.** A token is a number
-//!    by which your storage can tell a former holder from the current one. In rare cases, a token can
-//!    repeat after somebody has deleted the record.
-//! 3. **A holder knows of its loss before another process gets the lock.** For this, the clocks of the
-//!    hosts must run at speeds within 13 % of each other, and keep running while a host is suspended
-//!    or paused. It can fail if the store's clock and a host's clock are both wrong. If you turn on
-//!    [late renewals](StoreBuilder::late_renewals), [`LockGuard::is_held`] still turns false in time,
-//!    but [`LockGuard::lost`] can complete too late. A process can also freeze just after `is_held`
-//!    has returned true, and write when it wakes up.
-//! 4. **The lock of a crashed holder becomes available again,** as long as the store answers. By
+//!    forks, or if its virtual machine is cloned.
+//! 2. **Every holder gets a larger [fencing token](LockGuard::token) than all before it.** Your
+//!    storage can use this number to tell a former holder from the current one. In rare cases, a token
+//!    can repeat after somebody deletes the record.
+//! 3. **A holder learns that it lost its lease before another process gets the lock.** For this, the
+//!    hosts' clocks must run at rates within 13 % of each other, and keep running while a host is
+//!    suspended or paused. It can fail if the store's clock and a host's clock are both wrong. If you
+//!    turn on [late renewals](StoreBuilder::late_renewals), [`LockGuard::is_held`] still turns false
+//!    in time, but [`LockGuard::lost`] can complete too late. A process can also freeze just after
+//!    `is_held` returns true, and write when it wakes up.
+//! 4. **The lock of a crashed holder becomes available again,** as long as the store responds. By
 //!    default, a waiter gets it 31 to 36 s after the last renewal. It can take longer if the crashed
-//!    holder had itself waited in the lock's queue. It is not promised that a released lock passes
-//!    quickly to another host, or that waiters get it in the exact order of their arrival.
+//!    holder had itself waited in the lock's queue. There is no guarantee that a released lock
+//!    passes quickly to another host, or that waiters get it in strict FIFO order.
 //! 5. **A [fence](fencing) refuses the writes of earlier holders.** Once a new holder has marked an
 //!    object with its token, no earlier holder can write that object through a fence. This protects
 //!    the object only if all its writers use a fence, and nobody deletes it.
@@ -74,14 +76,14 @@
 //! the compiler cannot infer it, end the work with `Ok::<_, leaselock::Error>(value)`. The work of a
 //! [batch](each::Each::run) is the exception: its error only needs `Display`, and goes into the report.
 //!
-//! If many nested tools and traced functions make the compiler report an overflow, put
+//! If many nested primitives and traced functions make the compiler report an overflow, put
 //! `#![recursion_limit = "256"]` at the top of your crate.
 //!
 //! # Work that outlives its call
 //!
-//! When a timeout passes, it drops the future of your call. A web server such as axum does the same when its
-//! client hangs up. Your work then stops half-way, and the lock is released. But a task or thread that the work
-//! has started, as with `spawn_blocking`, keeps running while the next holder has the lock. So pass the whole
+//! When a timeout expires, it drops the future of your call. A web server such as axum does the same when its
+//! client disconnects. Your work then stops half-way, and the lock is released. But a task or thread that the
+//! work started, as with `spawn_blocking`, keeps running while the next holder has the lock. So pass the whole
 //! call to `tokio::spawn`, and put the timeout around that task, as [Keep your work inside its lock] shows.
 //!
 //! [Keep your work inside its lock]: https://github.com/OWNER/leaselock/blob/main/docs/concepts/work.md
@@ -90,13 +92,13 @@
 //!
 //! - [`Store::once`]: work that is not repeated after it has succeeded. All callers get its result.
 //! - [`Store::each`]: workers share a list of items, so that each succeeds once.
-//! - [`Lock::fair`]: a lock that serves its waiters in order.
-//! - [`Store::rwlock`]: several readers together, or one writer.
+//! - [`Lock::fair`]: a fair lock, which serves its waiters in order.
+//! - [`Store::rwlock`]: a read-write lock, for several readers or one writer.
 //! - [`Store::semaphore`]: a limited number of permits.
 //! - [`Store::lock_all`]: several locks together, all of them or none.
 //! - [`quorum`]: a lock over several independent stores, which survives the failure of a minority.
 //! - [`LockGuard::detach`]: a lease that passes from one process to the next.
-//! - [`Store::election`]: one of many candidates leads, and every process can see which.
+//! - [`Store::election`]: leader election, with a leader that every process can see.
 //!   [`lead_until`](election::Election::lead_until) runs a service that can shut down gracefully.
 //! - [`Store::status`], [`Listing::history`] and [`Store::waiters`]: which jobs need attention,
 //!   what ran last night, and who waits.
@@ -107,8 +109,8 @@
 //!
 //! # Results as data
 //!
-//! Results such as [`inspect::LockInfo`] implement serde's `Serialize`, in the forms that the command
-//! prints with `--json`: times are text in RFC 3339, and durations are milliseconds, in fields whose
+//! Results such as [`inspect::LockInfo`] implement serde's `Serialize`, in the format that the CLI
+//! prints with `--json`: times are RFC 3339 strings, and durations are milliseconds, in fields whose
 //! names end in `_ms`.
 //!
 //! # Runtimes
@@ -116,8 +118,8 @@
 //! The library's futures work on any executor. Its requests and renewals run on a thread of its own
 //! ([`TaskRuntime::Dedicated`]), so a program that blocks its whole runtime still keeps its leases.
 //!
-//! If you drop a future while one of its writes is on the way to the store, the library completes or undoes
-//! that write in the background.
+//! If you drop a future while one of its writes is in flight, the library completes or undoes that write in
+//! the background.
 //!
 //! # Platforms
 //!
@@ -130,7 +132,8 @@
 //! period, with cron expressions and time zones. None is on by default. The library always emits
 //! `tracing` events and `metrics` counters, whose names begin with `leaselock`.
 //!
-//! TLS is rustls, with the crypto provider that the process has installed, or else with aws-lc-rs.
+//! TLS uses rustls, with the crypto provider that the process has installed, or else with
+//! aws-lc-rs.
 //!
 //! To use ring in place of aws-lc-rs, choose the features `aws-base`, `azure-base` or `gcp-base`, and add
 //! `ring`. Your program then builds faster. It also starts faster, because aws-lc may compute for tens of

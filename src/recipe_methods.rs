@@ -21,8 +21,8 @@ use crate::recipes::status::{self, StatusQuery};
 use crate::store::Store;
 
 impl Store {
-    /// The election called `name`. It is the lock with that name, and the lock's holder leads. The
-    /// first use checks the name.
+    /// The leader election called `name`. It is the lock with that name, and the lock's holder
+    /// leads. The first use checks the name.
     pub fn election(&self, name: impl Into<String>) -> Election {
         Election::new(self.clone(), name.into())
     }
@@ -62,8 +62,8 @@ impl Store {
     /// This method needs the feature `schedule`.
     ///
     /// # Errors
-    /// [`NotHeld`](crate::ErrorKind::NotHeld) if there is no such job on the list, or an error
-    /// of the store.
+    /// [`NotHeld`](crate::ErrorKind::NotHeld) if there is no such job on the list, or a storage
+    /// error.
     ///
     /// # Cancel safety
     /// If it is dropped, the job may or may not have been retired.
@@ -72,8 +72,8 @@ impl Store {
         status::retire(self, name).await
     }
 
-    /// The text that says why an attempt under the lock or key `name` has failed, such as the message of its
-    /// error. `leaselock show` prints it below the last failure, on any host.
+    /// The stored output that explains why an attempt under the lock or key `name` failed, such as its error
+    /// message. `leaselock show` prints it below the last failure, on any host.
     ///
     /// Nothing is kept unless you ask for it, because everybody who can read the store can read the text.
     ///

@@ -52,7 +52,7 @@ use crate::storage::redact;
 /// work. Its options can follow as `?key=value`. On Windows, a directory is refused.
 ///
 /// Credentials come from the usual environment variables, from `AWS_PROFILE` and `~/.aws`, or from
-/// the host's role. Opening a cloud store sends no request: the first use of a lock does.
+/// the host's IAM role. Opening a cloud store sends no request: the first use of a lock does.
 ///
 /// # Errors
 /// The URL or an option is invalid, or the directory cannot be used.
@@ -130,23 +130,24 @@ impl Store {
     /// Configures a store on your own [`ObjectStore`].
     ///
     /// Each process [checks](StoreBuilder::check_preconditions) this client with about 15 requests, and
-    /// the first one of each month with 700. A store that is [opened by its URL](open) is cheaper.
+    /// the first process each month with 700. A store that is [opened by its URL](open) is cheaper.
     ///
-    /// Configure few and short retries in it: the library retries by itself. If its connections
-    /// need a runtime, do not block that runtime for longer than a lease.
+    /// Configure it with only a few short retries: the library retries by itself. If its
+    /// connections need a runtime, do not block that runtime for longer than a lease.
     ///
-    /// The clients of `object_store` for S3 and Azure delete even one object by a batch, and since
-    /// 0.14.3 so does that for Google. On S3 and at Google, `with_disable_bulk_delete` turns that off.
-    /// On Azure, a batch needs the permission to write the container, and OneLake refuses it, so
-    /// prefer a URL there.
+    /// The `object_store` clients for S3 and Azure use a batch request to delete even one object, and
+    /// since 0.14.3 so does the GCS client. On S3 and GCS, `with_disable_bulk_delete` turns that off.
+    /// On Azure, a batch needs write permission on the container, and OneLake refuses it, so prefer a
+    /// URL there.
     pub fn from_object_store(objects: Arc<dyn ObjectStore>) -> StoreBuilder {
         StoreBuilder::new(StoreLocation::Objects(objects))
     }
 
     /// The lock called `name`, such as `payments/42`: segments separated by `/`. The first use of the
     /// lock refuses a name that some store would change or could not hold, such as one with a dot at
-    /// an end of a segment, or with more than 489 bytes together with the store's prefix. Each byte
-    /// outside ASCII counts as three. [`escape`](crate::escape) makes a valid segment from any text.
+    /// either end of a segment, or with more than 489 bytes together with the store's prefix. Each
+    /// non-ASCII byte counts as three. [`escape`](crate::escape) makes a valid segment from any
+    /// string.
     pub fn lock(&self, name: impl Into<String>) -> Lock {
         Lock::new(self.client.target(Kind::Lock, name))
     }
@@ -160,13 +161,13 @@ impl Store {
     }
 
     /// Objects on the same store, for [`LockGuard::fence`](crate::LockGuard::fence) and optimistic
-    /// updates. Their paths start where the names of locks start: at the [`prefix`](Self::prefix).
+    /// updates. Their paths start where lock names start: at the [`prefix`](Self::prefix).
     pub fn objects(&self) -> Objects {
         Objects::new(Arc::clone(&self.client), Arc::clone(&self.client.store))
     }
 
-    /// Objects on your own client, which may lead to another store than the locks. Their paths start at
-    /// the root of that client.
+    /// Objects on your own client, which may point to a different store than the locks. Their paths
+    /// start at the root of that client.
     ///
     /// Keep and reuse the result. Before its first write, each result checks the client as
     /// [`StoreBuilder::check_preconditions`] describes, even if that option is off for this store. That
@@ -188,7 +189,7 @@ impl Store {
     }
 
     /// Work that runs once under `key`. A [lock](Self::lock) of the same name keeps the work from
-    /// running, and is no success. The first use checks the key.
+    /// running, and does not count as a success. The first use checks the key.
     pub fn once(&self, key: impl Into<String>) -> Once {
         Once::new(self.client.target(Kind::Once, key), Arc::clone(&self.unrecorded))
     }
@@ -206,15 +207,15 @@ impl Store {
     ///
     /// A call is for the period in which it begins. Within 30 s and a tenth of the period before a
     /// firing time, it is for the coming period instead, and waits for that beyond its timeout. If
-    /// your scheduler makes up for missed runs, use [`once`](Self::once) with the time of the run in
+    /// your scheduler backfills missed runs, use [`once`](Self::once) with the time of the run in
     /// the key, because all those calls would fall into one period.
     ///
-    /// Beside the errors of [`Once::start`], a call can fail with these:
-    /// - [`Busy`](crate::ErrorKind::Busy), even without a timeout: its period has ended while it
+    /// Besides the errors of [`Once::start`], a call can fail with these:
+    /// - [`Busy`](crate::ErrorKind::Busy), even without a timeout: its period ended while it
     ///   waited, and has no known success. If the holder seems to have crashed, the call first
-    ///   waits for the end of that lease, and frees the key for the next call.
-    /// - [`UnfitStore`](crate::ErrorKind::UnfitStore): the host's clock and the store's name
-    ///   different periods, and are more than 5 minutes or half a period apart.
+    ///   waits for that lease to expire, and frees the key for the next call.
+    /// - [`UnfitStore`](crate::ErrorKind::UnfitStore): the host and store clocks are in different
+    ///   periods, and are more than 5 minutes or half a period apart.
     /// - [`WrongKind`](crate::ErrorKind::WrongKind): the key has the result of work without a schedule.
     /// - [`UnreadableRecord`](crate::ErrorKind::UnreadableRecord): the record's period lies in the
     ///   future. Correct the clocks first, and call [`Once::forget`] only if the error remains.
@@ -240,7 +241,7 @@ impl Store {
         self.once(key).per(schedule)
     }
 
-    /// The prefix of all records' keys: the path of the URL, then the builder's prefix. It is empty
+    /// The prefix of all record keys: the path of the URL, then the builder's prefix. It is empty
     /// for a directory. You may keep other objects below it.
     ///
     /// All users of a lock must have the same prefix. The lock `a/x` of `s3://lake` and the lock
@@ -256,11 +257,11 @@ impl Store {
         &self.client.url
     }
 
-    /// Checks whether this store can hold locks. It takes some seconds and up to 800 writes to
+    /// Checks whether this store can hold locks. It takes a few seconds and up to 800 writes to
     /// scratch objects, which it removes, along with those that checks left an hour ago or more.
     ///
-    /// The checks cover conditional writes, races between writers, reads after writes, the store's
-    /// clock, and the permissions to read, write, list and delete. A store that fails rarely can
+    /// The checks cover conditional writes, races between writers, read-after-write consistency, the
+    /// store's clock, and the permissions to read, write, list and delete. A store that fails rarely can
     /// pass. As JSON, the report also says which of plain locks, queues, retention and pruning work with
     /// these credentials, and what to change. To learn that, it also tries to update and to delete a
     /// record that does not exist, which your audit log may show as denied.
@@ -270,12 +271,12 @@ impl Store {
     /// win, the diagnosis fails, and the store stays refused until
     /// [`diagnose_after_repair`](Self::diagnose_after_repair) passes.
     ///
-    /// On [your own client](Self::from_object_store), it always runs the races, and a failure withdraws
-    /// the pass of that client. `leaselock doctor` cannot do that.
+    /// On [your own client](Self::from_object_store), it always runs the races, and a failure revokes
+    /// that client's pass. `leaselock doctor` cannot do that.
     ///
     /// # Errors
-    /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the
-    /// store are findings.
+    /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Store faults are
+    /// reported as findings.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a running diagnosis.
@@ -287,12 +288,12 @@ impl Store {
     /// passes, and no other check has seen that fault meanwhile, the store gives out locks again. This
     /// is `leaselock doctor --force`.
     ///
-    /// **Never call it as a routine.** A store with a rare fault passes most checks.
+    /// **Never call it routinely.** A store with a rare fault passes most checks.
     ///
     /// # Errors
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the check is
-    ///   [turned off](StoreBuilder::check_preconditions) for this handle, which therefore could lift
-    ///   nothing.
+    ///   [turned off](StoreBuilder::check_preconditions) for this handle, so it cannot lift the
+    ///   refusal.
     /// - [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down.
     ///
     /// # Cancel safety
@@ -340,7 +341,7 @@ impl Store {
     }
 
     /// A listing of the locks and of the work that runs [once](Self::once) whose names start with
-    /// `prefix`, which may be any text. Only a dot before a slash is refused, as it is in a name.
+    /// `prefix`, which may be any string. Only a dot before a slash is refused, as it is in a name.
     pub fn listing(&self, prefix: impl Into<String>) -> Listing {
         Listing::new(Arc::clone(&self.client), prefix.into())
     }
@@ -348,13 +349,13 @@ impl Store {
     /// The locks whose names start with `prefix` and whose [queues](LockInfo::waiters) have waiters,
     /// sorted by name.
     ///
-    /// It lists the queues of the store, and reads only the records that somebody waits for. A waiter
-    /// that only polls has no ticket, and is not seen. That goes for the callers of a key, the
+    /// It lists the store's queues, and reads only the records that somebody waits for. A waiter that
+    /// only polls has no ticket, and is not seen. That applies to the callers of a key, the
     /// candidates of an election, a quorum, and a plain lock for up to half of its TTL. A waiter that
     /// was killed may still appear for about a minute.
     ///
     /// # Errors
-    /// A listing or a read has failed, or was denied.
+    /// A listing or a read failed, or was denied.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -374,13 +375,13 @@ impl Store {
     /// that are past their retention too. [`PruneOptions`] says what else can go. With an empty
     /// `prefix`, it also deletes old tickets and scratch objects below `.leaselock/`.
     ///
-    /// It is safe while the locks are in use, and beside other pruners, because a record is only
-    /// deleted if it has not changed since it was read. A pruned name can be used again. It has lost
-    /// its history, its kind and its limit, but its fencing tokens go on rising. Prune each store of
-    /// a [`Quorum`](crate::quorum::Quorum) by itself.
+    /// It is safe while the locks are in use, and concurrently with other pruners, because a record
+    /// is only deleted if it has not changed since it was read. A pruned name can be used again. It
+    /// has lost its history, its kind and its limit, but its fencing tokens keep increasing. Prune
+    /// each store of a [`Quorum`](crate::quorum::Quorum) separately.
     ///
     /// Some servers ignore the condition of a delete, so each run begins with a check of up to 15
-    /// seconds and some 350 requests. If the store fails it, no record is deleted, and
+    /// seconds and about 350 requests. If the store fails it, no record is deleted, and
     /// [`PruneReport::unfit`] says so. That is always the case for a
     /// [store of your own](Self::from_object_store). The run then costs a listing, a read of each
     /// old record, and the deletions. Its memory does not grow with the number of names.
@@ -403,13 +404,13 @@ impl Store {
     /// # Errors
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the age is less than an hour.
     /// - [`InvalidName`](ErrorKind::InvalidName): `prefix` has a dot before a slash.
-    /// - [`PermissionDenied`](ErrorKind::PermissionDenied): the store has denied the check or the
-    ///   listing. Or it has denied some objects, and the run has dealt with all others. The error
-    ///   then has their number, and the first reason.
-    /// - [`Unavailable`](ErrorKind::Unavailable): the check or the listing got no clear answer, or
-    ///   many objects in a row got none.
-    /// - [`UnfitStore`](ErrorKind::UnfitStore): the run has ended, but could not tell the age of some
-    ///   objects, because the store's dates are missing or contradict each other.
+    /// - [`PermissionDenied`](ErrorKind::PermissionDenied): the store denied the check or the
+    ///   listing. Or it denied some objects, and the run processed all others. The error then has
+    ///   their number, and the first reason.
+    /// - [`Unavailable`](ErrorKind::Unavailable): the check or the listing got no clear response,
+    ///   or many objects in a row got none.
+    /// - [`UnfitStore`](ErrorKind::UnfitStore): the run finished, but could not tell the age of some
+    ///   objects, because the store's timestamps are missing or contradict each other.
     /// - [`ShutDown`](ErrorKind::ShutDown): the store handle was shut down.
     ///
     /// # Cancel safety
@@ -431,9 +432,9 @@ impl Store {
     /// futures.
     ///
     /// From then on, all acquisitions fail with [`ShutDown`](crate::ErrorKind::ShutDown), including
-    /// those that wait now. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped
-    /// where it awaits. The history says `interrupted` for every guard that still exists, so release
-    /// or drop those whose work is done first.
+    /// those that are waiting. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped
+    /// at an await point. The history says `interrupted` for every guard that still exists, so
+    /// release or drop those whose work is done first.
     ///
     /// A run of [`once`](Self::once) is the exception, because the next caller would repeat work
     /// that was cut off. It keeps its key and records its success as usual, so let it end before
@@ -446,13 +447,13 @@ impl Store {
     }
 }
 
-/// # For tools that are built on locks
+/// # Building your own primitives
 impl Store {
     /// Waits for at least `time` by a monotonic clock, which also counts while the
-    /// host is suspended. It works on any executor, and suits the pause between two polls.
+    /// host is suspended. It works on any executor, and suits the delay between two polls.
     ///
     /// # Errors
-    /// [`ShutDown`](ErrorKind::ShutDown), at once when the store handle is shut down.
+    /// [`ShutDown`](ErrorKind::ShutDown), immediately when the store handle is shut down.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -460,8 +461,8 @@ impl Store {
         self.client.sleep_until(self.clock().now().boot.plus(time)).await
     }
 
-    /// A random number from 0 up to but not including 1, for jitter: processes that pause for the same
-    /// time, or try names in the same order, collide again and again.
+    /// A random number in the range `0.0..1.0`, for jitter: processes that sleep for the same time, or
+    /// try names in the same order, collide again and again.
     ///
     /// It comes from the same source as the library's own jitter, so a forked process does not repeat
     /// it, and a simulation does.
@@ -493,11 +494,12 @@ impl Store {
 /// For the recipes, such as elections and batches.
 #[doc(hidden)]
 impl Store {
-    /// Whether the store has answered a read of this handle or its clones. It sends no request.
+    /// Whether the store has responded to a read from this handle or its clones. It sends no
+    /// request.
     ///
-    /// This tells two causes of [`Unavailable`](crate::ErrorKind::Unavailable) apart. After an
-    /// answer, the cause is an outage, and trying again makes sense. Before the first answer, it
-    /// may just as well be a wrong address, which no amount of waiting corrects.
+    /// This tells two causes of [`Unavailable`](crate::ErrorKind::Unavailable) apart. After a
+    /// response, the cause is an outage, and retrying makes sense. Before the first response, it
+    /// may just as well be a wrong endpoint, which no amount of waiting corrects.
     pub fn has_answered(&self) -> bool {
         self.client.store.has_answered()
     }
@@ -515,12 +517,12 @@ impl Store {
         Ok(())
     }
 
-    /// The record of `name` as this handle or its clones have last read or written it in order to hold
-    /// it. It sends no request, so it may be of any age, and shows neither waiters nor expiry.
+    /// The record of `name` as this handle or its clones last read or wrote it in order to hold it. It
+    /// sends no request, so it may be of any age, and shows neither waiters nor expiry.
     ///
-    /// Right after an acquisition, it has the payload that the last holder has left. Right after a
-    /// run, it has the result if the store has acknowledged that. It is `None` if there was no readable
-    /// record, and may become so once the name is no longer in use here.
+    /// Right after an acquisition, it has the payload that the last holder left. Right after a run, it
+    /// has the result if the store has acknowledged that. It is `None` if there was no readable record,
+    /// and may become so once the name is no longer in use here.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -546,9 +548,9 @@ impl Store {
     /// Whether the calling code is a part of the work of one of the holders in `info`, and so would
     /// wait for itself if it waited for that holder. It sends no request.
     ///
-    /// That is so within [`Lock::with`], a `run` or a [`Holding`](crate::Holding), but not in a task that
-    /// they have spawned, and in a program that `leaselock run` has started. Ask it before you poll a
-    /// lock that was [busy](Error::lock_info). The library's own waits fail with
+    /// This is true within [`Lock::with`], a `run` or a [`Holding`](crate::Holding), but not in a task
+    /// that they have spawned, and in a program that `leaselock run` has started. Call it before you poll
+    /// a lock that was [busy](Error::lock_info). The library's own waits fail with
     /// [`Deadlock`](ErrorKind::Deadlock) within such work.
     pub fn is_held_by_caller(&self, info: &LockInfo) -> bool {
         let Some(kind) = info.kind else { return false };
@@ -559,10 +561,10 @@ impl Store {
 
     /// The time from which to calculate ages in `info`, which you have just read. It sends no request.
     ///
-    /// It is the store's time, which compares with [`LockInfo::last_modified`] and
-    /// [`ended_at`](crate::inspect::PastHolder::ended_at) whatever the hosts' clocks say. A bucket has
-    /// told it with the read, and it may lag by a few seconds. A directory tells it by a temporary file.
-    /// If the store does not tell it, it is the time of this host.
+    /// It is the store's time, which is comparable with [`LockInfo::last_modified`] and
+    /// [`ended_at`](crate::inspect::PastHolder::ended_at) whatever the hosts' clocks say. A bucket
+    /// reports it with the read, and it may lag by a few seconds. A directory gets it from a temporary
+    /// file. If the store does not report it, this host's time is used.
     ///
     /// # Errors
     /// [`Internal`](ErrorKind::Internal): the [runtime](StoreBuilder::runtime) of the store has ended.
@@ -577,7 +579,7 @@ impl Store {
         Ok(time.into())
     }
 
-    /// The clocks of this host by which the handle measures its leases: the system's, unless they were
+    /// The host clocks with which the handle measures its leases: the system's, unless they were
     /// [replaced](StoreBuilder::clock). Code that takes its time from here follows the clock of a test,
     /// such as that of a [fake store](crate::testing).
     pub fn clock(&self) -> &dyn Clock {
@@ -588,16 +590,16 @@ impl Store {
 /// For the command and the packages for other languages.
 #[doc(hidden)]
 impl Store {
-    /// Whether a name certainly means the same lock in both stores. That is so for clones, and for
-    /// stores with the same location, prefix, settings and provider of credentials.
+    /// Whether a name certainly means the same lock in both stores. This is true for clones, and
+    /// for stores with the same location, prefix, settings and credential provider.
     ///
-    /// `false` proves nothing: a bucket has many addresses, and other credentials may or may not
+    /// `false` proves nothing: a bucket has many endpoints, and other credentials may or may not
     /// lead to another tenant's bucket.
     pub fn has_same_records(&self, other: &Self) -> bool {
         self.client.store.has_same_records(&other.client.store)
     }
 
-    /// Whether writes wait for the [check of the store](StoreBuilder::check_preconditions) now. It
+    /// Whether writes are waiting for the [store check](StoreBuilder::check_preconditions). It
     /// sends no request.
     pub fn is_being_checked(&self) -> bool {
         self.client.store.is_being_checked()
@@ -616,8 +618,8 @@ impl StoreBuilder {
         }
     }
 
-    /// Sets an option of the store by its name in `object_store`, such as `aws_endpoint`. It
-    /// overrides the environment. Options in the URL override it.
+    /// Sets a store option by its name in `object_store`, such as `aws_endpoint`. It overrides the
+    /// environment. Options in the URL override it.
     pub fn option(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.options.store_options.insert(key.into(), value.into());
         self
@@ -626,10 +628,10 @@ impl StoreBuilder {
     /// Sets how many requests the store may have in flight, from 16 to 4,096. This is the
     /// [option](Self::option) `max_requests`, and [`open`](Self::open) fails if it is out of range.
     ///
-    /// Each request needs a file descriptor, so the default is an eighth of those that the process may
-    /// have, and at most 256. That leaves room for the three stores of a quorum. Raise it if one process
-    /// takes hundreds of locks a second. A [store of your own](Store::from_object_store) has no bound
-    /// by default, and `memory:///` refuses one.
+    /// Each request needs a file descriptor, so the default is an eighth of the process's limit, and at
+    /// most 256. That leaves room for the three stores of a quorum. Raise it if one process takes
+    /// hundreds of locks a second. A [store of your own](Store::from_object_store) has no limit by
+    /// default, and `memory:///` refuses one.
     pub fn max_requests(self, limit: usize) -> Self {
         self.option("max_requests", limit.to_string())
     }
@@ -647,11 +649,12 @@ impl StoreBuilder {
 
     /// Gives the store these environment variables instead of those of the process.
     ///
-    /// They then decide everything that variables can: the server, credentials, profiles, the home
-    /// directory, proxies and the system's certificates. A program that provides credentials, such
-    /// as a `credential_process`, gets exactly these, so include `PATH` if you use one.
+    /// They then decide everything that the environment can: the endpoint, credentials, profiles,
+    /// the home directory, proxies and the system's certificates. A program that provides
+    /// credentials, such as a `credential_process`, gets exactly these, so include `PATH` if you
+    /// use one.
     ///
-    /// Without this call, the store copies the variables of the process when it is opened.
+    /// Without this call, the store copies the process environment when it is opened.
     ///
     /// # Examples
     /// ```
@@ -667,8 +670,9 @@ impl StoreBuilder {
         self
     }
 
-    /// Trusts the certificates in `pem`, which is the content of a PEM file, beside those of the
-    /// system and of earlier calls. They apply to a cloud store, its proxy and its token services.
+    /// Trusts the certificates in `pem`, which is the content of a PEM file, in addition to the
+    /// system's and those of earlier calls. They apply to a cloud store, its proxy and its token
+    /// services.
     ///
     /// Opening such a store fails with [`InvalidOptions`](ErrorKind::InvalidOptions) if `pem` has
     /// no valid certificate. Other stores ignore it.
@@ -690,9 +694,9 @@ impl StoreBuilder {
     /// Whether to check that the store honours conditional writes. On by default.
     ///
     /// The first lock on a new prefix waits for the check, even beyond its own timeout. That is
-    /// about 30 round trips with some 700 requests, or about 20 requests at the own endpoints of
-    /// Amazon, Google and Microsoft. Of processes that start together, one checks and the others
-    /// wait for its result. Local directories and memory need no check.
+    /// about 30 round trips with about 700 requests, or about 20 requests on the official AWS,
+    /// Google Cloud and Azure endpoints. If several processes start together, one checks and the
+    /// others wait for its result. Local directories and memory need no check.
     ///
     /// The check cache, an object under `.leaselock/`, then spares all processes the check. After
     /// 30 days one of them repeats it in the background, and no lock waits for that. If the store
@@ -710,7 +714,7 @@ impl StoreBuilder {
     ///   minutes off, all do.
     /// - A pass also covers another server or a new wrapper if the name stays the same, as it does inside
     ///   a `PrefixStore`. After such a change, call [`Store::diagnose`] on that client and prefix, which
-    ///   withdraws the pass if it fails. `leaselock doctor` does not.
+    ///   revokes the pass if it fails. `leaselock doctor` does not.
     /// - Once two writers have won, all clients of that name run the races and log a warning, until you
     ///   delete the object that it names.
     pub fn check_preconditions(mut self, on: bool) -> Self {
@@ -756,12 +760,12 @@ impl StoreBuilder {
     }
 
     /// Gets the credentials of a cloud store from `callback`, and from nowhere else. Region and
-    /// endpoint still come from the environment. This method needs the feature of a cloud.
+    /// endpoint still come from the environment. This method needs a cloud feature, such as `aws`.
     ///
-    /// The library keeps the credentials, and fetches new ones in the background before they
+    /// The library caches the credentials, and refreshes them in the background before they
     /// [expire](Credentials::expires_at). It also calls back if the store refuses them, at most every
     /// 2 seconds. The callback runs on the thread that renews leases, so it must not block, and it
-    /// has 60 seconds to answer. If it fails, the last credentials stay in use. Without any, requests
+    /// has 60 seconds to return. If it fails, the last credentials stay in use. Without any, requests
     /// fail with [`MissingCredentials`](ErrorKind::MissingCredentials).
     ///
     /// Stores can only [share](Self::open) credentials if they get clones of the same `Arc`.
@@ -804,14 +808,14 @@ impl StoreBuilder {
         self
     }
 
-    /// Lets the library go on renewing a lease after its deadline, until the store answers or the
+    /// Lets the library keep renewing a lease after its deadline, until the store responds or the
     /// guard ends. Off by default. It applies to every guard of this store, and to a
     /// quorum if all its stores have it.
     ///
     /// This is for a supervisor that can suspend its work from outside, for example with `SIGSTOP`.
-    /// Such work can then survive an outage of the store, or a sleep of the host, with its lock and
-    /// its fencing token. A renewal only succeeds if no other holder came in between. If one did,
-    /// the lease is lost as usual.
+    /// Such work can then survive a store outage, or a host suspend, with its lock and its fencing
+    /// token. A renewal only succeeds if no other holder came in between. If one did, the lease is
+    /// lost as usual.
     ///
     /// **You must suspend the work by the [deadline](crate::LeaseStatus::boot_deadline) yourself**,
     /// because another process may take the lock from then on. The lease is then
@@ -827,7 +831,7 @@ impl StoreBuilder {
         self
     }
 
-    /// Decides where the library's tasks run.
+    /// Sets where the library's tasks run.
     pub fn runtime(mut self, runtime: TaskRuntime) -> Self {
         self.runtime = runtime;
         self
@@ -835,10 +839,10 @@ impl StoreBuilder {
 
     /// Opens the store. Opening a cloud store sends no request: the first use of a lock does.
     ///
-    /// Equal cloud stores of one process share their credentials and connections, even if one is
-    /// dropped before the next is opened. Stores are equal if they have the same URL, options,
-    /// environment variables, root certificates and provider of credentials, and if no file with
-    /// credentials has changed in between. The process remembers the last 16, and keeps their
+    /// Identical cloud stores in one process share their credentials and connections, even if one
+    /// is dropped before the next is opened. Stores are identical if they have the same URL,
+    /// options, environment variables, root certificates and credential provider, and if no
+    /// credentials file has changed in between. The process remembers the last 16, and keeps their
     /// providers alive. Locks and a [shutdown](Store::shutdown) are never shared. A store
     /// with [`TaskRuntime::Current`] or a [clock](Self::clock) of your own shares nothing.
     ///
@@ -883,8 +887,8 @@ impl StoreBuilder {
 impl StoreBuilder {
     /// Whether this is a cloud store on a host without root certificates, such as a slim container.
     ///
-    /// A program that brings [its own](Self::root_certificates) can ask this first, and so spare
-    /// all other hosts the time to load them. The answer depends on the
+    /// A program that brings [its own](Self::root_certificates) can call this first, and so spare
+    /// all other hosts the time to load them. The result depends on the
     /// [environment](Self::environment). It blocks to look for a few files, but reads none.
     pub fn lacks_root_certificates(&self) -> bool {
         match &self.location {

@@ -1,4 +1,5 @@
-//! Where the rows come from. It stands for a log or queue that can repeat what was not acknowledged.
+//! Where the rows come from. It stands for a log or queue that can redeliver what was not
+//! acknowledged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -51,7 +51,7 @@ impl Forget {
     }
 }
 
-/// What [`Once::forget`](crate::once::Once::forget) has erased: a result, or failed attempts.
+/// The data that [`Once::forget`](crate::once::Once::forget) erased: a result, or failed attempts.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Forgotten {

@@ -12,7 +12,7 @@ use crate::driver::client::Client;
 use crate::driver::list::Selection;
 use crate::inspect::{ListedName, LockInfo};
 
-/// A listing of the locks, and of the work that runs once, whose names start with a prefix. Make
+/// A listing of the locks, and of the work that runs once, whose names start with a prefix. Create
 /// one with [`Store::listing`](crate::Store::listing).
 ///
 /// A bucket lists about 1,000 names with one request, but it takes a request for each record to see
@@ -35,7 +35,7 @@ use crate::inspect::{ListedName, LockInfo};
 /// ```
 ///
 /// Items come in the store's order, which need not be sorted, and the memory of a listing does not
-/// grow with its length. It is no snapshot: records that are created or deleted meanwhile may be
+/// grow with its length. It is not a snapshot: records that are created or deleted meanwhile may be
 /// missing.
 #[derive(Clone)]
 #[must_use = "`records` or `names` starts the listing"]
@@ -61,26 +61,25 @@ impl Listing {
     /// record, but a holder in a crowd renews only its ticket, and one with a long
     /// TTL is renewed rarely.
     ///
-    /// The store's time of each write is compared with the clock of this host. If the store's
-    /// listings have no times, as with a [`ConditionalStore`](crate::conditional_store::ConditionalStore), nothing is
-    /// left out.
+    /// The store's timestamp for each write is compared with this host's clock. If the store's listings have no
+    /// timestamps, as with a [`ConditionalStore`](crate::conditional_store::ConditionalStore), nothing is left out.
     pub fn since(mut self, age: Duration) -> Self {
         self.selection.since = Some(age);
         self
     }
 
     /// Starts the listing, and reads each record, up to 96 at a time. A store with a
-    /// [bound on its requests](crate::StoreBuilder::max_requests) uses three quarters of that instead.
+    /// [request limit](crate::StoreBuilder::max_requests) uses three quarters of that instead.
     ///
     /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that runtime.
     ///
     /// # Errors
-    /// Errors are items of the stream. A record that cannot be read does not end the listing. Any
-    /// other error is the last item: the store has refused to list or keeps failing, or the handle was
+    /// The stream yields errors as items. A record that cannot be read does not end the listing. Any
+    /// other error is the last item: the store refused to list or keeps failing, or the handle was
     /// shut down. A listing without an error is complete.
     ///
-    /// A request that fails is tried again for 30 s. But in a directory or in your own `ObjectStore`,
-    /// the list of names cannot be resumed once a part of it has arrived.
+    /// A failed request is retried for 30 s. But in a directory or in your own `ObjectStore`, the
+    /// list of names cannot be resumed once a part of it has arrived.
     pub fn records(self) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
         self.client.list(self.selection)
     }

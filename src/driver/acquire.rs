@@ -100,7 +100,7 @@ macro_rules! waiting_methods {
         /// [`Busy`](crate::ErrorKind::Busy) if somebody else is in the way; the error names the
         /// [holder](crate::Error::holder).
         #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but after four")]
-        /// failures of the store.
+        /// storage errors.
         ///
         /// # Cancel safety
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
@@ -115,7 +115,7 @@ macro_rules! waiting_methods {
         /// [`Busy`](crate::ErrorKind::Busy) if somebody else is still in the way at the limit; the
         /// error names the [holder](crate::Error::holder).
         #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but a store that")]
-        /// does not answer is retried until the limit.
+        /// does not respond is retried until the limit.
         ///
         /// # Cancel safety
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]

@@ -11,8 +11,8 @@ const HEADERS: [(&str, Attribute); 5] = [
     ("Content-Type", Attribute::ContentType),
 ];
 
-/// Makes the argument of [`Fence::attributes`](super::Fence::attributes) from HTTP headers and
-/// metadata, each given by name and value. The case of a header's name does not matter.
+/// Builds the argument of [`Fence::attributes`](super::Fence::attributes) from HTTP headers and
+/// metadata, each given by name and value. Header names are case-insensitive.
 ///
 /// # Errors
 /// [`InvalidOptions`](ErrorKind::InvalidOptions): objects have no such header, or HTTP cannot carry

@@ -104,7 +104,7 @@ impl Fence {
     ///   a lock.
     /// - [`UnfitStore`](ErrorKind::UnfitStore): the store has no conditional writes, or keeps no
     ///   metadata.
-    /// - Errors of the store.
+    /// - Storage errors.
     ///
     /// # Cancel safety
     /// The content stays the same. The object may have been claimed.
@@ -291,7 +291,7 @@ impl Claimed {
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the content may have been written.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
     ///   needs [padding](Objects#additions-to-your-objects).
-    /// - Errors of the store.
+    /// - Storage errors.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.

@@ -1,4 +1,4 @@
-//! Objects that a paused writer cannot overwrite, because the store refuses its write.
+//! Fencing: objects that a paused writer cannot overwrite, because the store refuses its write.
 //!
 //! A lease cannot stop a process that pauses between a check of its guard and its write. A *fence*
 //! can. Each holder first puts its fencing token on the object, by compare-and-swap, and writes

@@ -45,15 +45,15 @@ const NO_TOKEN: FencingToken = FencingToken::ZERO;
 /// [`Path::join`] percent-encode `%`, non-ASCII letters and some punctuation, so your client would store
 /// `city=Köln/a` as `city=K%C3%B6ln/a`.
 ///
-/// A path is refused with [`InvalidName`](ErrorKind::InvalidName) if a part between its slashes is empty
-/// or ends in a dot, or if it has a backslash or a control character.
+/// A path is refused with [`InvalidName`](ErrorKind::InvalidName) if a segment is empty or ends in a
+/// dot, or if it has a backslash or a control character.
 ///
 /// # Additions to your objects
 ///
 /// Each object gets two metadata entries. `leaselocktoken` is the token of the last holder that
 /// claimed it. `leaselockmarks` lets a writer recognise its own write after a lost response. Your
-/// attributes and metadata stay. Tags, access lists, the storage class and the encryption become
-/// those of the bucket, or of the store's options.
+/// attributes and metadata stay. Tags, ACLs, the storage class and the encryption become those of
+/// the bucket, or of the store's options.
 ///
 /// **On S3 and unknown stores**, [`claim`](crate::fencing::Fence::claim),
 /// [`put`](crate::fencing::Claimed::put), [`put_fenced`](crate::fencing::Fence::put_fenced) and
@@ -91,8 +91,8 @@ impl Objects {
         }
     }
 
-    /// Limits the whole time of a call, with its uploads and downloads, and with its retries after
-    /// conflicts and failures of the store. An attempt that begins near the end still gets the time
+    /// Limits the total duration of a call, with its uploads and downloads, and with its retries
+    /// after conflicts and storage errors. An attempt that begins near the end still gets the time
     /// of a small request, and so does the read that finds out whether a write was applied.
     ///
     /// Without this, a call retries for 60 s, and large objects get more time. An upload gets one
@@ -114,11 +114,11 @@ impl Objects {
         self
     }
 
-    /// Promises that each write gets a new ETag, even with an equal body, so that nothing has to be
-    /// padded.
+    /// Declares that each write gets a new ETag, even with an identical body, so that nothing has
+    /// to be padded.
     ///
     /// **Unsafe on S3**: a paused writer would get through. The library knows this property of
-    /// Azure, Google Cloud Storage, directories and memory by itself.
+    /// Azure, Google Cloud Storage, directories and memory already.
     #[must_use]
     pub fn etags_are_unique(mut self, yes: bool) -> Self {
         self.access.etags_are_unique = yes;
@@ -128,7 +128,7 @@ impl Objects {
     /// Reads an object. Returns `None` if there is none, or only a claim on its path.
     ///
     /// # Errors
-    /// The store did not answer, the [path](Self#paths) is invalid
+    /// The store did not respond, the [path](Self#paths) is invalid
     /// ([`InvalidName`](ErrorKind::InvalidName)), or the object's fencing metadata is corrupt
     /// ([`UnreadableRecord`](ErrorKind::UnreadableRecord)).
     ///
@@ -142,10 +142,11 @@ impl Objects {
             .map(|stored| Object { stored }))
     }
 
-    /// Changes an object without a lock. `change` gets the old content, or `None` without an
-    /// object, and returns the new content, or `None` to write nothing. After a conflict it is
-    /// called again, with exponential backoff, until the [`timeout`](Self::timeout). An object that
-    /// changes more than a few times a second, or a slow `change`, is better served by a lock.
+    /// Changes an object without a lock, by optimistic concurrency. `change` gets the old content,
+    /// or `None` without an object, and returns the new content, or `None` to write nothing. After
+    /// a conflict it is called again, with exponential backoff, until the
+    /// [`timeout`](Self::timeout). An object that changes more than a few times a second, or a slow
+    /// `change`, is better served by a lock.
     ///
     /// Returns the new content, if it was written. Do not use it on fenced objects: a holder that
     /// has claimed the object gets a [`Conflict`](ErrorKind::Conflict).
@@ -158,7 +159,7 @@ impl Objects {
     ///   needs [padding](Objects#additions-to-your-objects).
     /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid, or belongs to
     ///   a lock.
-    /// - Errors of the store.
+    /// - Storage errors.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
@@ -200,11 +201,11 @@ impl Objects {
     /// succeeds.
     ///
     /// # Errors
-    /// - [`AlreadyExists`](ErrorKind::AlreadyExists): there is another object.
+    /// - [`AlreadyExists`](ErrorKind::AlreadyExists): the object already exists.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the object may have been written.
     /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid, or belongs to
     ///   a lock.
-    /// - Errors of the store.
+    /// - Storage errors.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.

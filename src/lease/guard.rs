@@ -36,25 +36,26 @@ use crate::runtime::tasks::Spawn;
 #[cfg(feature = "schedule")]
 use crate::schedule::Period;
 
-/// A lock that is held while [`is_held`](Self::is_held) returns true.
+/// An RAII guard for a lock, which is held while [`is_held`](Self::is_held) returns true.
 ///
 /// The library renews the lease in the background. If that fails, the guard reports the loss
 /// *before* another process can take over: [`is_held`](Self::is_held) returns false,
 /// [`lost`](Self::lost) completes, and [`run`](Self::run) drops its work.
 ///
 /// **A guard cannot** stop a process that was paused between a check and its next write.
-/// [`fence`](Self::fence) makes an object store refuse such late writes. Send other receivers the
-/// [`token`](Self::token), and let them refuse smaller ones.
+/// [`fence`](Self::fence) makes an object store refuse such late writes. Send other services the
+/// [`token`](Self::token), and have them reject smaller ones.
 ///
 /// **A deleted or replaced record** lets a second holder in, and the guard learns of it only from
 /// its next request to that record. That is usually the next renewal. But a reader or a permit
 /// among more than four holders renews its ticket in the lock's queue instead. It stays held until
 /// the release, unless you call [`confirm`](Self::confirm).
 ///
-/// Tasks share a guard in an `Arc`. The last clone releases the lock. Renewals need no task of yours.
+/// Tasks share a guard in an `Arc`. The last clone releases the lock. You need no task of your own
+/// for renewals.
 ///
 /// Dropping the guard releases the lock in the background, in and outside a runtime. A process that
-/// exits at once may leave the lock to expire. To be sure, call [`release`](Self::release), or
+/// exits immediately may leave the lock to expire. To be sure, call [`release`](Self::release), or
 /// [`Store::shutdown`](crate::Store::shutdown) before the exit.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
@@ -104,7 +105,7 @@ impl LockGuard {
         self.period.as_deref().map(|(period, _)| period)
     }
 
-    /// How many periods in a row have had no success just before [this one](Self::period), whether
+    /// How many consecutive periods had no success just before [this one](Self::period), whether
     /// their runs failed or nobody called. It is 0 without a schedule.
     ///
     /// This method needs the feature `schedule`.
@@ -146,7 +147,7 @@ impl LockGuard {
     }
 
     /// The id of this acquisition. After a hand-off, the record still shows the id of the earlier
-    /// holder whose entry we have inherited.
+    /// holder whose entry this guard inherited.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -162,9 +163,9 @@ impl LockGuard {
         self.state.id
     }
 
-    /// Whether the lock is held now, by the clocks of this process and without a request. After the
-    /// first false, it stays false, except with
-    /// [late renewals](crate::StoreBuilder::late_renewals). Does not allocate.
+    /// Whether the lock is held now, by this process's clocks and without a request. After the
+    /// first false, it stays false, except with [late
+    /// renewals](crate::StoreBuilder::late_renewals). Does not allocate.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -235,8 +236,8 @@ impl LockGuard {
     /// clocks say. Storage engines call this before they acknowledge a write. Under a ticket, it
     /// reads the ticket's record as well.
     ///
-    /// The proof needs reads that show the last write. All stores that can hold a lock have them,
-    /// but a cache in front of one may not.
+    /// The proof needs read-after-write consistency. All stores that can hold a lock have it, but a
+    /// cache in front of one may not.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -302,10 +303,10 @@ impl LockGuard {
         confirm.boxed()
     }
 
-    /// The hold before this one, and how it [ended](PastHolder::ended). Check whether its work
-    /// [may be half done](crate::inspect::EndReason::may_be_half_done) before you build on it.
-    /// It tells of only one hold, so a reader or the holder of another permit can hide a failure.
-    /// If you have to know, take a plain lock inside this one, and ask its guard.
+    /// The previous hold, and how it [ended](PastHolder::ended). Check whether its work [may be
+    /// half done](crate::inspect::EndReason::may_be_half_done) before you build on it. It describes
+    /// only one hold, so a reader or the holder of another permit can hide a failure. If you have
+    /// to know, take a plain lock inside this one, and ask its guard.
     ///
     /// `None` for the first holder, and for a lock that was handed off within this process, where
     /// the last holder released it.
@@ -328,7 +329,7 @@ impl LockGuard {
     }
 
     /// The number of this attempt at work that runs [once](crate::once::Once), from 1. It is one
-    /// more than the attempts that have gone wrong since the last success or
+    /// more than the attempts that went wrong since the last success or
     /// [`forget`](crate::once::Once::forget). For all other locks it is 1.
     ///
     /// ```
@@ -347,12 +348,12 @@ impl LockGuard {
         self.state.failed_attempts.saturating_add(1)
     }
 
-    /// Notes that the work has failed. This sends nothing, and the lock stays held. But its
-    /// release, also by a drop, then leaves [`Failed`](crate::inspect::EndReason::Failed) and `reason` for
-    /// the [history](crate::inspect::LockInfo::history) and the next holder's [`previous`](Self::previous).
+    /// Marks the work as failed. This sends nothing, and the lock stays held. But its release, also by a
+    /// drop, then leaves [`Failed`](crate::inspect::EndReason::Failed) and `reason` for the
+    /// [history](crate::inspect::LockInfo::history) and the next holder's [`previous`](Self::previous).
     ///
-    /// A panic marks the guard by itself, and so does an `Err` of work in [`with`](Self::with). That
-    /// stores only the type of the error, so mark the guard if others should see more:
+    /// A panic marks the guard automatically, and so does an `Err` of work in [`with`](Self::with).
+    /// That stores only the error's type, so mark the guard if others should see more:
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -372,9 +373,9 @@ impl LockGuard {
     /// # }
     /// ```
     ///
-    /// The last mark counts. Everyone who can read the store can read the reason, which is cut
-    /// after 1,024 bytes. A lease that is lost says `expired` or `broken` instead, and one that is
-    /// [detached](Self::detach) forgets its mark. Work of `once` that returns `Ok` is done all the same.
+    /// The last mark wins. Everyone who can read the store can read the reason, which is truncated to
+    /// 1,024 bytes. A lease that is lost says `expired` or `broken` instead, and one that is
+    /// [detached](Self::detach) forgets its mark. Work of `once` that returns `Ok` is done regardless.
     pub fn mark_failed(&self, reason: impl Into<String>) {
         self.state.mark(Explanation::failed(reason));
     }
@@ -401,8 +402,8 @@ impl LockGuard {
         self.state.mark(Explanation::interrupted(reason));
     }
 
-    /// Since when another process has waited for the lock, by its wall clock. `None` if none is
-    /// known to wait.
+    /// When another process began waiting for the lock, by its wall clock. `None` if none is known
+    /// to wait.
     ///
     /// The last renewal showed it, so this is up to a renewal interval old. A waiter becomes
     /// visible when it joins the queue, or after it has waited for half of its TTL. It can stay
@@ -474,7 +475,7 @@ impl LockGuard {
     /// Completes when the lease is lost, with the reason. Never completes after a release.
     ///
     /// It reads the clocks whenever it is polled. As the first branch of a `biased` `select!`, it
-    /// therefore keeps your work from taking another step after the host has slept.
+    /// therefore keeps your work from taking another step after the host was suspended.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -522,7 +523,7 @@ impl LockGuard {
         self.watch().at_risk()
     }
 
-    /// Follows the lease: every renewal, the warning, the end. The watch reports changes from now
+    /// Watches the lease: every renewal, the warning, the end. The watch reports changes from now
     /// on, and does not keep the lock held.
     ///
     /// ```
@@ -666,7 +667,7 @@ impl LockGuard {
     }
 
     /// Runs `work` while the lock is held, and drops it as soon as it is not. The clocks are read
-    /// before each poll of the work, so it takes no further step after the host has slept.
+    /// before each poll of the work, so it takes no further step after the host was suspended.
     ///
     /// Like a timeout, it does not look at the output. [`with`](Self::with) also records an `Err`.
     ///
@@ -690,8 +691,8 @@ impl LockGuard {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work. The guard stays, and its release says that the work was
-    /// [interrupted](Self::mark_interrupted).
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// [interrupted](Self::mark_interrupted). [Tasks that the work spawned keep
+    /// running](crate#work-that-outlives-its-call).
     pub fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T>> {
         // Each async function that took the work by value would keep a copy of it, so that two locks
         // around some kilobytes could overflow the stack.
@@ -700,7 +701,7 @@ impl LockGuard {
     }
 
     /// Runs `work` while the lock is held, and then releases the lock, as [`Lock::with`](crate::Lock::with)
-    /// does. Use it after an acquisition with a time limit, or without a wait:
+    /// does. Use it after an acquisition with a timeout, or a non-blocking one:
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -718,7 +719,7 @@ impl LockGuard {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the lock in the background.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         self,
         work: impl AsyncFnOnce(&Self) -> Result<T, E>,
@@ -741,11 +742,11 @@ impl LockGuard {
         self.state.mark_by_default(Explanation::failed(std::any::type_name::<E>()));
     }
 
-    /// Releases the lock, with one write. The guard is invalid at once. The outcome is the store's
-    /// answer, after retries until the end of the lease. After a [break](crate::Break), this lets
-    /// the next holder in.
+    /// Releases the lock, with one write. The guard is invalidated immediately. The outcome is the
+    /// store's response, after retries until the lease expires. After a [break](crate::Break), this
+    /// lets the next holder in.
     ///
-    /// If the store refuses the release, for example because credentials were withdrawn, the outcome
+    /// If the store refuses the release, for example because credentials were revoked, the outcome
     /// is [`Unconfirmed`](ReleaseOutcome::Unconfirmed), and a warning in the log has the reason.
     ///
     /// ```
@@ -850,9 +851,9 @@ impl LockGuard {
         self.state.occupancy.as_ref().map_or(1, |occupancy| occupancy.limit)
     }
 
-    /// [Releases](Self::release) the lock through a guard that tasks share. The guard is invalid
-    /// for all of them at once. Only the first call writes, and every later release gives the same
-    /// outcome.
+    /// [Releases](Self::release) the lock through a guard that tasks share. The guard is
+    /// invalidated for all of them immediately. Only the first call writes, and every later release
+    /// gives the same outcome.
     ///
     /// **It does not wait for the work of the other tasks,** and [`lost`](Self::lost) does not tell
     /// them of a release. They must work inside [`run`](Self::run), or await

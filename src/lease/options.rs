@@ -19,7 +19,7 @@ use proto::types::holder::Owner;
 
 use crate::inspect::{HolderInfo, this_process};
 
-/// How a lease is acquired and held. Every primitive takes the same options.
+/// Options for acquiring and holding a lease. Every primitive takes the same options.
 ///
 /// A [`Lock`](crate::Lock) has a method for each option. The other primitives have methods for the
 /// most common ones, and take the rest as one value:

@@ -40,8 +40,8 @@ macro_rules! common_setters {
         $crate::lease::setters::setters! {
             $example;
 
-            /// How long the lease lasts without renewal: 1 s to 24 h, rounded to milliseconds.
-            /// Default: 30 s.
+            /// The time to live (TTL), which is how long the lease lasts without renewal: 1 s to 24
+            /// h, rounded to milliseconds. Default: 30 s.
             ///
             /// A crashed holder blocks others for about this long. A shorter TTL costs more
             /// requests, and survives only shorter outages.
@@ -57,12 +57,12 @@ macro_rules! common_setters {
 
             /// Whether the store's clock may prove that another holder's lease has expired, if this
             /// host's clock agrees. On by default. Turn it off if both could be wrong together, as
-            /// when they have the same time server.
+            /// when they have the same NTP server.
             ///
             /// Without it, a waiter first has to observe a crashed holder's lease for a whole TTL,
-            /// and a caller of `once` takes every result for valid, whatever its retention. The
-            /// [`Store`](crate::Store) also stops clearing away the places of dead waiters in
-            /// queues. [`prune`](crate::Store::prune) does that, and always goes by the store's clock.
+            /// and a caller of `once` treats every result as valid, whatever its retention. The
+            /// [`Store`](crate::Store) also stops removing dead waiters from queues.
+            /// [`prune`](crate::Store::prune) does that, and always uses the store's clock.
             store_clock(on: bool) = on, as in "false";
         }
     };
@@ -72,14 +72,14 @@ macro_rules! common_setters {
 macro_rules! further_setters {
     ($example:literal) => {
         /// Joins the lock's queue as soon as another process is in the way, so that waiters are
-        /// served in their order of arrival. Readers, writers and permits always do.
+        /// served in order of arrival (FIFO). Readers, writers and permits always do.
         ///
         /// Without this option, a waiter first only polls, which is cheaper if it is the only one.
         /// It joins the same queue once it notices competitors, or has waited for half of its TTL.
         ///
         /// A place in the queue is a small object that the waiter creates, renews and deletes, so a
-        /// fair waiter needs the rights to list and to delete. A waiter that is killed delays the
-        /// others by about its TTL, and at most by about a minute.
+        /// fair waiter needs list and delete permissions. A waiter that is killed delays the others
+        /// by about its TTL, and at most by about a minute.
         ///
         /// ```
         /// # fn example(store: leaselock::Store) {
@@ -105,8 +105,8 @@ macro_rules! further_setters {
             /// [`LockGuard::renew`](crate::LockGuard::renew).
             auto_renew(on: bool) = on, as in "false";
 
-            /// The longest hold, from 1 ms. The lease is lost then, even if it could be renewed: a
-            /// hung job does not block others forever.
+            /// The maximum hold time, at least 1 ms. The lease is lost then, even if it could be
+            /// renewed: a hung job does not block others forever.
             ///
             /// The lock is not released at the limit, because the work may still be running. Others
             /// get it when the lease expires, up to a TTL later, as after a crash.
@@ -132,7 +132,7 @@ macro_rules! further_setters {
             ///
             /// Turn it off for a standby that may wait for months, and whose turn does not matter.
             /// It then only polls, which saves the three writes in each TTL that keep a place in the
-            /// queue. Those who do join come first, so it may never get a lock that is in demand.
+            /// queue. Those who do join come first, so it may never get a lock that is contended.
             queue(on: bool) = on, as in "false";
 
             /// How often a waiter polls. `PollPolicy::fast()` suits a lock that is held for
@@ -142,13 +142,13 @@ macro_rules! further_setters {
         }
 
         /// Asks `is_dead` about each holder of a busy lock, also in this process. `true` ends that
-        /// lease at once. **A wrong `true` makes two holders**: answer `false` after an error, and
-        /// for an unknown holder.
+        /// lease immediately. **A wrong `true` causes two holders**: return `false` after an error,
+        /// and for an unknown holder.
         ///
         /// If the holders leave room, it is also asked about the first waiter that is ahead, whose
         /// `token` and `renewals` are 0, and whose times are those of its wait. `true` removes that waiter from the queue.
         ///
-        /// A wait asks after 0.25 s, and then at pauses that double up to 30 s. A call that does
+        /// A wait asks after 0.25 s, and then at intervals that double up to 30 s. A call that does
         /// not wait asks once. The future must not block. It is dropped after 30 s, or at the end
         /// of the wait.
         ///

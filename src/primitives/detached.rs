@@ -55,8 +55,8 @@ pub struct DetachedLease {
 /// # Passing the lease to another process
 impl LockGuard {
     /// Leaves the lease in the record for another process, such as the next step of a pipeline. It
-    /// waits for a write that has begun. It only sends a request of its own if the lease has come
-    /// from the lock's queue and has not been renewed since.
+    /// waits for a write that has begun. It only sends a request of its own if the lease came from
+    /// the lock's queue and has not been renewed since.
     ///
     /// It must be the lease of a plain lock, and not shared with other holders. Acquire it with
     /// [`auto_renew(false)`](crate::Lock::auto_renew) or with

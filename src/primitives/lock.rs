@@ -25,7 +25,8 @@ use crate::lease::setters::{further_setters, option_methods};
 use crate::primitives::methods::flush_method;
 use crate::primitives::{detached, observe};
 
-/// A lock on a store, by name. Cheap to clone. Nothing is sent before the first acquisition.
+/// A named distributed lock on a store. Cheap to clone. Nothing is sent before the first
+/// acquisition.
 ///
 /// [`Store::lock`](crate::Store::lock) gives a *plain* lock, which has one holder at a time. The
 /// readers and the writer of a [`RwLock`](crate::RwLock), and the permits of a
@@ -82,17 +83,17 @@ impl Lock {
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions) or [`InvalidName`](ErrorKind::InvalidName):
     ///   nothing was sent.
     /// - [`UnfitStore`](ErrorKind::UnfitStore), [`PermissionDenied`](ErrorKind::PermissionDenied).
-    /// - [`Unavailable`](ErrorKind::Unavailable): the store has not answered for 30 s.
+    /// - [`Unavailable`](ErrorKind::Unavailable): the store has not responded for 30 s.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), or [`WrongKind`](ErrorKind::WrongKind)
     ///   if the name belongs to another primitive.
-    /// - [`LimitMismatch`](ErrorKind::LimitMismatch): the semaphore in the record has another
+    /// - [`LimitMismatch`](ErrorKind::LimitMismatch): the semaphore in the record has a different
     ///   number of permits.
     /// - [`Deadlock`](ErrorKind::Deadlock): the call is awaited within a [`with`](Self::with) or a
     ///   `run` that holds this name, even if both only read. For a semaphore, the permits of both
-    ///   must exceed the limit. A call with a time limit waits until that is over, and then ends
-    ///   with `Busy`. These waits are not noticed: one beside a bare guard, one in a spawned task,
-    ///   and one for permits that fit but never come, because their holders wait too or an
-    ///   earlier waiter needs yours.
+    ///   must exceed the limit. A call with a timeout waits until that expires, and then fails with
+    ///   `Busy`. These waits are not detected: one made while holding a bare guard, one in a
+    ///   spawned task, and one for permits that fit but never come, because their holders wait too
+    ///   or an earlier waiter needs yours.
     ///
     /// # Cancel safety
     /// Cancel safe. If the future is dropped during a write, the write is completed in the
@@ -131,7 +132,7 @@ impl Lock {
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if somebody else holds the lock; the error names the
     /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), except that
-    /// `Unavailable` comes after four requests in a row have failed.
+    /// `Unavailable` is returned after four consecutive failed requests.
     ///
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
@@ -159,7 +160,7 @@ impl Lock {
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if somebody else still holds the lock at the limit; the error
     /// names the [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but a
-    /// store that does not answer is retried until the limit.
+    /// store that does not respond is retried until the limit.
     ///
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
@@ -168,11 +169,11 @@ impl Lock {
         self.target.guard(&self.options, Wait::from_timeout(limit.into(), now)).await
     }
 
-    /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at
-    /// once.
+    /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease immediately drops
+    /// the work.
     ///
     /// The history says `failed` if the work panics, and `interrupted` if it is dropped. An `Err`
-    /// counts as failed too. The store gets only its type, because its text may have secrets.
+    /// counts as failed too. The store gets only its type, because its message may contain secrets.
     ///
     /// Errors of the work and of the lock both come back as `E`, so `Ok` means that the work was done.
     /// `E` can be [`Error`], [`std::io::Error`], `anyhow::Error`, or any type that implements `From<Error>`.
@@ -194,7 +195,7 @@ impl Lock {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the lock in the background.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
@@ -208,12 +209,13 @@ impl Lock {
     ///
     /// The lease keeps its TTL. All other options are those of this lock. So the record then shows
     /// this process, with this lock's [`owner`](Self::owner) and [`note`](Self::note), or without
-    /// them if they are not set. Otherwise the end of the
-    /// former process could be taken for the end of the lease.
+    /// them if they are not set. Otherwise the former process's exit could be mistaken for the end
+    /// of the lease.
     ///
     /// Resume a lease in one process only: a second one also gets a guard. The first reports its
     /// [loss](crate::LossReason::Cloned) at its next renewal, and until then both hold the lock.
-    /// Nor resume an id that you have only read from the record: its own process may still remove that lease.
+    /// Also, do not resume an id that you have only read from the record: its own process may still remove
+    /// that lease.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -233,8 +235,8 @@ impl Lock {
     /// - [`Lost`](ErrorKind::Lost): the lease is no longer in the record.
     /// - [`Unavailable`](ErrorKind::Unavailable): the store did not confirm the renewal. The lease
     ///   stays in the record, so you can try again.
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock has another TTL or is no plain
-    ///   lock, or the lease is under a ticket.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock has a different TTL or is not a
+    ///   plain lock, or the lease is under a ticket.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a renewal that has begun, and does not release the lock.
@@ -242,8 +244,8 @@ impl Lock {
         self.boxed_resume(holder).await
     }
 
-    /// Releases a [detached](LockGuard::detach) lease at once, with one read and one write. A lease
-    /// that has expired or was released before is no error.
+    /// Releases a [detached](LockGuard::detach) lease immediately, with one read and one write. A
+    /// lease that has expired or was released before is not an error.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -353,7 +355,7 @@ impl Lock {
     ///
     /// # Errors
     /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder, nor a waiter for a forced break.
-    /// - [`Unavailable`](ErrorKind::Unavailable): the store has kept failing for some seconds. If
+    /// - [`Unavailable`](ErrorKind::Unavailable): the store kept failing for several seconds. If
     ///   holders may have been stopped already, the message says so.
     /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another holder has the lock. Or it may have
     ///   it by a hand-off, and the break is for [`now`](Break::now).
@@ -458,13 +460,13 @@ impl Lock {
         self.target.client.try_inspect(self.target.kind, self.name()).await
     }
 
-    /// Streams the record as it is now, and then whenever its holders or their payload have changed.
-    /// A renewal is no change.
+    /// Streams the record as it is now, and then whenever its holders or their payload change. A
+    /// renewal does not count as a change.
     ///
     /// It polls with conditional reads, up to 100 ms apart after a change and later up to 3 s, and
-    /// can miss a shorter hold. It does not poll while two items wait for the reader. Dropping the
-    /// stream ends it. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within
-    /// that runtime.
+    /// can miss a shorter hold. It does not poll while two items are buffered. Dropping the stream
+    /// ends it. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that
+    /// runtime.
     ///
     /// **A crashed holder** stays visible until it has a successor, or until the state is
     /// [`Expired`](crate::inspect::LockState::Expired) by the store's clock. On your own
@@ -485,9 +487,10 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// Errors are items of the stream, each reported once: the holders are unknown then. That includes
-    /// an [unreadable record](ErrorKind::UnreadableRecord). A store that does not answer is reported
-    /// after 30 s. The stream continues, and ends only after an invalid name or a shutdown of the store.
+    /// The stream yields errors as items, each reported once: the holders are unknown then. That
+    /// includes an [unreadable record](ErrorKind::UnreadableRecord). A store that does not respond is
+    /// reported after 30 s. The stream continues, and ends only after an invalid name or a store
+    /// shutdown.
     pub fn observe(&self) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
         // A larger buffer would deliver outdated holders.
         self.target.client.stream(1, |sender| observe::send_changes(self.target.clone(), sender))

@@ -52,10 +52,10 @@ const MAX_WINDOW: usize = 64;
 ///
 /// The order of the names does not matter, and duplicates count once. The library never waits for a
 /// lock while it holds one with a later name, so callers cannot deadlock. If you acquire another
-/// lock while you hold some, keep the order of names yourself.
+/// lock while you hold some, follow that name order yourself.
 ///
-/// The locks do not change hands in one instant: the first ones are held during the wait for the
-/// last one. Up to 64 locks are tried at once, so those after a busy one may be held for a moment
+/// The locks do not change hands atomically: the first ones are held during the wait for the last
+/// one. Up to 64 locks are tried concurrently, so those after a busy one may be held for a moment
 /// too. Their histories then show a hold that was [abandoned](crate::inspect::EndReason::Abandoned).
 ///
 /// ```
@@ -123,7 +123,7 @@ impl MultiLock {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the locks in the background.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&MultiLockGuard) -> Result<T, E>,
@@ -398,7 +398,7 @@ impl MultiLockGuard {
         self.watch().at_risk()
     }
 
-    /// Follows all leases. Its status has the worst phase and the earliest deadline.
+    /// Watches all leases. Its status has the worst phase and the earliest deadline.
     pub fn watch(&self) -> LeaseWatch {
         LeaseWatch::first_to_end(self.guards.iter().map(LockGuard::watch))
     }
@@ -407,7 +407,7 @@ impl MultiLockGuard {
     /// [`LockGuard::confirm`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`LockGuard::confirm`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -419,15 +419,15 @@ impl MultiLockGuard {
         try_join_all(self.guards.iter().map(LockGuard::confirm)).boxed()
     }
 
-    /// The hold before this one, of a lock whose work may be half done, if there is one:
-    /// see [`LockGuard::previous`].
+    /// The previous hold of a lock whose work may be half done, if there is one: see
+    /// [`LockGuard::previous`].
     pub fn previous(&self) -> Option<PastHolder> {
         // `true` sorts last, so a hold that may have left unfinished work behind wins.
         let all = self.guards.iter().filter_map(LockGuard::previous);
         all.max_by_key(|past| past.ended.may_be_half_done())
     }
 
-    /// Notes for each lock that the work has failed: see [`LockGuard::mark_failed`].
+    /// Marks the work as failed on each lock: see [`LockGuard::mark_failed`].
     pub fn mark_failed(&self, reason: impl Into<String>) {
         let reason = reason.into();
         for guard in &self.guards {
@@ -435,7 +435,7 @@ impl MultiLockGuard {
         }
     }
 
-    /// Notes for each lock that the work was stopped: see [`LockGuard::mark_interrupted`].
+    /// Marks the work as interrupted on each lock: see [`LockGuard::mark_interrupted`].
     pub fn mark_interrupted(&self, reason: impl Into<String>) {
         let reason = reason.into();
         for guard in &self.guards {
@@ -443,7 +443,7 @@ impl MultiLockGuard {
         }
     }
 
-    /// Since when another process has waited for one of the locks: see [`LockGuard::wanted_since`].
+    /// When another process began waiting for one of the locks: see [`LockGuard::wanted_since`].
     pub fn wanted_since(&self) -> Option<SystemTime> {
         self.guards.iter().filter_map(LockGuard::wanted_since).min()
     }
@@ -463,14 +463,14 @@ impl MultiLockGuard {
         Some(Fence::new(objects.clone(), self.token(name)?, Some(self.watch())))
     }
 
-    /// Runs `work` while all locks are held. A loss drops the work at once.
+    /// Runs `work` while all locks are held. A loss immediately drops the work.
     ///
     /// # Errors
     /// As [`LockGuard::run`].
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work; the guard stays.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// Dropping the future drops the work; the guard stays. [Tasks that the work spawned keep
+    /// running](crate#work-that-outlives-its-call).
     pub fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T>> {
         // `LockGuard::run` gives the reason for the box.
         let work = Box::pin(work);
@@ -485,7 +485,7 @@ impl MultiLockGuard {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the locks in the background.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         self,
         work: impl AsyncFnOnce(&Self) -> Result<T, E>,
@@ -499,7 +499,7 @@ impl MultiLockGuard {
         })
     }
 
-    /// Releases all locks, with one write each. The guard is invalid at once.
+    /// Releases all locks, with one write each. The guard is invalidated immediately.
     /// [`Released`](ReleaseOutcome::Released) means that the store confirmed every release.
     ///
     /// # Errors

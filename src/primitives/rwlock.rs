@@ -14,8 +14,8 @@ use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::primitives::lock::Lock;
 
-/// A lock that one writer holds alone, or up to 1,024 readers together. Cheap to clone. Nothing is
-/// sent before the first acquisition.
+/// A distributed read-write lock, held by one writer or by up to 1,024 readers. Cheap to clone.
+/// Nothing is sent before the first acquisition.
 ///
 /// Each side is a [`Lock`]: see [`reader`](Self::reader) and [`writer`](Self::writer). Either of
 /// them can [inspect](Lock::inspect) the whole lock, or [break](Lock::break_lease) any of its leases.
@@ -25,11 +25,11 @@ use crate::primitives::lock::Lock;
 ///
 /// Up to four holders renew their own entries in the lock's record. In a larger crowd, each process
 /// instead renews the small object that was its place in the queue, and releases by deleting it.
-/// One write of the record admits all readers at the front of the queue. Waiting needs the rights
-/// to list and to delete, as for a [fair lock](crate::Lock::fair).
+/// One write of the record admits all readers at the front of the queue. Waiting needs list and
+/// delete permissions, as for a [fair lock](crate::Lock::fair).
 ///
-/// A reader cannot become a writer: two of them would wait for each other. Release it, and acquire
-/// the writer. A writer can become a reader: see [`downgrade`](crate::LockGuard::downgrade).
+/// A reader cannot upgrade to a writer: two that tried would deadlock. Release it, and acquire the
+/// writer. A writer can become a reader: see [`downgrade`](crate::LockGuard::downgrade).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -71,16 +71,16 @@ impl RwLock {
 
     option_methods!(r#"let table = store.rwlock("tables/orders")"#);
 
-    /// The lock to hold beside other readers, with the options of this handle. It waits behind
-    /// writers that came before.
+    /// The shared (read) lock, with the options of this handle. It waits behind writers that came
+    /// before.
     pub fn reader(&self) -> Lock {
         let access = Access { mode: Mode::Shared, ..self.target.access };
         let target = LockTarget { access, primitive: Primitive::Reader, ..self.target.clone() };
         Lock::new(target).options(self.options.clone())
     }
 
-    /// The lock to hold alone, with the options of this handle. Readers and writers that come later
-    /// wait behind it.
+    /// The exclusive (write) lock, with the options of this handle. Readers and writers that come
+    /// later wait behind it.
     pub fn writer(&self) -> Lock {
         Lock::new(self.target.clone()).options(self.options.clone())
     }

@@ -18,23 +18,22 @@ use crate::lease::options::LockOptions;
 use crate::lease::setters::option_methods;
 use crate::primitives::lock::Lock;
 
-/// A number of permits on a store. Up to 1,024 holders have one or several each. Cheap to clone.
-/// Nothing is sent before the first acquisition.
+/// A distributed counting semaphore. Up to 1,024 holders have one or more permits each. Cheap to
+/// clone. Nothing is sent before the first acquisition.
 ///
 /// [`permits`](Self::permits) gives the [`Lock`] to acquire, which can also [inspect](Lock::inspect)
 /// the whole semaphore, or [break](Lock::break_lease) any of its leases.
 ///
-/// The first acquisition records the number of permits. A handle with another number gets an error,
-/// unless the semaphore had that number before a [`resize`](Self::resize). Waiters queue in order of
-/// arrival, so small requests do not overtake one for many permits.
+/// The first acquisition records the number of permits. A handle with a different number gets an
+/// error, unless the semaphore had that number before a [`resize`](Self::resize). Waiters queue in
+/// order of arrival, so small requests do not overtake one for many permits.
 ///
 /// Each guard has its own fencing token. If a process dies, its permits return when their leases
 /// expire.
 ///
 /// Up to four holders renew their own entries in the semaphore's record. In a larger crowd, each
 /// process instead renews the small object that was its place in the queue, and releases by
-/// deleting it. Waiting needs the rights to list and to delete, as for a
-/// [fair lock](crate::Lock::fair).
+/// deleting it. Waiting needs list and delete permissions, as for a [fair lock](crate::Lock::fair).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -96,9 +95,9 @@ impl Semaphore {
     /// Changes the number of permits in the record, 1 to 65,536, and returns a handle with the new
     /// number.
     ///
-    /// It takes no permit away: if too many are in use, new holders wait. Handles with one of the
-    /// last eight numbers go on working under the new limit, and log a warning. So resize first, and
-    /// then roll out the new number. Only a request for more permits than the new limit gets
+    /// It revokes no permits: if too many are in use, new holders wait. Handles with one of the last
+    /// eight numbers keep working under the new limit, and log a warning. So resize first, and then
+    /// roll out the new number. Only a request for more permits than the new limit gets
     /// [`LimitMismatch`](ErrorKind::LimitMismatch).
     ///
     /// # Errors

@@ -21,7 +21,7 @@ const FEW_KEYS: usize = 16;
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct History {
-    /// The start of the time that was asked for. `None` means all that the records remember.
+    /// The start of the requested time range. `None` means all that the records remember.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub since: Option<SystemTime>,
     /// The holds that have ended in that time, in the order in which they began.
@@ -40,7 +40,7 @@ pub struct History {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct BatchHistory {
-    /// The name of the batch. [`Each::inspect`] counts how it stands now.
+    /// The name of the batch. [`Each::inspect`] returns its current status.
     pub prefix: String,
     /// The start of its first hold in that time.
     #[serde(serialize_with = "rfc3339_or_null")]
@@ -52,7 +52,7 @@ pub struct BatchHistory {
     pub succeeded: usize,
 }
 
-/// A line of the history of one lock or key.
+/// An entry in the history of one lock or key.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct EndedHold {
@@ -67,7 +67,7 @@ pub struct EndedHold {
     pub item: Option<String>,
 }
 
-/// A present holder of one lock or key.
+/// A current holder of one lock or key.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct CurrentHold {

@@ -1,4 +1,4 @@
-//! Why an attempt has failed: see [`Store::output`](crate::Store::output).
+//! The stored output of a failed attempt: see [`Store::output`](crate::Store::output).
 //!
 //! The text is the payload of a lock of its own, `NAME/=output`. It cannot be in the record of the job,
 //! because a holder that has lost its lease never writes there, and because that payload is the user's.
@@ -19,7 +19,7 @@ use crate::recipes::readable::inspect_readable;
 /// What is added to the name of a job.
 pub(super) const SUFFIX: &str = "/=output";
 
-/// The kept text of one job. Make one with [`Store::output`](crate::Store::output).
+/// The stored output of one job. Create one with [`Store::output`](crate::Store::output).
 #[derive(Clone)]
 #[must_use = "`keep` and `read` do the work"]
 pub struct Output {
@@ -43,8 +43,8 @@ struct Kept {
 impl Output {
     /// How much of the end of a text is kept: 4 KiB.
     pub const MAX_BYTES: usize = 4096;
-    /// For how long a change is tried: 10 s. It takes three writes, and Google Cloud Storage allows one
-    /// in a second.
+    /// How long a change is retried: 10 s. It takes three writes, and Google Cloud Storage allows one
+    /// per second.
     pub const TIME_LIMIT: Duration = Duration::from_secs(10);
 
     pub(crate) fn new(store: Store, name: String) -> Self {
@@ -61,7 +61,7 @@ impl Output {
     /// They should not hide the failure that you want to explain, so only log them.
     /// - [`InvalidName`](ErrorKind::InvalidName): the name leaves no room for `/=output`, or ends in `.lock`.
     /// - [`Unavailable`](ErrorKind::Unavailable) after the [time limit](Self::TIME_LIMIT), or another
-    ///   error of the store.
+    ///   storage error.
     ///
     /// # Cancel safety
     /// Cancel safe. The text may or may not be stored.
@@ -97,7 +97,7 @@ impl Output {
     /// no control characters but newlines and tabs.
     ///
     /// # Errors
-    /// [`UnreadableRecord`](ErrorKind::UnreadableRecord), or an error of the store.
+    /// [`UnreadableRecord`](ErrorKind::UnreadableRecord), or a storage error.
     ///
     /// # Cancel safety
     /// Cancel safe.

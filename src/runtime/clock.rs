@@ -1,4 +1,4 @@
-//! The clocks by which leases are measured.
+//! The clocks that measure leases.
 //!
 //! The library reads two clocks together, because each can be wrong in its own way. The monotonic
 //! clock ([`BootTime`]) is never set and counts while the host is suspended, but may stand still

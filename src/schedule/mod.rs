@@ -19,7 +19,7 @@
 //! # Ok::<(), leaselock::Error>(())
 //! ```
 //!
-//! # When the clocks change
+//! # Daylight saving time
 //!
 //! Schedulers disagree about the hour that is missing or repeated, and no rule suits them all. A
 //! firing that falls into the period of an earlier one is skipped, so prefer UTC, or a time of day
@@ -72,7 +72,7 @@ impl Schedule {
     /// The most that [`periods_between`](Self::periods_between) counts.
     pub const MAX_COUNT: u64 = 10_000;
 
-    /// Reads a schedule, which is one of these:
+    /// Parses a schedule, which is one of these:
     ///
     /// - A cron expression of five fields, such as `30 1 * * MON-FRI`.
     /// - `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` or `@annually`.
@@ -83,12 +83,12 @@ impl Schedule {
     /// `timezone` is the time zone in which your scheduler reads the schedule, such as `Europe/Berlin` or
     /// `UTC`. Only a schedule with even intervals of at most an hour, such as `10m` or `@hourly`,
     /// needs none, and then has UTC. The zone's rules are read now, from the host's
-    /// database or the folder `$TZDIR`, or from a built-in copy if they are missing there.
+    /// database or the directory `$TZDIR`, or from a built-in copy if they are missing there.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidOptions`] if the text is none of these, if it never fires, or if the
-    /// zone is unknown or missing. For the expressions of many other schedulers, the
+    /// [`ErrorKind::InvalidOptions`] if the expression is none of these, if it never fires, or if
+    /// the zone is unknown or missing. For the expressions of many other schedulers, the
     /// [hint](Error::hint) says what to write.
     pub fn parse(text: &str, timezone: Option<&str>) -> Result<Self> {
         let expression = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -134,7 +134,7 @@ impl Schedule {
         Self { zone, ..self }
     }
 
-    /// The text that was parsed, with single blanks between its fields.
+    /// The parsed expression, with single spaces between its fields.
     pub fn expression(&self) -> &str {
         &self.expression
     }

@@ -38,7 +38,7 @@ pub struct StoredObject {
     pub last_modified: SystemTime,
 }
 
-/// A store of your own: OpenDAL, another version of `object_store`, a key-value store.
+/// A custom storage backend: OpenDAL, another version of `object_store`, a key-value store.
 ///
 /// [`into_object_store`](Self::into_object_store) makes it a store for
 /// [`Store::from_object_store`](crate::Store::from_object_store).
@@ -50,10 +50,10 @@ pub trait ConditionalStore: Send + Sync + 'static {
     ///
     /// **All fields must come from one response, or a lock can get two holders with the same token.**
     /// If you read the body and then ask for the version, another process can write in between, and
-    /// its version lets a decision about the old body overwrite its entry. The check of the store does
-    /// not notice that. A backend that needs two requests asks for the version first, and then reads
-    /// the body on the condition that it has this version, as with `if_match`. If it has another by
-    /// then, begin again.
+    /// its version lets a decision about the old body overwrite its entry. The store check does not
+    /// notice that. A backend that needs two requests asks for the version first, and then reads the
+    /// body on the condition that it has this version, as with `if_match`. If it has another by then,
+    /// start over.
     fn read(
         &self,
         key: &str,
@@ -71,13 +71,13 @@ pub trait ConditionalStore: Send + Sync + 'static {
         metadata: HashMap<String, String>,
     ) -> impl Future<Output = Result<Option<String>, BoxError>> + Send;
 
-    /// Deletes an object. An absent object is no error.
+    /// Deletes an object. A missing object is not an error.
     fn delete(&self, key: &str) -> impl Future<Output = Result<(), BoxError>> + Send;
 
     /// Lists all keys that start with `prefix`.
     fn list(&self, prefix: &str) -> impl Future<Output = Result<Vec<String>, BoxError>> + Send;
 
-    /// This store as the library takes it.
+    /// Wraps this store as an `ObjectStore` for the library.
     fn into_object_store(self) -> Arc<dyn ObjectStore>
     where
         Self: Sized,

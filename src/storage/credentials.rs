@@ -1,7 +1,7 @@
-//! Credentials that your program gets in its own way, such as from a vault: see
+//! Custom credential providers, such as a secrets manager: see
 //! [`StoreBuilder::credentials`](crate::StoreBuilder::credentials).
 //!
-//! This module needs the feature of a cloud, such as `aws`, `azure` or `gcp`.
+//! This module needs a cloud feature, such as `aws`, `azure` or `gcp`.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -11,10 +11,11 @@ use std::time::SystemTime;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-/// The error of a callback: any error, or a text. Users see its message, so it must hold no secret.
+/// The error of a callback: any error, or a string. Users see its message, so it must hold no
+/// secret.
 pub type CallbackError = Box<dyn StdError + Send + Sync>;
 
-/// Keys or a token for one cloud, and the time at which they stop working.
+/// Access keys or a token for one cloud provider, and their expiry time.
 #[derive(Clone)]
 #[must_use]
 pub struct Credentials {
@@ -35,7 +36,7 @@ pub(super) enum Secret {
 }
 
 impl Credentials {
-    /// Keys for `s3://`. Temporary ones come with a session token.
+    /// AWS access keys for `s3://`. Temporary ones come with a session token.
     pub fn aws_keys(
         key_id: impl Into<String>,
         secret_key: impl Into<String>,
@@ -50,19 +51,19 @@ impl Credentials {
         Self::new(Secret::BearerToken(token.into()))
     }
 
-    /// The key of a storage account in Base64, for `az://`.
+    /// A storage account key in Base64, for `az://`.
     pub fn azure_account_key(key: impl Into<String>) -> Self {
         Self::new(Secret::AzureAccountKey(key.into()))
     }
 
-    /// A shared access signature for `az://`, as the query of a URL: `sv=…&sig=…`.
+    /// A shared access signature (SAS) for `az://`, as a URL query string: `sv=…&sig=…`.
     pub fn azure_sas(query: impl Into<String>) -> Self {
         Self::new(Secret::AzureSignature(query.into()))
     }
 
-    /// Says when the credentials stop working, by this host's wall clock. New ones are fetched
-    /// 5 minutes before that, or after half of their time if they last less than 10 minutes.
-    /// Without an expiry, new ones are fetched every 5 minutes.
+    /// Sets when the credentials expire, by this host's wall clock. New ones are fetched 5 minutes
+    /// before that, or after half of their lifetime if they last less than 10 minutes. Without an
+    /// expiry, new ones are fetched every 5 minutes.
     pub fn expires_at(self, time: SystemTime) -> Self {
         Self { expires_at: Some(time), ..self }
     }
@@ -79,13 +80,13 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Why credentials are asked for.
+/// Why credentials are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Occasion {
     /// There are no credentials yet, or it is time for new ones.
     Due,
-    /// The store has refused the last ones, so the answer must not come from a cache.
+    /// The store refused the last ones, so the new ones must not come from a cache.
     Refused,
 }
 

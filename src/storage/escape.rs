@@ -11,10 +11,10 @@ use proto::types::error::{Error, ErrorKind, Result};
 /// segment, and for three such parts in a name below a short prefix.
 const MAX_ESCAPED: usize = 150;
 
-/// Escapes any text or bytes into a valid part of a lock's name or a key, such that different
+/// Escapes any string or bytes into a valid part of a lock's name or a key, such that different
 /// inputs never give the same part.
 ///
-/// Use it for names that are made from users' data. A URL or an email address may contain slashes,
+/// Use it for names that are made from user input. A URL or an email address may contain slashes,
 /// spaces or invisible characters, and would otherwise be refused, or be mistaken for several
 /// parts.
 ///
@@ -41,8 +41,9 @@ const MAX_ESCAPED: usize = 150;
 /// pairs (`a-b`, `c`) and (`a`, `b-c`) would get the same name.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName): the text is empty. It then usually stands for a missing
-/// value, such as a header that was not sent, and all callers without one would share a key.
+/// [`InvalidName`](ErrorKind::InvalidName): the input is empty. It then usually stands for a
+/// missing value, such as a header that was not sent, and all callers without one would share a
+/// key.
 pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
     let bytes = text.as_ref();
     if bytes.is_empty() {

@@ -83,8 +83,8 @@ struct World {
 }
 
 impl FakeStore {
-    /// Makes an empty store. Its tasks run in the current tokio runtime, which needs timers, or on
-    /// the library's own thread if there is no runtime.
+    /// Creates an empty store. Its tasks run in the current tokio runtime, which needs timers, or
+    /// on the library's own thread if there is no runtime.
     ///
     /// # Panics
     /// There is no runtime, and the system refuses to start a thread.
@@ -94,7 +94,7 @@ impl FakeStore {
         Self::with_runtime(runtime).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Makes an empty store whose tasks run in `runtime`. With [`TaskRuntime::Dedicated`], leases
+    /// Creates an empty store whose tasks run in `runtime`. With [`TaskRuntime::Dedicated`], leases
     /// are renewed even while your test blocks its thread, but they ignore `tokio::time::pause`.
     ///
     /// # Errors
@@ -133,7 +133,8 @@ impl FakeStore {
     /// There are two such waits: one with a timeout for a lock that the
     /// [other process](Self::other_process) holds, and an acquisition, renewal, release or
     /// success of `once` that is retried during an [outage](Self::start_outage). They end as they
-    /// would in real time, only at once. The skipped time passes for all leases of this store.
+    /// would in real time, but without the delay. The skipped time passes for all leases of this
+    /// store.
     #[must_use]
     pub fn skip_waits(mut self) -> Self {
         if self.skipper.is_none() {
@@ -175,8 +176,8 @@ impl FakeStore {
     /// code. When this returns, the guard reports the loss as [`Broken`](crate::LossReason::Broken)
     /// and the lock is free.
     ///
-    /// During an outage your code cannot hear of that, just as in production. It then goes on until
-    /// a renewal gets through or its lease runs out.
+    /// During an outage your code cannot learn of that, just as in production. It then continues
+    /// until a renewal gets through or its lease expires.
     ///
     /// # Errors
     /// [`NotHeld`](ErrorKind::NotHeld) if your code holds no such lock. A test with a mistyped name
@@ -232,7 +233,7 @@ impl FakeStore {
     /// Lets `time` pass for the store and its leases, without waiting for it. Your own timers are
     /// not affected.
     ///
-    /// Everything that is due on the way happens in order: leases are renewed or run out, waiters
+    /// Everything that is due on the way happens in order: leases are renewed or expire, waiters
     /// poll, and results of [`once`](Store::once) reach the end of their retention. When this
     /// returns, guards and records show the outcome. With a `time` of zero, it only waits for what
     /// the library does in the background, such as the release of a dropped guard.

@@ -25,7 +25,7 @@ pub mod step {
     pub use crate::steps::{DELETE, MISSING, UPDATE};
 }
 
-/// The store under a check, whose errors are `E`. Every [`ObjectStore`] is one, with its client's timeouts.
+/// The store under test, whose errors are `E`. Every [`ObjectStore`] is one, with its client's timeouts.
 ///
 /// Implement it if you know more about failed requests, or simulate time.
 #[async_trait]
@@ -42,17 +42,17 @@ pub trait Subject<E: Display>: Sync {
     /// Deletes an object, if the store permits it.
     async fn remove(&self, key: &Path);
 
-    /// Lists the objects below `folder`.
+    /// Lists the objects under the prefix `folder`.
     async fn listing(&self, folder: &Path) -> Result<Vec<ObjectMeta>, E>;
 
-    /// Whether [`Depth::Full`] lets writers race. Say no only for a server that is known to apply
-    /// conditions atomically. The check asks after its sequential steps, which include reads.
+    /// Whether [`Depth::Full`] lets writers race. Return false only for a server that is known to
+    /// apply conditions atomically. The check asks after its sequential steps, which include reads.
     fn needs_races(&self) -> bool {
         true
     }
 
-    /// How many requests the check should send at a time. It uses up to 64, and may always use 21,
-    /// because a race is worthless unless all its writers start together.
+    /// How many requests the check should send concurrently. It uses up to 64, and may always use
+    /// 21, because a race is worthless unless all its writers start together.
     fn max_requests(&self) -> usize {
         usize::MAX
     }
@@ -103,7 +103,7 @@ pub enum Failure<E> {
     Unclear(E),
     /// The store did not get the request, but may get a later one.
     Unreachable(E),
-    /// The store rejects all such requests, for example for lack of a permission.
+    /// The store rejects all such requests, for example because of a missing permission.
     Rejected(E),
 }
 

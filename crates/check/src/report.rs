@@ -65,7 +65,7 @@ pub enum Verdict {
     Passed,
     /// Plain locks work, but something else does not work, or costs more.
     Warning,
-    /// The store gave no clear answer. Try again.
+    /// The store gave no clear response. Try again.
     Unclear,
     /// The store cannot hold locks, or not with these credentials.
     Failed,
@@ -74,7 +74,8 @@ pub enum Verdict {
 }
 
 impl Dialect {
-    /// The condition that an object has the `expected` version, or is absent, as this store takes it.
+    /// The condition that an object has the `expected` version, or does not exist, in the form that
+    /// this store accepts.
     pub fn condition(self, expected: Option<UpdateVersion>) -> PutMode {
         let Some(mut version) = expected else { return PutMode::Create };
         if self.bare_e_tags {
@@ -85,7 +86,7 @@ impl Dialect {
 }
 
 impl Verdict {
-    /// The verdict as a word in lower case, such as `not_tried`.
+    /// The verdict as a lowercase string, such as `not_tried`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Passed => "passed",

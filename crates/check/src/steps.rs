@@ -37,7 +37,7 @@ const OLD_MINIO: &str = "two holders of one lock while nodes or drives of an old
 /// some behind.
 pub const SCRATCH_PREFIX: &str = "check-";
 
-/// The steps of a check.
+/// Which steps a check runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// Only whether the store keeps metadata: 3 requests.
@@ -47,7 +47,8 @@ pub enum Depth {
     /// Also a conditional read, metadata, and races unless the subject
     /// [needs none](Subject::needs_races): about 700 requests, up to 64 at a time.
     Full,
-    /// As `Full`, but never with races: about 15 requests. Use it if the server has passed them before.
+    /// The steps of `Full` except the races: about 15 requests. Use it if the server has passed them
+    /// before.
     WithoutRaces,
     /// All steps, also races and those that can only warn. It continues after a failure, if it can.
     Report,
@@ -73,13 +74,14 @@ pub struct Check<'a, E> {
 }
 
 impl<'a, E: Display> Check<'a, E> {
-    /// Prepares a check with scratch objects in `folder`. Other objects there stay untouched.
+    /// Prepares a check with scratch objects under the prefix `folder`. Other objects there stay
+    /// untouched.
     pub fn new(store: &'a dyn Subject<E>, folder: Path) -> Self {
         let diagnosis = Diagnosis { findings: Vec::new(), dialect: Dialect::default() };
         Self { store, folder, diagnosis, began: store.now().0, raced_keys: Vec::new() }
     }
 
-    /// Runs the steps. Faults of the store are findings.
+    /// Runs the steps. Store faults are reported as findings.
     ///
     /// # Cancel safety
     /// Dropping the future may leave scratch objects.

@@ -21,8 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RACING_TIME: Duration = Duration::from_secs(2);
 
 impl<E: Display> Check<'_, E> {
-    /// Waits at most `limit` for another process with the same folder and `name`, and races against it for two
-    /// seconds. Faults of the store are findings.
+    /// Waits at most `limit` for another process with the same prefix and `name`, and races against it for two
+    /// seconds. Store faults are reported as findings.
     ///
     /// # Cancel safety
     /// Dropping the future may leave scratch objects, which make the next check with this name unclear.

@@ -8,7 +8,8 @@ use object_store::path::Path;
 
 pub(crate) const STORE: &str = "DirectoryStore";
 
-/// A fault that needs a person, with the path concerned. It is the source of an [`object_store::Error`].
+/// An error that needs manual intervention, with the affected path. It is the source of an
+/// [`object_store::Error`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DirectoryError {
     /// The store's directory does not exist.
@@ -29,7 +30,7 @@ pub enum DirectoryError {
     /// The files of an object are damaged in this way.
     #[error("{0:?} must be repaired by hand: {1}")]
     Damaged(PathBuf, String),
-    /// No object can be kept under this key, for this reason.
+    /// No object can be stored under this key, for this reason.
     #[error("{0:?} cannot be stored in a directory: {1}")]
     IllegalKey(String, String),
 }

@@ -79,18 +79,18 @@ const MAX_COARSE_LAG: Duration = Duration::from_secs(2);
 ///   new object.
 /// - Every write has its own random `ETag`, even if the bodies are equal.
 /// - No process waits for another, even if that one is stopped or dead.
-/// - A successful write survives a power failure, if the disk keeps its promises. So does the state on which
-///   it depended. A *read* or a refusal may depend on a write that becomes durable some milliseconds later.
+/// - A successful write survives a power failure, if the disk honours `fsync`. So does the state on which it
+///   depended. A *read* or a refusal may depend on a write that becomes durable some milliseconds later.
 /// - `last_modified` is the file system's time when the body was written. It lies within the call, ± 100 ms,
-///   or ± 2 s on file systems without fractions of a second.
-/// - A read finds an object that another host has created, even if the client of a share remembers that its
-///   name was missing. On NFS this relies on the default option `cto`.
+///   or ± 2 s on file systems without sub-second timestamps.
+/// - A read finds an object that another host has created, even if the client of a share has cached a
+///   negative lookup. On NFS this relies on the default option `cto`.
 /// - All users of the directory can use all objects in it, no matter who created them.
 ///
-/// # Not promised
+/// # Not guaranteed
 ///
 /// - Anything on a bucket that is mounted as a directory. The store refuses the mounts that it knows by name.
-/// - Objects whose names differ only by case, on file systems that ignore case.
+/// - Objects whose names differ only by case, on case-insensitive file systems.
 /// - Access to plain files: a file that you put there yourself is not an object.
 ///
 /// # Symbolic links and mounts
@@ -102,8 +102,9 @@ const MAX_COARSE_LAG: Duration = Duration::from_secs(2);
 ///
 /// # Cancel safety
 ///
-/// A running operation completes on a thread of the store even if its future is dropped. So a dropped write
-/// may take effect later, but never in part. An operation that still waits for a thread is cancelled.
+/// A running operation completes on one of the store's threads even if its future is dropped. So a dropped
+/// write may take effect later, but never partially. An operation that still waits for a thread is
+/// cancelled.
 #[derive(Clone)]
 pub struct DirectoryStore(Arc<Directory>);
 
@@ -157,7 +158,7 @@ impl DirectoryStore {
         if self.0.has_fractions.load(Ordering::Relaxed) { MAX_LAG } else { MAX_COARSE_LAG }
     }
 
-    /// The file system's present time, read from a temporary file.
+    /// The file system's current time, read from a temporary file.
     ///
     /// Compare it with the `last_modified` of objects, even if another machine keeps the time. Both may be up to
     /// [`max_lag`](Self::max_lag) behind.
@@ -187,7 +188,7 @@ impl DirectoryStore {
     /// # Errors
     ///
     /// - [`Error::Precondition`]: the object has another version, or does not exist. Nothing was deleted.
-    /// - [`Error::NotFound`]: not even the object's folder exists.
+    /// - [`Error::NotFound`]: not even the object's parent directory exists.
     /// - [`Error::PermissionDenied`]: this user cannot change the object.
     /// - [`Error::Generic`]: any other failure of the file system. The object may be deleted or not.
     ///
@@ -200,8 +201,8 @@ impl DirectoryStore {
         self.run(move |inner, _| inner.delete_if(&location, &e_tag)).await
     }
 
-    /// Where the object at `location` is or would be kept, below the root. That differs from `location`
-    /// only if one of its folders is a link.
+    /// Where the object at `location` is or would be stored, below the root. That differs from
+    /// `location` only if one of its parent directories is a symbolic link.
     ///
     /// # Errors
     ///
@@ -215,13 +216,14 @@ impl DirectoryStore {
         self.run(move |inner, _| inner.root.resolve(&location)).await
     }
 
-    /// Removes the directories below `folder` that have nothing in them, which a deletion leaves behind.
-    /// With `unchanged_since`, it keeps those that have changed after that time. A write that meets the
-    /// removal creates its directory again.
+    /// Removes the empty directories below `folder`, which a deletion leaves behind. With
+    /// `unchanged_since`, it keeps those that have changed after that time. A write that races with the
+    /// removal recreates its directory.
     ///
     /// # Errors
     ///
-    /// - [`Error::PermissionDenied`]: this user cannot read a directory. One that cannot be removed is no error.
+    /// - [`Error::PermissionDenied`]: this user cannot read a directory. One that cannot be removed is not an
+    ///   error.
     /// - [`Error::Generic`]: any other failure of the file system.
     ///
     /// # Cancel safety
@@ -244,8 +246,8 @@ impl DirectoryStore {
         .await
     }
 
-    /// Lists the objects below `folder` whose keys continue with `start` after the folder's slash.
-    /// `start` is a part of one name, such as `19` for `payments/1999`, and may be empty.
+    /// Lists the objects below `folder` whose keys continue with `start` after that prefix and its
+    /// slash. `start` is a part of one name, such as `19` for `payments/1999`, and may be empty.
     ///
     /// Each page takes a few file operations, however large the tree is, so a caller can tell a
     /// file system that hangs from a long listing. A page may therefore be empty. Nothing is read

@@ -47,10 +47,10 @@ pub struct LockInfo {
     /// tasks wait, and a waiter that only polls does not appear.
     ///
     /// The queue is only listed if the record shows that somebody waits, so the first one may be
-    /// missing for a moment. This is empty without the right to list, and in a
+    /// missing for a moment. This is empty without list permission, and in a
     /// [`Busy`](crate::ErrorKind::Busy) error.
     pub waiters: Vec<WaiterInfo>,
-    /// The payload that a holder has set last.
+    /// The payload that a holder last set.
     pub payload: Option<Payload>,
     /// The result of work that runs once.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -176,7 +176,7 @@ pub struct HolderInfo {
     #[serde(serialize_with = "rfc3339_or_null")]
     pub expires_at: SystemTime,
     /// Whether the lease is renewed automatically, or was renewed by hand. Otherwise a break ends
-    /// it at once.
+    /// it immediately.
     pub renewing: bool,
     /// Whether an operator has broken the lease. The entry stays until its release or its end.
     pub broken: bool,
@@ -201,7 +201,7 @@ pub struct WaiterInfo {
     /// it by the store's.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub since: SystemTime,
-    /// The owner. A text that did not fit into the name of the ticket is cut, and ends with `…`.
+    /// The owner. A string that did not fit into the ticket's name is truncated, and ends with `…`.
     pub owner: Owner,
 }
 
@@ -217,7 +217,7 @@ pub struct PeriodInfo {
     pub end: SystemTime,
     /// The schedule, followed by its time zone unless that is UTC.
     pub schedule: String,
-    /// How many periods in a row have had no success just before this one.
+    /// How many consecutive periods had no success just before this one.
     pub missed: u32,
     /// The offsets from UTC of `start` and `end`, in seconds, if the record has them.
     #[serde(skip)]
@@ -261,10 +261,11 @@ impl LockInfo {
         self.holders.iter().find(|holder| holder.is_run)
     }
 
-    /// Whether to tell people that the holder has died or was cut off, at the time `now`.
+    /// Whether the holder appears to have died or lost its connection, at the time `now`.
     ///
-    /// That is so if the state is [`Expired`](LockState::Expired), which takes the store's clock. Without
-    /// that clock, this goes by the holder's own dates. They prove nothing, so never take a lock on this word.
+    /// This is true if the state is [`Expired`](LockState::Expired), which needs the store's clock. Without
+    /// that clock, this uses the holder's own timestamps. They prove nothing, so never take a lock based on
+    /// this.
     pub fn seems_expired(&self, now: SystemTime) -> bool {
         /// How far the clocks of two hosts may differ without one being wrong.
         const USUAL_SKEW: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! The library's metrics for Prometheus: `cargo run -p leaselock-prometheus-example -- [ADDRESS]`.
 //!
-//! Installs an exporter as a service would, uses a lock, and breaks it. Then it reads the page that
-//! Prometheus would read, and prints the metrics.
+//! Installs an exporter as a service would, uses a lock, and breaks it. Then it scrapes the
+//! endpoint as Prometheus would, and prints the metrics.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -10,12 +10,12 @@ use serde::Serialize;
 use crate::inspect::HolderInfo;
 use crate::inspect::this_process;
 
-/// A request that a holder stop: see [`Lock::break_lease`](crate::Lock::break_lease).
+/// A request to break a holder's lease: see [`Lock::break_lease`](crate::Lock::break_lease).
 ///
 /// The holder learns of it at its next renewal. The lock stays busy until the holder releases or
 /// drops its guard, or its time is over: about one TTL after the break at most.
 ///
-/// The lock is free at once, and **its holder may work on**, in these cases:
+/// The lock is free immediately, and **its holder may keep working**, in these cases:
 /// - The break is for [`now`](Self::now).
 /// - The lease has no automatic renewal, and was never renewed.
 /// - The break replaces a corrupt record.
@@ -52,7 +52,7 @@ pub struct BreakOutcome {
     /// The longest TTL of the holders that have yet to stop. `None` if all have left the record.
     #[serde(rename = "pending_ms", serialize_with = "ms")]
     pub pending: Option<Duration>,
-    /// The number of waiters that a forced break of a lock without holders has put out of the queue.
+    /// The number of waiters that a forced break of a lock without holders removed from the queue.
     pub waiters: usize,
     /// Whether a corrupt record was replaced: the lock's own, or that of a ticket of a holder.
     pub repaired: bool,
@@ -75,20 +75,20 @@ impl Break {
     /// with [`now`](Self::now).
     ///
     /// If nobody holds the lock, this empties its queue, in which a dead waiter may block the
-    /// others. Living waiters join it again, in any order.
+    /// others. Live waiters rejoin it, in any order.
     pub fn force() -> Self {
         Self { scope: Scope::Force, reason: None, by: None, now: false }
     }
 
     /// Replaces a corrupt record, or another program's lock file. Make sure that its writer has
     /// stopped. A valid record stays, and is not [`repaired`](BreakOutcome::repaired). One that may
-    /// be a newer version's is an error.
+    /// come from a newer version is an error.
     pub fn unreadable() -> Self {
         Self { scope: Scope::OnlyCorrupt, ..Self::force() }
     }
 
-    /// Frees the lock at once, for a holder that is dead. A living one works beside the next holder
-    /// until its next renewal: only fencing tokens stop it.
+    /// Frees the lock immediately, for a holder that is dead. A live one overlaps with the next
+    /// holder until its next renewal: only fencing tokens stop it.
     pub fn now(self) -> Self {
         Self { now: true, ..self }
     }

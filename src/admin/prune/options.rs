@@ -7,8 +7,8 @@ use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::admin::prune::report::PruneProgress;
 
-/// What [`Store::prune`](crate::Store::prune) deletes. By default, that is whatever has been unused
-/// for 30 days and holds nothing that a program could still want.
+/// Options that select what [`Store::prune`](crate::Store::prune) deletes. By default, that is
+/// whatever has been unused for 30 days and holds nothing that a program could still want.
 #[derive(Clone, Debug)]
 #[must_use = "`Store::prune` uses the options"]
 pub struct PruneOptions {
@@ -29,8 +29,9 @@ impl Default for PruneOptions {
 impl PruneOptions {
     /// The default of [`older_than`](Self::older_than): 30 days.
     pub const DEFAULT_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
-    /// The least value of [`older_than`](Self::older_than): one hour. A request that was sent before
-    /// a record's last write must have arrived, or have been dropped, before the record goes.
+    /// The minimum value of [`older_than`](Self::older_than): one hour. A request that was sent
+    /// before a record's last write must have arrived, or have been dropped, before the record is
+    /// deleted.
     pub const MIN_AGE: Duration = Duration::from_secs(3600);
 
     /// The default options.
@@ -38,7 +39,7 @@ impl PruneOptions {
         Self::default()
     }
 
-    /// For how long an object must have been unused: at least an hour. Default: 30 days.
+    /// How long an object must have been unused: at least an hour. Default: 30 days.
     ///
     /// The store's clock and this host's must both show that age.
     pub fn older_than(mut self, age: Duration) -> Self {

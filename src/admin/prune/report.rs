@@ -18,11 +18,11 @@ pub struct PruneReport {
     #[serde(rename = "dry_run")]
     pub is_dry_run: bool,
     /// How many objects of each kind were deleted, or would be after a dry run. It has no zeros.
-    /// Pruners that run together may count the same object.
+    /// Pruners that run concurrently may count the same object.
     pub deleted: BTreeMap<PrunedKind, u64>,
     /// How many objects were kept for each reason. It has no zeros.
     pub kept: BTreeMap<KeptReason, u64>,
-    /// How many objects may or may not be gone, because the store gave no clear answer. Either is
+    /// How many objects may or may not be gone, because the store gave no clear response. Either is
     /// safe, and the next run deals with those that are left.
     pub unknown: u64,
     /// Why no record is deleted, if the store has failed the check of its conditional delete. The
@@ -55,7 +55,7 @@ pub enum PrunedKind {
     Once,
     /// The place of a dead waiter in the queue of a lock.
     Ticket,
-    /// An object with which some process has checked the store, or has asked for its time.
+    /// An object that a process used to check the store or to read its time.
     Scratch,
 }
 

@@ -22,10 +22,10 @@ pub struct LeaseStatus {
     /// Whether the deadline is the end of the [maximum hold](crate::Lock::max_hold), which no
     /// renewal moves.
     pub ends_at_max_hold: bool,
-    /// Since when another process has waited, by its wall clock: see
+    /// When another process began waiting, by its wall clock: see
     /// [`LockGuard::wanted_since`](crate::LockGuard::wanted_since).
     pub wanted_since: Option<SystemTime>,
-    /// The error of the last renewal, as text; `None` after a success.
+    /// The error of the last renewal, as a string; `None` after a success.
     pub last_error: Option<String>,
     /// Whether a renewal after the deadline can still make the lease held again.
     ///

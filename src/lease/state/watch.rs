@@ -23,7 +23,7 @@ use crate::lease::state::lease_state::LeaseState;
 use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::status::LeaseStatus;
 
-/// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch).
+/// Watches a lease for changes: see [`LockGuard::watch`](crate::LockGuard::watch).
 ///
 /// A watch does not keep the lock held. A clone has seen the same changes as its original, and then
 /// continues independently.
@@ -50,7 +50,7 @@ impl LeaseWatch {
         Self { leases: watches.flat_map(|watch| watch.leases).collect() }
     }
 
-    /// The current status. This checks the clocks, and sends no request. Of several leases, it has
+    /// The current status. This checks the clocks, and sends no request. For several leases, it has
     /// the worst phase and the earliest deadline.
     pub fn status(&self) -> LeaseStatus {
         for state in self.states() {
@@ -110,8 +110,8 @@ impl LeaseWatch {
     }
 
     /// Completes when the lease is at risk, overdue or lost. The latter two can come without a
-    /// warning, for example by a sleep or a break, and whoever waits for the warning must not miss
-    /// that. A release is no cause for a warning, so this never completes after one.
+    /// warning, for example after a host suspend or a break, and whoever waits for the warning must
+    /// not miss that. A release is no cause for a warning, so this never completes after one.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -122,7 +122,7 @@ impl LeaseWatch {
         })
     }
 
-    /// Completes when the lease has ended for good, with its last phase: `Lost` or `Released`.
+    /// Completes when the lease has ended permanently, with its last phase: `Lost` or `Released`.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -212,9 +212,9 @@ impl LeaseWatch {
 /// For the command, which supervises its program.
 #[doc(hidden)]
 impl LeaseWatch {
-    /// Whether a lease is renewed in its ticket instead of the lock's record, as that of a reader
-    /// or a permit among more than four holders is. Of several leases, one is
-    /// enough. Such renewals do not show that the lock's record was deleted or replaced, but
+    /// Whether a lease is renewed in its ticket instead of the lock's record, as for a reader or a
+    /// permit among more than four holders. With several leases, one is enough. Such renewals do
+    /// not show that the lock's record was deleted or replaced, but
     /// [`confirm`](crate::LockGuard::confirm) does.
     pub fn is_under_ticket(&self) -> bool {
         self.states().any(|state| state.ticket().is_some())

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Binary data as a result: base64 text in the record, so up to 48 KiB.
+/// Binary data as a result: a base64 string in the record, so up to 48 KiB.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Bytes(pub Vec<u8>);
 

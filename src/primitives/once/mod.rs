@@ -4,7 +4,7 @@
 //! result, in the same write that releases the lock. From then on, callers get that result instead
 //! of the lock. A run that fails just releases the lock, so that the next caller runs the work.
 //! The record counts such failures, and `attempts` applies the caller's limits to them.
-//! A plain lock of the same name holds the same record. It excludes runs, but is none itself.
+//! A plain lock of the same name holds the same record. It excludes runs, but is not a run itself.
 //! With a schedule, all of this holds for each period, and `periods` moves from one to the next.
 
 mod attempts;
@@ -66,11 +66,11 @@ pub const JOBS_FOLDER: &str = "=jobs/";
 /// All other callers wait for that and get the same result. If the work fails, the next caller runs
 /// it again, within its [`max_attempts`](Self::max_attempts).
 ///
-/// **A crash can repeat the work.** If the process dies, or is paused beyond its lease, between the
-/// work and the record, nobody knows that the work happened, and the next caller runs it again. No
-/// lock can close this gap. For a payment, close it at the provider: send the *key* as the
-/// idempotency key, so that the provider recognises the second attempt. The fencing token is of no
-/// use there, because every attempt gets a new one.
+/// **A crash can repeat the work:** execution is at-least-once. If the process dies, or is paused
+/// beyond its lease, between the work and the record, nobody knows that the work happened, and the
+/// next caller runs it again. No lock can close this gap. For a payment, close it at the provider:
+/// send the *key* as the idempotency key, so that the provider recognises the second attempt. The
+/// fencing token is of no use there, because every attempt gets a new one.
 ///
 /// **One name is one job.** A [lock](crate::Store::lock) with the name of the key waits for its work,
 /// and keeps it from starting. Such a *plain hold* is neither an attempt nor a success, and callers
@@ -137,7 +137,7 @@ pub enum Outcome<T> {
 }
 
 impl<T> Outcome<T> {
-    /// What the work has returned, in this call or an earlier one.
+    /// What the work returned, in this call or an earlier one.
     pub fn into_value(self) -> T {
         match self {
             Self::Ran(value) | Self::AlreadyDone(value) | Self::Unstored { value, .. } => value,
@@ -247,7 +247,7 @@ impl Once {
         self
     }
 
-    /// Gives the key up once this many attempts have gone wrong: at least 1. Default: no limit.
+    /// Gives up on the key after this many unsuccessful attempts: at least 1. Default: no limit.
     ///
     /// Failures count, and so do crashes, interruptions and breaks. A call then fails with
     /// [`GaveUp`](ErrorKind::GaveUp) after one read, until somebody [`forget`](Self::forget)s the
@@ -277,11 +277,11 @@ impl Once {
         self
     }
 
-    /// The least time between the end of an attempt that went wrong and the next one. Default: zero.
+    /// The minimum delay between the end of an unsuccessful attempt and the next one. Default: zero.
     ///
     /// Until then the key is like a busy one: a call waits, or fails with [`Busy`](ErrorKind::Busy)
-    /// and tells the [time left](LockInfo::retry_in). After a crash, the time counts from the moment
-    /// when another caller has found the lease expired. The hosts' clocks are checked against the
+    /// and reports the [time left](LockInfo::retry_in). After a crash, the time counts from the
+    /// moment when another caller found the lease expired. The hosts' clocks are checked against the
     /// store's, so a wrong one lengthens the wait by a few seconds at most.
     ///
     /// # Examples
@@ -306,11 +306,12 @@ impl Once {
         self
     }
 
-    /// For how long a success is tried again if the store fails or refuses it, or if somebody else has
-    /// taken the key over: one TTL from the end of the work, and then this long. Default: 5 minutes.
+    /// How long to retry recording a success if the store fails or refuses the write, or if somebody
+    /// else has taken the key over: one TTL from the end of the work, and then this long. Default: 5
+    /// minutes.
     ///
     /// After that, the call fails with [`Unconfirmed`](ErrorKind::Unconfirmed). To stop waiting
-    /// sooner, drop the call instead of lowering this: the attempts then go on in the background.
+    /// sooner, drop the call instead of lowering this: the retries then continue in the background.
     ///
     /// # Examples
     /// ```
@@ -334,11 +335,12 @@ impl Once {
 
     /// Ties the key to one request, as Stripe does with its idempotency keys.
     ///
-    /// `request` is any text or bytes that describe what was asked for, such as the customer and
+    /// `request` is any string or bytes that describe what was asked for, such as the customer and
     /// the amount. Its SHA-256 digest is recorded with the result. A later caller with the same key
-    /// and another fingerprint gets [`FingerprintMismatch`](ErrorKind::FingerprintMismatch) instead
-    /// of a receipt for something else. If `request` is a JSON object or array, its spacing, the
-    /// order of its members and the spelling of its numbers and strings do not matter.
+    /// and a different fingerprint gets [`FingerprintMismatch`](ErrorKind::FingerprintMismatch)
+    /// instead of a receipt for something else. If `request` is a JSON object or array, its
+    /// whitespace, the order of its members and the formatting of its numbers and strings do not
+    /// matter.
     ///
     /// Nothing is compared if only one of the two callers has a fingerprint. A run that fails
     /// records none, so the key can then be used for a corrected request.
@@ -372,7 +374,7 @@ impl Once {
     /// The order of a sequence matters, so use a `BTreeSet` and not a `HashSet`.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions): the value cannot be written as JSON, for
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions): the value cannot be serialized as JSON, for
     /// example because it has a map whose keys are tuples.
     ///
     /// # Examples
@@ -437,7 +439,7 @@ impl Once {
     }
 
     /// Runs `work` unless it has run. Waits while another process runs it. A loss of the lease
-    /// drops the work at once.
+    /// immediately drops the work.
     ///
     /// An `Err` of the work is recorded as a failure, with only its type, and comes back as the error of
     /// this call. The next caller then runs the work again.
@@ -451,8 +453,8 @@ impl Once {
     /// The call costs one read if the work has run, and one read and two writes otherwise.
     ///
     /// # Errors
-    /// The error of the work, or one of these, converted to `E`. If the work uses this library too, its
-    /// errors have the same kinds, so give them a variant of their own in `E` if you must tell them apart.
+    /// The work's error, or one of these, converted to `E`. If the work uses this library too, its errors
+    /// have the same kinds, so give them a variant of their own in `E` if you must tell them apart.
     ///
     /// If the work has not run in this call: as [`start`](Self::start), and also
     /// - [`ResultMissing`](ErrorKind::ResultMissing): the work was done before, but its result was
@@ -468,8 +470,8 @@ impl Once {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work and releases the lease in the background. If the work has
-    /// returned, its success is recorded all the same.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// returned, its success is recorded anyway. [Tasks that the work spawned keep
+    /// running](crate#work-that-outlives-its-call).
     ///
     /// # Examples
     /// ```
@@ -501,7 +503,7 @@ impl Once {
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another run is in progress. Otherwise as [`run`](Self::run),
-    /// but after four failures of the store.
+    /// but after four storage errors.
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
@@ -535,7 +537,7 @@ impl Once {
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another run is still in progress at the limit. Otherwise as
-    /// [`run`](Self::run), but a store that does not answer is retried until the limit.
+    /// [`run`](Self::run), but a store that does not respond is retried until the limit.
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
@@ -614,7 +616,7 @@ impl Once {
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another run is in progress. Otherwise as
-    /// [`start`](Self::start), but after four failures of the store.
+    /// [`start`](Self::start), but after four storage errors.
     ///
     /// # Cancel safety
     /// As [`start`](Self::start).
@@ -644,7 +646,7 @@ impl Once {
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another run is still in progress at the limit. Otherwise as
-    /// [`start`](Self::start), but a store that does not answer is retried until the limit.
+    /// [`start`](Self::start), but a store that does not respond is retried until the limit.
     ///
     /// # Cancel safety
     /// As [`start`](Self::start).
@@ -719,13 +721,13 @@ impl Once {
 
     flush_method!(r#"let once = store.once("payments/42");"#, "once.start()", "once");
 
-    /// Stops a run that hangs, as [`Lock::break_lease`](crate::Lock::break_lease) stops a holder.
-    /// Once the run has stopped, the next caller runs the work.
+    /// Stops a hung run, as [`Lock::break_lease`](crate::Lock::break_lease) stops a holder. Once
+    /// the run has stopped, the next caller runs the work.
     ///
     /// A break never erases a success, so it is safe if the run finishes just as you decide to stop
     /// it. If the run was first, this call fails. If the break was first and the work returns
     /// before the run has stopped, its result is still recorded. The exception is [`Break::now`],
-    /// which lets another run begin at once. To run finished work again, use
+    /// which lets another run begin immediately. To run finished work again, use
     /// [`forget`](Self::forget).
     ///
     /// # Errors
@@ -999,11 +1001,11 @@ impl Once {
 }
 
 impl Run {
-    /// Runs `work`, and records how it has ended, as [`Once::run`] does once it has the key. Use it if
-    /// you have to decide something between the start and the work.
+    /// Runs `work`, and records how it ended, as [`Once::run`] does once it has the key. Use it if you
+    /// have to decide something between the start and the work.
     ///
-    /// The outcome is never [`AlreadyDone`](Outcome::AlreadyDone). A loss of the lease drops the work at
-    /// once, but work that has returned `Ok` is recorded even after a loss.
+    /// The outcome is never [`AlreadyDone`](Outcome::AlreadyDone). A loss of the lease immediately drops
+    /// the work, but work that has returned `Ok` is recorded even after a loss.
     ///
     /// # Errors
     /// As [`Once::run`] once the work has begun.

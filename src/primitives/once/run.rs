@@ -65,15 +65,16 @@ impl Run {
     }
 
     /// The number of this attempt, from 1: see [`LockGuard::attempt`]. The guard's
-    /// [`previous`](LockGuard::previous) tells how the one before has ended.
+    /// [`previous`](LockGuard::previous) tells how the previous one ended.
     pub fn attempt(&self) -> u32 {
         self.guard.attempt()
     }
 
-    /// Records the result and releases the lease, with one write. The guard is invalid at once.
+    /// Records the result and releases the lease, with one write. The guard is invalidated
+    /// immediately.
     ///
     /// That write needs no lease, so it is made even after a loss, unless another run has succeeded.
-    /// If the store fails, or somebody else holds the key by now, the library tries again until the
+    /// If the store fails, or somebody else holds the key by now, the library retries until the
     /// [`record_timeout`](crate::once::Once::record_timeout).
     ///
     /// # Errors
@@ -132,7 +133,7 @@ impl Run {
     }
 
     /// Ends the run as failed, so that the next caller runs the work. The history says `failed`
-    /// with this reason, such as `exit 3`, which is cut after 1,024 bytes. Everyone who can read
+    /// with this reason, such as `exit 3`, which is truncated to 1,024 bytes. Everyone who can read
     /// the store can read it.
     ///
     /// # Errors
@@ -177,13 +178,13 @@ impl Run {
 /// For the command and the packages for other languages.
 #[doc(hidden)]
 impl Run {
-    /// [Finishes](Self::finish) the run with a JSON string, for programs that encode results
+    /// [Finishes](Self::finish) the run with serialized JSON, for programs that encode results
     /// themselves or report a lost lease.
     ///
-    /// `result` is JSON text, which later callers get as it is, less its white space. Or else it is
-    /// the reason why there is none to store, for example because your encoder has failed. Later
-    /// callers are told that reason, which is cut after 1,024 bytes. A text that is not JSON, or is
-    /// too large, counts as missing too.
+    /// `result` is serialized JSON, which later callers get unchanged except for whitespace. Or
+    /// else it is the reason why there is none to store, for example because your encoder failed.
+    /// Later callers are told that reason, which is truncated to 1,024 bytes. A string that is not
+    /// JSON, or is too large, counts as missing too.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write.

@@ -49,10 +49,10 @@ use crate::runtime::clock::Clock;
 use crate::storage::OnOutage;
 use crate::storage::key;
 
-/// Locks over an odd number of independent stores. A majority decides, so the outage of one store
+/// Locks over an odd number of independent stores. A majority decides, so one store's outage
 /// neither frees a lock nor blocks it. Cheap to clone.
 ///
-/// Unlike Redlock, which had the idea, it issues fencing tokens that always rise.
+/// Unlike Redlock, which inspired it, it issues fencing tokens that always increase.
 ///
 /// **Use it only if you cannot tolerate the outage of one store.** An acquisition costs its requests on
 /// every store, and all processes must name the same stores. A [fence](LockGuard::fence) protects
@@ -173,8 +173,8 @@ impl QuorumLock {
         ///
         /// # Errors
         /// As [`Lock::acquire`](crate::Lock::acquire). Also [`Unavailable`](ErrorKind::Unavailable)
-        /// if no majority has answered for 30 s. A store that fails does no harm while a majority
-        /// answers.
+        /// if no majority has responded for 30 s. A store that fails does no harm while a majority
+        /// responds.
         ///
         /// # Cancel safety
         /// Cancel safe. What was written is undone in the background.
@@ -188,7 +188,7 @@ impl QuorumLock {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the lock in the background.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
@@ -200,7 +200,7 @@ impl QuorumLock {
     /// Reads the record of each store once, and compares them.
     ///
     /// # Errors
-    /// The name is invalid, or no majority has answered for 30 s. Other faults are in
+    /// The name is invalid, or no majority has responded for 30 s. Other faults are in
     /// [`QuorumInfo::members`].
     ///
     /// # Cancel safety

@@ -22,7 +22,7 @@ pub struct QuorumInfo {
     /// The holder at a majority, as one store shows it. Entries of one acquisition share the first
     /// half of their ids.
     pub holder: Option<HolderInfo>,
-    /// The highest token that the answers show.
+    /// The highest token that the responses show.
     pub token: Option<FencingToken>,
     /// Each store, in the order of [`Quorum::new`](crate::quorum::Quorum::new).
     pub members: Vec<QuorumMember>,

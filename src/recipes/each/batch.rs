@@ -31,7 +31,8 @@ const SURVEY_TIME_PER_ITEM: Duration = Duration::from_micros(250);
 /// For how long a worker tries again while the store fails, as a waiter of a lock does.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
-/// One worker's way through a list. Make one with [`Each::start`](super::Each::start).
+/// One worker's cursor over the items of a batch. Create one with
+/// [`Each::start`](super::Each::start).
 #[must_use = "`next` claims the items"]
 pub struct Batch {
     settings: Settings,
@@ -148,7 +149,7 @@ impl Batch {
     /// item is done or given up, at the [limit on failures](super::Each::max_failures), or in place of a
     /// [wait](super::Each::wait).
     ///
-    /// The batch sees for itself how you have ended the previous run.
+    /// The batch detects how you ended the previous run.
     ///
     /// # Errors
     /// As [`Once::start`](crate::once::Once::start), for example after the store has failed for 30 s.
@@ -205,7 +206,7 @@ impl Batch {
         }
     }
 
-    /// How far the batch has come. It sends no request.
+    /// The batch's progress. It sends no request.
     pub fn progress(&self) -> Progress {
         let (done, ran_here) = self.successes();
         // Without a limit, most items that have failed here are given up in the end.

@@ -29,7 +29,7 @@ pub struct BatchInfo {
     pub first_list_length: usize,
     /// The number of items that have a valid success, whichever list they came from.
     pub succeeded: usize,
-    /// The items that are running, sorted by item. That of a dead worker is among them until its lease
+    /// The items that are running, sorted by item. A dead worker's item is among them until its lease
     /// [seems expired](LockInfo::seems_expired).
     pub running: Vec<RunningItem>,
     /// The items whose last attempt has failed or crashed, sorted by item. They may get another.
@@ -37,7 +37,7 @@ pub struct BatchInfo {
     /// The same for those whose last attempt was stopped from outside, for example by Ctrl-C.
     pub interrupted: Vec<Failure>,
     /// When the record of an item was last written, by the store's clock, or else that of the batch.
-    /// `None` if the store does not date its objects.
+    /// `None` if the store does not timestamp its objects.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub changed_at: Option<SystemTime>,
 }
@@ -46,7 +46,7 @@ pub struct BatchInfo {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct RunningItem {
-    /// The item. A long one is cut, and ends with `…`.
+    /// The item. A long one is truncated, and ends with `…`.
     pub item: String,
     /// The worker, with its host.
     pub owner: Owner,

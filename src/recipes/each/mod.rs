@@ -2,9 +2,9 @@
 //!
 //! Every item is a key of [`once`](crate::once), and that alone decides who runs it. The workers know
 //! nothing of each other, so they can start, stop and die at any time. What this module adds is the order
-//! in which a worker tries the items, and the knowledge of when it may stop.
+//! in which a worker tries the items, and the rule for when it may stop.
 //!
-//! A batch never begins again under its prefix, and no worker erases a success. How a batch stands is not
+//! A batch never begins again under its prefix, and no worker erases a success. A batch's status is not
 //! stored, but [counted](Each::inspect) from the records of its items.
 
 mod agenda;
@@ -49,9 +49,9 @@ const RETENTIONS: RangeInclusive<Duration> =
 
 /// Work on a list of items, shared by all processes that make the same call. Cheap to clone.
 ///
-/// A worker runs one item at a time, in no promised order. When nothing is left to begin, it waits
-/// for the items of the others, and takes over those of workers that have died. So the call ends
-/// only when every item is done or given up, and a later call runs only what is missing.
+/// A worker runs one item at a time, in no guaranteed order. When nothing is left to begin, it
+/// waits for the items of the others, and takes over those of workers that have died. So the call
+/// ends only when every item is done or given up, and a later call runs only what is missing.
 ///
 /// The key of an item is `PREFIX/` and its [escaped](crate::escape) text. As with
 /// [`Once`](crate::once::Once), **a crash can repeat the work** of an item.
@@ -122,7 +122,7 @@ impl Each {
         self
     }
 
-    /// Whether the store's clock may prove that the lease of another has expired: see
+    /// Whether the store's clock may prove that another holder's lease has expired: see
     /// [`LockOptions::store_clock()`].
     #[must_use = "it returns the changed value"]
     pub fn store_clock(mut self, on: bool) -> Self {
@@ -130,7 +130,7 @@ impl Each {
         self
     }
 
-    /// Gives an item up after this many attempts of all workers together, crashes included: see
+    /// Gives up on an item after this many attempts of all workers together, crashes included: see
     /// [`Once::max_attempts`](crate::once::Once::max_attempts). Later calls leave it alone too, unless
     /// they have a higher limit or you [forget](crate::once::Once::forget) its key.
     ///
@@ -148,8 +148,8 @@ impl Each {
     }
 
     /// Starts no further item once this many attempts of this call have gone wrong, as GNU parallel
-    /// does with `--halt soon,fail=N`. Running items go on, and so do other calls. The report then
-    /// [says so](Report::is_halted).
+    /// does with `--halt soon,fail=N`. Running items continue, and so do other calls. The report
+    /// then [says so](Report::is_halted).
     #[must_use = "it returns the changed value"]
     pub fn max_failures(mut self, limit: u32) -> Self {
         self.settings.max_failures = Some(limit);
@@ -172,7 +172,7 @@ impl Each {
         self
     }
 
-    /// The least time between two attempts at an item: see
+    /// The minimum delay between two attempts at an item: see
     /// [`Once::retry_after`](crate::once::Once::retry_after). Workers run other items meanwhile.
     #[must_use = "it returns the changed value"]
     pub fn retry_after(mut self, time: Duration) -> Self {
@@ -181,14 +181,14 @@ impl Each {
     }
 
     /// How long an item counts as done: see [`Once::retention`](crate::once::Once::retention).
-    /// Default: forever. Choose it longer than the batch and all its repetitions.
+    /// Default: forever. Make it longer than the batch and all its reruns.
     #[must_use = "it returns the changed value"]
     pub fn retention(mut self, time: Duration) -> Self {
         self.settings.retention = Some(time);
         self
     }
 
-    /// For how long a success is tried again if the store fails: see
+    /// How long to retry recording a success if the store fails: see
     /// [`Once::record_timeout`](crate::once::Once::record_timeout).
     #[must_use = "it returns the changed value"]
     pub fn record_timeout(mut self, time: Duration) -> Self {
@@ -212,12 +212,12 @@ impl Each {
         self
     }
 
-    /// Runs `work` for the items that fall to this worker, and returns when all are done or given
-    /// up. If an item fails, the others go on, and the call fails at its end.
+    /// Runs `work` for the items that this worker claims, and returns when all are done or given
+    /// up. If an item fails, the others continue, and the call fails at its end.
     ///
     /// A loss of an item's lease drops its work, and counts as an attempt. The store gets only the
-    /// type of an error that `work` returns, because its text may have secrets. The text goes into
-    /// the log, and into this worker's report.
+    /// type of an error that `work` returns, because its message may contain secrets. The message
+    /// goes into the log, and into this worker's report.
     ///
     /// Each item gets a clone of `work`. To change a variable from it, put that into a `Mutex`, or write
     /// the loop yourself with [`start`](Self::start).
@@ -230,8 +230,8 @@ impl Each {
     ///
     /// # Cancel safety
     /// Dropping the future drops the work of the current item, which another worker then takes over.
-    /// If the work has returned, its success is recorded all the same.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// If the work has returned, its success is recorded anyway. [Tasks that the work spawned keep
+    /// running](crate#work-that-outlives-its-call).
     pub async fn run<E: fmt::Display>(
         &self,
         items: impl IntoIterator<Item = impl AsRef<str>>,
@@ -274,12 +274,12 @@ impl Each {
         conclude(join_all(workers).await.into_iter().collect::<Result<_>>()?)
     }
 
-    /// Makes a worker for work that is not a closure. It sends no request. An item is any text that
-    /// is not empty, and equal items count once.
+    /// Creates a worker for work that is not a closure. It sends no request. An item is any
+    /// non-empty string, and equal items count once.
     ///
     /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName): an item is empty, or the prefix is no valid name, is
-    /// too long, or seems to be made from a missing value. [`InvalidOptions`](ErrorKind::InvalidOptions): a
+    /// [`InvalidName`](ErrorKind::InvalidName): an item is empty, or the prefix is not a valid name, is too
+    /// long, or seems to be made from a missing value. [`InvalidOptions`](ErrorKind::InvalidOptions): a
     /// limit is 0, or the retention is invalid.
     ///
     /// # Examples
@@ -369,8 +369,8 @@ impl Each {
     /// read.
     ///
     /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord), or an
-    /// error of the store. The unreadable record of an item is only a [`Failure`].
+    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord), or a
+    /// storage error. The unreadable record of an item is only a [`Failure`].
     ///
     /// # Cancel safety
     /// Cancel safe.

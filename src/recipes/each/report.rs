@@ -7,7 +7,7 @@ use leaselock::inspect::{EndReason, LockInfo, PastHolder};
 use leaselock::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
-/// How far a batch has come, as far as one worker knows. [`Each::inspect`](super::Each::inspect) counts
+/// The progress of a batch, as far as one worker knows. [`Each::inspect`](super::Each::inspect) counts
 /// the items of all workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -132,11 +132,11 @@ impl Report {
     }
 }
 
-/// An item whose last attempt has gone wrong.
+/// An item whose last attempt went wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Failure {
-    /// The item, as it was in the list. Where no list is at hand, a long one is cut.
+    /// The item, as it was in the list. Without the list, a long one is truncated.
     pub item: String,
     /// Its key, for [`Store::once`](crate::Store::once).
     pub key: String,

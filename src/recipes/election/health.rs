@@ -31,13 +31,13 @@ pub enum CandidateHealth {
     Lost {
         /// The former term.
         term: FencingToken,
-        /// The reason of the loss.
+        /// The reason for the loss.
         reason: LossReason,
     },
 }
 
 impl CandidateHealth {
-    /// The answer for a probe: false if [`AtRisk`](Self::AtRisk) or [`Lost`](Self::Lost).
+    /// The result for a liveness probe: false if [`AtRisk`](Self::AtRisk) or [`Lost`](Self::Lost).
     pub fn is_healthy(&self) -> bool {
         matches!(self, Self::Following | Self::Leading { .. })
     }

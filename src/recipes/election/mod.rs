@@ -42,11 +42,11 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause before a campaign starts again in an outage.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// An election on a store, by name: of all its candidates, at most one leads. Cheap to clone.
+/// A named leader election on a store: of all its candidates, at most one leads. Cheap to clone.
 /// Nothing is sent before the first campaign.
 ///
 /// An election *is* the [lock](crate::Lock) with its name. The holder leads, and its fencing token
-/// is the *term*. `inspect`, listings, `break_lease` and the command show a lock.
+/// is the *term*. `inspect`, listings, `break_lease` and the CLI show a lock.
 ///
 /// A paused leader can act late, after its successor was elected. Pass the [term](Leadership::term)
 /// along, or write through its [`fence`](LockGuard::fence): then late writes are refused.
@@ -123,7 +123,7 @@ impl Election {
         self
     }
 
-    /// Whether the store's clock may prove that the lease of another has expired: see
+    /// Whether the store's clock may prove that another holder's lease has expired: see
     /// [`LockOptions::store_clock()`].
     #[must_use = "it returns the changed value"]
     pub fn store_clock(mut self, on: bool) -> Self {
@@ -159,12 +159,12 @@ impl Election {
         self.lock.clone().options(options)
     }
 
-    /// Campaigns until elected. Once the store has answered, the campaign
-    /// outlasts an outage of any length, and logs a warning every 30 to 45 s of it.
+    /// Campaigns until elected. Once the store has responded, the campaign outlasts an outage of
+    /// any length, and logs a warning every 30 to 45 s of it.
     ///
     /// # Errors
-    /// As [`Lock::acquire`]. But [`Unavailable`](ErrorKind::Unavailable) only comes if the store has
-    /// never answered, because its address may be wrong then.
+    /// As [`Lock::acquire`]. But [`Unavailable`](ErrorKind::Unavailable) is only returned if the
+    /// store has never responded, because its endpoint may be wrong then.
     ///
     /// # Cancel safety
     /// Cancel safe. A candidate that is elected after the future was dropped resigns in the
@@ -201,28 +201,28 @@ impl Election {
         Ok(self.begin_term(guard))
     }
 
-    /// Campaigns, and runs `work` as the leader. A loss of the leadership drops the work at once.
-    /// Then this candidate campaigns again, and starts the work anew in its next term. When the
-    /// work has returned, it resigns and returns the result. An `Err` is recorded as a failure, with only
-    /// its type, and ends the candidacy too.
+    /// Campaigns, and runs `work` as the leader. A loss of the leadership immediately drops the work.
+    /// Then this candidate campaigns again, and restarts the work in its next term. When the work has
+    /// returned, it resigns and returns the result. An `Err` is recorded as a failure, with only its
+    /// type, and ends the candidacy too.
     ///
     /// **To shut down gracefully, use [`lead_until`](Self::lead_until).** A standby never runs the
     /// work, so it would not see a request to stop in there. And a `select!` with the signal would
     /// cut the leader's work off, and could exit before the resignation.
     ///
-    /// Work is only dropped where it awaits. Work that blocks its thread runs on, and its late
-    /// output is discarded; [`health`](Self::health) shows this.
+    /// Work is only dropped at an await point. Work that blocks its thread keeps running, and its
+    /// late output is discarded; [`health`](Self::health) shows this.
     ///
     /// Each term gets a clone of `work`. To change a variable from it, put that into a `Mutex`.
     ///
     /// # Errors
-    /// The error of the work. Or as [`campaign`](Self::campaign), for each campaign, so an outage of a
-    /// store that has answered before is no error. [`ShutDown`](ErrorKind::ShutDown) also ends the work of a
+    /// The work's error. Or as [`campaign`](Self::campaign), for each campaign, so an outage of a store that
+    /// has responded before is not an error. [`ShutDown`](ErrorKind::ShutDown) also ends the work of a
     /// leader.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work and resigns in the background.
-    /// [What the work has spawned goes on](crate#work-that-outlives-its-call).
+    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
     pub async fn lead<T, E: From<Error>>(
         &self,
         work: impl AsyncFn(&Leadership) -> Result<T, E> + Clone,
@@ -234,8 +234,8 @@ impl Election {
     /// Runs `work` as the [leader](Self::lead), and shuts down gracefully when `stop` completes,
     /// whatever its output.
     ///
-    /// - A standby gives up its campaign, and returns `None` at once. If a write of that campaign is
-    ///   on its way, it first waits up to 2 s to undo it.
+    /// - A standby gives up its campaign, and returns `None` immediately. If a write of that
+    ///   campaign is in flight, it first waits up to 2 s to undo it.
     /// - A leader's work is *asked* to stop: [`Leadership::is_stopping`] turns true. The work keeps
     ///   its leadership for as long as it needs to finish. Then the leader resigns and returns the
     ///   output.
@@ -338,7 +338,7 @@ impl Election {
     /// leaders.
     ///
     /// # Errors
-    /// The name is invalid, the store does not answer, or the record is corrupt.
+    /// The name is invalid, the store does not respond, or the record is corrupt.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -350,18 +350,18 @@ impl Election {
     /// nobody leads.
     ///
     /// It polls with conditional reads, up to 100 ms apart after a change and later up to 3 s, and
-    /// can miss a shorter term. It does not poll while two items wait for the reader. Dropping the
-    /// stream ends it. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within
-    /// that runtime.
+    /// can miss a shorter term. It does not poll while two items are buffered. Dropping the stream
+    /// ends it. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that
+    /// runtime.
     ///
     /// **A crashed leader** stays visible until it has a successor, or until its lease has expired
     /// by the store's clock. On your own [`ObjectStore`](crate::Store::from_object_store), only a
     /// successor replaces it.
     ///
     /// # Errors
-    /// Errors are items of the stream, each reported once: the leader is unknown then. A store that
-    /// does not answer is reported after 30 s. The stream continues, and ends only after an invalid
-    /// name or a shutdown of the store.
+    /// The stream yields errors as items, each reported once: the leader is unknown then. A store
+    /// that does not respond is reported after 30 s. The stream continues, and ends only after an
+    /// invalid name or a store shutdown.
     pub fn observe(&self) -> impl Stream<Item = Result<Option<Leader>>> + Send + Unpin + use<> {
         self.lock.observe().map_ok(Leader::of)
     }
@@ -462,7 +462,7 @@ impl fmt::Debug for Leadership {
 
 impl Leadership {
     /// The term: the lock's fencing token, larger than each earlier leader's. A receiver that keeps
-    /// the largest term and refuses smaller ones obeys no former leader.
+    /// the largest term and rejects smaller ones never obeys a former leader.
     pub fn term(&self) -> FencingToken {
         self.guard.token()
     }
@@ -484,7 +484,7 @@ impl Leadership {
     /// [`Election::lead_until`] has completed. It is always false otherwise.
     ///
     /// It only changes while the work awaits, because `stop` is polled in the same task. Work that blocks
-    /// should look at a flag of its own, or pause with [`Store::sleep`].
+    /// should look at a flag of its own, or sleep with [`Store::sleep`].
     pub fn is_stopping(&self) -> bool {
         *self.stopping.borrow()
     }

@@ -1,9 +1,9 @@
-//! How all scheduled jobs are doing: see [`Store::status`](crate::Store::status). It needs
-//! the feature `schedule`.
+//! The status of all scheduled jobs: see [`Store::status`](crate::Store::status). It needs the
+//! feature `schedule`.
 //!
 //! A store may have millions of payments and items, so we never list its keys. The calls of a scheduled
-//! job write a marker into the folder `=jobs/`. We list only that, and judge each job
-//! from its one record.
+//! job write a marker under the prefix `=jobs/`. We list only that, and evaluate each job from its one
+//! record.
 
 mod judge;
 mod periods;
@@ -50,7 +50,7 @@ impl StatusQuery {
         Self { store, names: Vec::new(), grace: None, succeeded_within: None }
     }
 
-    /// Asks only about these jobs, and not about all.
+    /// Limits the query to these jobs.
     ///
     /// A name stands for the job of that name and for all below it, and one that ends with a slash only
     /// for the latter. If it stands for nothing, its verdict is [`Absent`](Health::Absent).
@@ -59,8 +59,8 @@ impl StatusQuery {
         self
     }
 
-    /// For how long after a firing time a job may not have started yet, or may still run for the period
-    /// before. The default is an hour, or half a period if that is less.
+    /// The grace period: how long after a firing time a job may not have started yet, or may still run
+    /// for the period before. The default is an hour, or half a period if that is less.
     pub fn grace(mut self, time: Duration) -> Self {
         self.grace = Some(time);
         self
@@ -80,17 +80,18 @@ impl StatusQuery {
         self
     }
 
-    /// Judges the jobs, and writes nothing.
+    /// Evaluates the jobs, and writes nothing.
     ///
     /// It lists the scheduled jobs, once for each name if there are names, and reads a few records for each
     /// job. The store's other keys add no requests.
     ///
     /// # Errors
-    /// A job that needs attention is no error, nor is a store without jobs: look at [`Overview::is_ok`].
+    /// A job that needs attention is not an error, nor is a store without jobs: look at
+    /// [`Overview::is_ok`].
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a named job needs
     ///   [`succeeded_within`](Self::succeeded_within), or that is zero, or is given for a prefix. Or a
     ///   name is that of a batch, which [`Each::inspect`] shows.
-    /// - [`InvalidName`](ErrorKind::InvalidName), or an error of the store.
+    /// - [`InvalidName`](ErrorKind::InvalidName), or a storage error.
     ///
     /// # Cancel safety
     /// Cancel safe.

@@ -8,13 +8,13 @@ use serde::Serialize;
 
 use crate::recipes::json::{ms, rfc3339_or_null};
 
-/// The verdicts on some jobs.
+/// The result of a status query.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 #[must_use = "`is_ok` says whether a job needs attention"]
 pub struct Overview {
-    /// Whether there are jobs, and none needs attention. If there are none, the address of the store may
-    /// be wrong, or the scheduler may never have worked.
+    /// Whether there are jobs, and none needs attention. If there are none, the store URL may be wrong,
+    /// or the scheduler may never have worked.
     #[serde(rename = "ok")]
     pub is_ok: bool,
     /// First the jobs that need attention, then those that are running or paused, and then the rest.
@@ -31,14 +31,15 @@ pub struct JobStatus {
     /// Whether it needs no attention.
     #[serde(rename = "ok")]
     pub is_ok: bool,
-    /// How it is doing, in one word.
+    /// Its health, in one word.
     pub health: Health,
-    /// The reason for people, such as `exit 1 on web-3`. A job that is fine has one only if a recent
-    /// run went wrong. It quotes texts of the record, which may have control characters.
+    /// A human-readable reason, such as `exit 1 on web-3`. A job that is fine has one only if a
+    /// recent run went wrong. It quotes strings from the record, which may contain control
+    /// characters.
     pub why: Option<String>,
     /// The output of the failure after which it has not succeeded, if that was kept.
     pub output: Option<String>,
-    /// The kind of the record that was judged; `None` if there is no readable one.
+    /// The kind of the record that was evaluated; `None` if there is no readable one.
     pub kind: Option<Kind>,
     /// The state of that record.
     pub state: LockState,
@@ -50,10 +51,10 @@ pub struct JobStatus {
     /// time since 1970. It is zero if the job's schedule says that it needs attention now.
     #[serde(rename = "within_ms", serialize_with = "ms")]
     pub within: Duration,
-    /// The end of the last success that counts, by the store's clock if it dates its objects.
+    /// The end of the last success that counts, by the store's clock if it timestamps its objects.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub succeeded_at: Option<SystemTime>,
-    /// How long ago that was, by the store's clock if it tells the time, and otherwise by ours.
+    /// How long ago that was, by the store's clock if it reports its time, and otherwise by ours.
     #[serde(rename = "age_ms", serialize_with = "ms")]
     pub age: Option<Duration>,
     /// That success, as the history has it.
@@ -62,7 +63,7 @@ pub struct JobStatus {
     pub last_failure: Option<PastHolder>,
     /// The past holds that the record remembers, oldest first.
     pub history: Vec<PastHolder>,
-    /// The present holders, who run the job or have paused it.
+    /// The current holders, who run the job or have paused it.
     pub holders: Vec<HolderInfo>,
     /// A sentence about the host of the last success, if its clock was wrong.
     pub warning: Option<String>,
@@ -115,7 +116,7 @@ pub struct PeriodVerdict {
     /// The firing time with which it begins.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub start: SystemTime,
-    /// What has come of it.
+    /// Its outcome.
     pub outcome: PeriodOutcome,
 }
 

@@ -24,7 +24,7 @@ pub(super) const INSTEAD_OF_PRUNING: &str = "put a date into the names of your l
 
 const TRY_AGAIN: &str = "try again";
 
-/// A part of leaselock that has its own demands on a store.
+/// A part of leaselock that has its own requirements for a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Feature {
@@ -33,7 +33,7 @@ pub enum Feature {
     PlainLocks,
     /// Fair locks, read-write locks and semaphores, whose waiters each have an object of their own.
     Queues,
-    /// The end of the retention of work that runs once.
+    /// The expiry of the results of work that runs once.
     Retention,
     /// [`Store::prune`](crate::Store::prune).
     Pruning,
@@ -47,7 +47,7 @@ pub enum Status {
     Works,
     /// It works only for the names that a policy allows. A diagnosis cannot tell which, if any.
     Limited,
-    /// The store gave no clear answer. Try again.
+    /// The store gave no clear response. Try again.
     Unclear,
     /// It does not work with these credentials on this store.
     Fails,
@@ -62,7 +62,7 @@ pub struct Support {
     /// Whether it works.
     pub status: Status,
     /// Why it does not, with the most certain reason first. The [hint](Error::hint) of each says what
-    /// to change. The kind is `Unavailable` for an unclear answer, `PermissionDenied` for a denial,
+    /// to change. The kind is `Unavailable` for an unclear response, `PermissionDenied` for a denial,
     /// and mostly `UnfitStore` otherwise.
     pub problems: Vec<Error>,
 }
@@ -70,7 +70,7 @@ pub struct Support {
 impl Feature {
     const ALL: [Self; 4] = [Self::PlainLocks, Self::Queues, Self::Retention, Self::Pruning];
 
-    /// The feature as a word in lower case, such as `plain_locks`.
+    /// The feature as a lowercase string, such as `plain_locks`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::PlainLocks => "plain_locks",

@@ -58,7 +58,7 @@ impl Diagnosis {
     }
 
     /// Whether the store can hold plain locks: no step failed, and none was unclear. Rare faults may
-    /// stay undetected. Other features may not work all the same, which `leaselock doctor` tells.
+    /// stay undetected. Other features may still not work, which `leaselock doctor` reports.
     pub fn is_fit(&self) -> bool {
         !self.findings.iter().any(Finding::speaks_against)
     }

@@ -18,13 +18,13 @@ pub enum LossReason {
     /// The store did not confirm a renewal in time.
     #[error("renewing it failed: {}", .cause.as_deref().unwrap_or("the store could not be reached in time"))]
     Unreachable {
-        /// The error of the last attempt, as text.
+        /// The error of the last attempt, as a string.
         cause: Option<String>,
     },
     /// The store denied access for a renewal.
     #[error("the store denied access to renew it{}", after_colon(.cause))]
     Denied {
-        /// The store's error, as text.
+        /// The store's error, as a string.
         cause: Option<String>,
     },
     /// Another holder took over.
@@ -58,7 +58,7 @@ pub enum LossReason {
     /// The ticket that kept the lease alive was closed, or its store handle was shut down.
     #[error("its ticket or its store handle was closed")]
     TicketClosed,
-    /// The library's task ended, which is a fault in this library or in the runtime.
+    /// The library's task ended, which is a bug in this library or in the runtime.
     #[error("the task that renews it ended")]
     DriverStopped,
 }

@@ -43,8 +43,8 @@ impl ReleaseKind {
     }
 }
 
-/// How the release of a lease ended that was held until then. The release of a lost lease fails
-/// with [`Lost`](crate::ErrorKind::Lost) instead.
+/// The outcome of releasing a lease that was still held. The release of a lost lease fails with
+/// [`Lost`](crate::ErrorKind::Lost) instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReleaseOutcome {

@@ -23,15 +23,15 @@ const LONGEST_AT_FRONT: Duration = Duration::from_millis(500);
 /// How often a waiter polls a lock. Each poll is one conditional read of its record. If a holder is
 /// under a ticket, the first waiter may also read that ticket.
 ///
-/// A waiter without a ticket pauses for a sixteenth of the time that it has waited. A waiter in the
-/// lock's queue goes by its place instead, so it polls often at the front and rarely behind. It
-/// pauses for at most 0.5 s if its turn is next, and for up to 0.5 s more for each turn ahead of it.
+/// A waiter without a ticket sleeps for a sixteenth of the time that it has waited. A waiter in the
+/// lock's queue uses its position instead, so it polls often at the front and rarely behind. It
+/// sleeps for at most 0.5 s if its turn is next, and for up to 0.5 s more for each turn ahead of it.
 /// The first waiter behind more than four holders with tickets has to list the queue at each poll.
-/// That costs far more than a read, so its pauses grow to 3 s.
+/// That costs far more than a read, so its polling interval grows to 3 s.
 ///
-/// Every pause lies between the [`min_interval`](Self::min_interval) and the [`max_interval`](Self::max_interval), and
-/// jitter then shortens it by up to a quarter. There is one exception, because others wait behind a
-/// ticket: its owner polls at least three times per TTL, and at least every 20 s.
+/// Every interval lies between the [`min_interval`](Self::min_interval) and the [`max_interval`](Self::max_interval),
+/// and jitter then shortens it by up to a quarter. There is one exception, because others wait behind a ticket: its
+/// owner polls at least three times per TTL, and at least every 20 s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PollPolicy {
     pub(crate) min_interval: Duration,
@@ -39,31 +39,31 @@ pub struct PollPolicy {
 }
 
 impl PollPolicy {
-    /// The default: pauses from 5 ms to 5 s.
+    /// The default: polling intervals from 5 ms to 5 s.
     #[must_use]
     pub const fn new() -> Self {
         Self { min_interval: Duration::from_millis(5), max_interval: DEFAULT_LONGEST }
     }
 
-    /// Pauses of 2 to 6 ms. A waiter notices a free lock within about 3 ms, for some 200 reads per
-    /// second.
+    /// Polling intervals of 2 to 6 ms. A waiter notices a free lock within about 3 ms, for about
+    /// 200 reads per second.
     #[must_use]
     pub const fn fast() -> Self {
         Self { min_interval: Duration::from_millis(2), max_interval: Duration::from_millis(6) }
     }
 
-    /// Sets the shortest pause: from 1 ms to the longest pause. A value outside these bounds is
+    /// Sets the minimum polling interval: from 1 ms to the maximum. A value outside these bounds is
     /// refused by the acquisition that uses the policy.
     #[must_use]
     pub const fn min_interval(self, pause: Duration) -> Self {
         Self { min_interval: pause, ..self }
     }
 
-    /// Sets the longest pause: from the shortest pause to 1 h. A value outside these bounds is
+    /// Sets the maximum polling interval: from the minimum to 1 h. A value outside these bounds is
     /// refused by the acquisition that uses the policy.
     ///
-    /// More than the default of 5 s asks for fewer requests, so it also replaces the bound of 0.5 s
-    /// at the front of the queue.
+    /// More than the default of 5 s is meant to send fewer requests, so it also replaces the bound
+    /// of 0.5 s at the front of the queue.
     #[must_use]
     pub const fn max_interval(self, pause: Duration) -> Self {
         Self { max_interval: pause, ..self }

@@ -54,8 +54,8 @@ pub enum KeptReason {
     Held,
     /// It has a result of `Once` whose retention has not passed.
     ResultRetained,
-    /// It has a result without a retention, which is promised forever, or the period of a schedule.
-    /// No option deletes it, but `Once::forget` erases both.
+    /// It has a result without a retention, which is guaranteed to stay forever, or the period of a
+    /// schedule. No option deletes it, but `Once::forget` erases both.
     ResultForever,
     /// It has a payload. See `PruneOptions::payloads`.
     Payload,
@@ -66,10 +66,11 @@ pub enum KeptReason {
     /// a process that still passes a former limit would bring that limit back.
     Resized,
     /// Its fencing token is too close to the store's time, or ahead of it, so the tokens of a new
-    /// record could be smaller. A quorum with a faster clock can cause that. Time mends it.
+    /// record could be smaller. A quorum with a faster clock can cause that. This resolves itself
+    /// over time.
     TokenAhead,
-    /// The store did not tell its own time, or that of the object, or its dates contradict each
-    /// other. A run that keeps an object for this reason fails at its end.
+    /// The store did not report its own time, or that of the object, or its timestamps contradict
+    /// each other. A run that keeps an object for this reason fails at its end.
     NoTime,
     /// It is corrupt, or a newer version of the library has written something that this one does
     /// not understand.

@@ -294,8 +294,9 @@ pub struct PastHolder {
     /// After a crash, this can be long after the holder stopped.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
-    /// That time by the store's clock, which compares with the times of other hosts. It is as exact as
-    /// the store's dates, and `None` if the store has none or this process has only just written it.
+    /// That time by the store's clock, which is comparable with the times of other hosts. It is as
+    /// exact as the store's timestamps, and `None` if the store has none or this process has only just
+    /// written it.
     #[serde(skip)]
     pub to_by_store: Option<SystemTime>,
     /// How the hold ended.

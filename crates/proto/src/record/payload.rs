@@ -22,7 +22,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 ///
 /// The result of `Once` is a payload too, of up to 64 KiB.
 ///
-/// A payload is its JSON text without white space. So the order of members and the spelling of
+/// A payload is its JSON text without whitespace. So the order of members and the formatting of
 /// numbers are kept, and count when two payloads are compared. Only `serde_json` can serialize it.
 ///
 /// ```
@@ -64,16 +64,16 @@ impl Payload {
     /// The largest result of work that runs once, in bytes of compact JSON: 64 KiB.
     pub const MAX_RESULT_BYTES: usize = limits::MAX_RESULT_BYTES;
 
-    /// Makes a payload from JSON text.
+    /// Creates a payload from serialized JSON.
     ///
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `text` is not JSON, is nested too deeply,
-    /// or has more than [`MAX_BYTES`](Self::MAX_BYTES) without its white space.
+    /// or has more than [`MAX_BYTES`](Self::MAX_BYTES) without its whitespace.
     pub fn from_json_str(text: &str) -> Result<Self> {
         Self::checked(text, &PAYLOAD)
     }
 
-    /// Makes a payload from the JSON form of `value`.
+    /// Creates a payload from the JSON form of `value`.
     ///
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `value` has no JSON form, or if that is

@@ -16,7 +16,7 @@ use crate::types::token::FencingToken;
 /// The result of the library's fallible functions.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The kind of an error. Each kind calls for another reaction of the caller.
+/// The kind of an error. Each kind calls for a different reaction from the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -45,13 +45,13 @@ pub enum ErrorKind {
     /// and the record stays unchanged. A `Break` can replace it, so first make sure that no newer
     /// version and no other tool holds it.
     ///
-    /// For work with a schedule, also: the record's period lies in the future. A break does not mend
+    /// For work with a schedule, also: the record's period lies in the future. A break does not fix
     /// that, and the error's hint says what does.
     UnreadableRecord,
     /// The name belongs to another primitive, for example if a lock was opened as a semaphore.
     /// Nothing was changed.
     WrongKind,
-    /// A semaphore has another limit than the caller expects. Nothing was changed.
+    /// A semaphore has a different limit than the caller expects. Nothing was changed.
     LimitMismatch,
     /// A symbolic link or a mount leads out of the directory of a `file://` store.
     OutsideRoot,
@@ -66,8 +66,8 @@ pub enum ErrorKind {
     /// The work of a `Once` **is done** and will not run again, but its result could
     /// not be stored, or does not fit the caller's type.
     ResultMissing,
-    /// The work of a `Once` was done for a request with another
-    /// fingerprint, so its result is not the answer to this one.
+    /// The work of a `Once` was done for a request with a different fingerprint, so its result is
+    /// not the answer to this one.
     FingerprintMismatch,
     /// The work of a `Once` has gone wrong as often as
     /// `max_attempts` allows, and was not run again.
@@ -82,23 +82,24 @@ pub enum ErrorKind {
     /// A writer without a fence has changed or deleted the object. For an optimistic update: other
     /// writers were faster each time.
     Conflict,
-    /// The object to create exists already.
+    /// The object to create already exists.
     AlreadyExists,
     /// The outcome of a write is unknown: the store did not respond, or later writes have removed
     /// its traces. The write may have been applied. Without a later write, it may still be applied.
     Unconfirmed,
-    /// The holder has another fencing token than the break expected.
+    /// The holder has a different fencing token than the break expected.
     TokenMismatch,
     /// There is no holder to break, or no result or failed attempt to forget.
     NotHeld,
     /// The store handle was shut down, or the program itself has released the lock under its work.
     ShutDown,
-    /// A fault in this library.
+    /// A bug in this library.
     Internal,
 }
 
 impl ErrorKind {
-    /// The name for programs, such as `limit_mismatch`. Unlike the output of `Debug`, it is stable.
+    /// The machine-readable name, such as `limit_mismatch`. Unlike the output of `Debug`, it is
+    /// stable.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::InvalidName => "invalid_name",
@@ -173,7 +174,7 @@ impl Error {
         self.kind
     }
 
-    /// What has gone wrong, without the causes and the hint.
+    /// What went wrong, without the causes and the hint.
     pub fn message(&self) -> &str {
         &self.message
     }
@@ -184,7 +185,8 @@ impl Error {
         printable(&with_causes(self))
     }
 
-    /// The remedy, if the library knows the cause: a full disk, a wrong clock, a missing option.
+    /// The suggested fix, if the library knows the cause: a full disk, a wrong clock, a missing
+    /// option.
     pub fn hint(&self) -> Option<&str> {
         // The layer that knows the remedy is often a low one, whose error has been wrapped since.
         chain(self).find_map(|error| error.downcast_ref::<Self>()?.hint.as_deref())
@@ -211,7 +213,7 @@ impl Error {
         self.detail.as_deref()?.downcast_ref()
     }
 
-    /// Attaches the remedy for [`hint`](Self::hint).
+    /// Attaches the suggested fix for [`hint`](Self::hint).
     #[must_use]
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(printable(&hint.into())), ..self }

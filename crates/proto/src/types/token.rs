@@ -10,15 +10,15 @@ use std::fmt;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// A number that rises with every acquisition of a lock.
+/// A fencing token: a number that increases with every acquisition of a lock.
 ///
-/// The tokens of one lock rise strictly, across releases, crashes, takeovers and breaks. They also
-/// rise after a person has deleted the record, because a new record starts at the store's time in
-/// microseconds.
+/// The tokens of one lock are strictly increasing, across releases, crashes, takeovers and breaks.
+/// They also increase after somebody deletes the record, because a new record starts at the store's
+/// time in microseconds.
 ///
-/// Pass the token along with every write that the lock protects. The receiver must refuse a token
-/// that is smaller than the largest one so far. Only that refusal stops a process that paused
-/// between the check of its guard and its write.
+/// Pass the token along with every write that the lock protects. The receiver must reject a token
+/// that is smaller than the largest one so far. Only that check stops a process that paused between
+/// the check of its guard and its write.
 ///
 /// The value fits into 53 bits, so JSON and JavaScript keep it exactly.
 ///
