@@ -20,8 +20,7 @@ pub(crate) fn from_library(error: Error) -> napi::Error {
         }),
         _ => json!({}),
     };
-    let message =
-        format!("{error:#}").replace("trust_key (--trust-key for the command)", "trustKey");
+    let message = format!("{error:#}").replace("trust_key (--trust-key in the CLI)", "trustKey");
     encode(error.kind(), &message, details)
 }
 

@@ -80,7 +80,7 @@ test("retryAfterMs keeps a failed key busy", async (t) => {
   const once = fake.store.once("import/1", { retryAfterMs: DAY, timeoutMs: 0 });
   await assert.rejects(once.run(JSON.parse), SyntaxError);
 
-  await assert.rejects(once.run(never), withCode("Busy", /may be tried again/));
+  await assert.rejects(once.run(never), withCode("Busy", /may be retried/));
   await fake.advance(1.1 * DAY);
   assert.equal(await once.run(() => 1), 1);
 });

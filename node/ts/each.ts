@@ -181,7 +181,7 @@ export class Each {
       lines.push(printable(`  ${JSON.stringify(shorten(String(item)))}: ${reason} (attempts: ${attempts})`));
     }
     if (failures.length > NAMED_FAILURES) lines.push(`  and ${failures.length - NAMED_FAILURES} more, in its report`);
-    if (report.halted) lines.push("no further item has begun, because of maxFailures");
+    if (report.halted) lines.push("no further item was started, because of maxFailures");
 
     const thrown = failures.find((failure) => "error" in failure);
     return Object.assign(new ItemsFailedError(lines.join("\n")), { report }, thrown && { cause: thrown.error });

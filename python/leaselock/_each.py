@@ -316,7 +316,7 @@ class BatchCall:
         if len(failures) > NAMED_FAILURES:
             lines.append(f"  and {len(failures) - NAMED_FAILURES} more, which the attribute `report` names")
         if report.get("halted"):
-            lines.append("no further item has begun, because of max_failures")
+            lines.append("no further item was started, because of max_failures")
 
         cause = None
         for failure in failures:

@@ -43,10 +43,10 @@ REFUSALS = {
     "a role needs a region with FIPS or dual stack": "with FIPS or IPv6, but without a region",
     "use_accelerate_endpoint cannot be used": "Transfer Acceleration outside",
     "it has a line break": "a comment or an indented line",
-    "it has white space": "a comment or an indented line",
-    "has white space or an unusual character": "a comment or an indented line",
+    "it has whitespace": "a comment or an indented line",
+    "has whitespace or an unusual character": "a comment or an indented line",
     "has an indented line below": "a comment or an indented line",
-    "(sts) is not an address": "a comment or an indented line",
+    "STS is not a URL": "a comment or an indented line",
 }
 
 #: Parts of botocore's errors where we go on, because the setup can mean only one thing.

@@ -521,7 +521,7 @@ def test_login_that_is_encoded_twice_is_not_quoted(url, serve, home, export):
 
 def test_key_with_white_space_is_refused(serve, export):
     export(AWS_CONTAINER_CREDENTIALS_FULL_URI=serve(lambda _: keys("two words")).url)
-    with pytest.raises(leaselock.MissingCredentials, match="white space"):
+    with pytest.raises(leaselock.MissingCredentials, match="whitespace"):
         at(serve(amazon)).lock("x").inspect()
 
 
@@ -697,9 +697,9 @@ def test_function_serves_each_cloud(url, given, sent, serve):
 @pytest.mark.parametrize(
     "url, given, fault",
     [
-        ("s3://lake", {"token": "HUSH"}, "needs a key id"),
+        ("s3://lake", {"token": "HUSH"}, "needs an access key ID"),
         ("gs://lake", {"access_key_id": "id", "secret_access_key": "HUSH"}, "needs a bearer token"),
-        ("gs://lake", {"token": "HUSH HUSH"}, "white space"),
+        ("gs://lake", {"token": "HUSH HUSH"}, "whitespace"),
         ("gs://lake", {"token": "HUSH", "expires_at": -1}, "seconds since 1970"),
         ("gs://lake", {}, "neither keys nor a token"),
         (AZURE, {"account_key": "HUSH!"}, "Base64"),

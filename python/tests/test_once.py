@@ -675,7 +675,7 @@ def test_key_is_given_up_after_its_attempts_until_it_is_forgotten(store):
 def test_key_is_busy_until_it_may_be_retried(store):
     with pytest.raises(KeyError):
         store.once("k").run(fail_with_key_error)
-    with pytest.raises(leaselock.Timeout, match="may be tried again in"):
+    with pytest.raises(leaselock.Timeout, match="may be retried in"):
         store.once("k", retry_after=datetime.timedelta(hours=1), timeout=0).run(never)
     assert store.once("k", retry_after=0.2).run(lambda: 7) == 7
 

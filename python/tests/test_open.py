@@ -357,7 +357,7 @@ def test_endpoint_of_a_profile_is_checked_too(monkeypatch, tmp_path):
 def test_variable_does_not_redirect_a_url_that_names_its_server(monkeypatch, url, variable):
     """A process without the variable would use another record."""
     monkeypatch.setenv(variable, "https://store.test")
-    with pytest.raises(leaselock.InvalidUrl, match="another server"):
+    with pytest.raises(leaselock.InvalidUrl, match="an endpoint other than"):
         leaselock.open(url)
 
 

@@ -183,7 +183,7 @@ def test_run_without_a_schedule_has_no_period(store):
         ("61 * * * *", None, "61"),
         ("@daily", "Europe/Atlantis", "Atlantis"),
         ("@daily", None, "needs a time zone"),
-        (timedelta(hours=6), None, "the zone of the scheduler"),
+        (timedelta(hours=6), None, "the time zone of the scheduler"),
         ("rate(5 minutes)", "UTC", "write '5m'"),
     ],
 )

@@ -185,7 +185,7 @@ def test_concurrent_updates_all_count(url):
 
 
 def test_contradictory_polling_is_refused(store):
-    with pytest.raises(leaselock.InvalidOptions, match="longest pause"):
+    with pytest.raises(leaselock.InvalidOptions, match="maximum polling interval"):
         store.lock("x", polling=leaselock.Polling(min_interval=2, max_interval=1)).acquire()
 
 

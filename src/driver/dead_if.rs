@@ -160,7 +160,7 @@ impl DeadIf {
             // An owner whose name was cut short may be mistaken for another, whose death would prove
             // nothing (hazard H54).
             if !may_be_declared_dead(entry) {
-                tracing::info!(lock, "no question is asked: this lease only expires");
+                tracing::info!(lock, "`dead_if` is not called: this lease only expires");
                 continue;
             }
 

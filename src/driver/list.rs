@@ -286,7 +286,7 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         let error = if *closing.borrow() {
             shut_down()
         } else {
-            Error::new(ErrorKind::Internal, "the listing is incomplete: its task has ended early")
+            Error::new(ErrorKind::Internal, "the listing is incomplete: its task ended early")
         };
         Message::Item(Err(error))
     });

@@ -797,7 +797,7 @@ impl LockedRecord<'_> {
             // Acquisitions keep retrying, so their callers would see no sign of it. The machine
             // reports each outage once.
             Event::Outage(error) => {
-                tracing::warn!(error = %error.message(), "the store does not respond: trying again");
+                tracing::warn!(error = %error.message(), "the store is not responding: retrying");
             }
             // `deliver_events` handles these.
             Event::Reply(..) => {}

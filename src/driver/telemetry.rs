@@ -54,7 +54,7 @@ pub(super) fn report_if_resized(lock: &str, request: &AcquireRequest, record: &R
     if record.former_limits.contains(&expected) {
         tracing::warn!(
             target: "leaselock::resized",
-            "the semaphore {lock:?} has been resized, so its limit is {limit} and not {expected}"
+            "the semaphore {lock:?} was resized, so its limit is {limit} and not {expected}"
         );
     }
 }
@@ -76,7 +76,7 @@ pub(super) fn report_unconfirmed_release(lock: &str) {
 pub(super) fn report_refused_release(lock: &str, error: &Error) {
     tracing::warn!(
         target: "leaselock::release",
-        "{lock}: the store has refused the release, so others have to wait until the lease \
-         expires: {error:#}"
+        "{lock}: the store refused the release, so others have to wait until the lease expires: \
+         {error:#}"
     );
 }

@@ -174,7 +174,7 @@ impl TicketProbe<'_> {
 /// The error for an unparseable record of a ticket whose owner holds `lock` or waits for it.
 pub(crate) fn unreadable_ticket(lock: &str, key: &Path, error: RecordError) -> Error {
     let message = format!(
-        "{key} cannot be understood, the record of a ticket that holds {lock:?} or waits for it"
+        "{key} cannot be parsed, the record of a ticket that holds {lock:?} or waits for it"
     );
     Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint()).caused_by(error)
 }

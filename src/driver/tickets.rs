@@ -96,7 +96,7 @@ async fn create(record: RecordHandle, ticket: &Ticket) -> Result<Arc<TicketHandl
 pub(super) async fn extend(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     // This is transient for the acquisition, which takes another ticket.
     let lost = || {
-        let message = format!("the ticket for {:?} has ended before its hold began", lock.name());
+        let message = format!("the ticket for {:?} ended before its hold began", lock.name());
         Error::new(ErrorKind::Unavailable, message)
     };
     let handle = own_handle(lock, ticket).ok_or_else(lost)?;

@@ -116,7 +116,8 @@ impl<'a> ObjectRequests<'a> {
 
         // Overwriting a record would corrupt its lock.
         if key::is_reserved(&store.prefix, &requests.key) {
-            let message = format!("{path} belongs to leaselock: a lock's record, or scratch");
+            let message =
+                format!("{path} belongs to leaselock: a lock's record, or a scratch object");
             return Err(Error::new(ErrorKind::InvalidName, message));
         }
         if store.is_verified_for_objects() {

@@ -66,19 +66,19 @@ impl Primitive {
 
         Some(match self {
             Quorum if is_about_waiting => (
-                "options for waiting, such as fairness or a check for dead holders",
+                "waiting options, such as fairness or a check for dead holders",
                 "it waits for all of its stores together, in rounds of its own",
             ),
             Once if *fair => ("fairness", "its waiters have no queue"),
             Reader | Writer | Permits if !queue => {
-                ("waiters that stay out of the queue", "others could overtake them for ever")
+                ("waiters that stay out of the queue", "others could overtake them forever")
             }
             _ if *fair && !queue => {
-                ("fairness without the queue", "only the queue knows who has come first")
+                ("fairness without the queue", "only the queue knows who came first")
             }
             // In a crowd, such an entry has no renewals of its own, but lives by its ticket.
             Reader | Permits if renew_every.is_some() => (
-                "an interval of renewals",
+                "a renewal interval",
                 "holders that share a lock are always renewed after a third of the TTL",
             ),
             _ if payload.is_some() && !matches!(self, Lock | Writer | Quorum) => {

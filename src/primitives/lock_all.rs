@@ -161,7 +161,7 @@ impl MultiLock {
     /// waited for the others.
     fn check(&self) -> Result<LeaseConfig> {
         if self.names.is_empty() {
-            let message = "no names of locks were given";
+            let message = "no lock names were given";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
         for name in &self.names {

@@ -73,7 +73,7 @@ impl Clock for SystemClock {
 
 /// The work was not done within this timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no answer within {} ms", .0.as_millis())]
+#[error("no response within {} ms", .0.as_millis())]
 pub(crate) struct TimedOut(pub(crate) Duration);
 
 /// Runs `work`, and drops it if it is not done after `duration` by `clock`.

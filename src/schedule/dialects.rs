@@ -41,7 +41,7 @@ fn for_zone_prefix(text: &str) -> Option<String> {
     } else {
         for_fields(&expression.split(' ').collect::<Vec<_>>())?
     };
-    Some(format!("give {zone} as the zone, and {advice}"))
+    Some(format!("give {zone} as the time zone, and {advice}"))
 }
 
 /// For `@every 5m` of robfig/cron, and `rate(5 minutes)` of AWS.
@@ -53,8 +53,8 @@ fn for_interval(text: &str) -> Option<String> {
     let duration = format!("{span:#}").replace(' ', "");
     // An interval takes no notice when the clocks change.
     Some(format!(
-        "write '{duration}' with the zone UTC; its periods start at multiples of that time on the \
-         clock, and not when the scheduler was started"
+        "write '{duration}' with the time zone UTC; its periods start at multiples of that time on \
+         the clock, and not when the scheduler was started"
     ))
 }
 

@@ -239,8 +239,8 @@ impl Schedule {
 
 fn missing_zone(expression: &str) -> Error {
     let message = format!("the schedule {expression:?} needs a time zone");
-    let hint = "give the zone of the scheduler that starts the job, such as Europe/Berlin or UTC, in \
-                the option timezone (--timezone for the command)";
+    let hint = "give the time zone of the scheduler that starts the job, such as Europe/Berlin or \
+                UTC, in the option timezone (--timezone in the CLI)";
     Error::new(ErrorKind::InvalidOptions, message).with_hint(hint)
 }
 

@@ -35,7 +35,7 @@ impl Pattern {
     pub(super) fn parse(text: &str) -> Result<Self> {
         let fields = text.split_whitespace().count();
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
-            Err(invalid(text, "it contains a time zone", "give the zone as an option of its own"))
+            Err(invalid(text, "it contains a time zone", "give the time zone as a separate option"))
         } else if text.starts_with('@') {
             Self::parse_name(text)
         } else if fields == 5 {
@@ -188,7 +188,8 @@ fn invalid_field(text: &str, parser: &CronParser) -> Error {
         alone[index] = field;
         if parser.parse(&alone.join(" ")).is_err() {
             let hint = format!(
-                "the {name} is {values}, or *, a list (1,3), a rising range (1-5) or a step (*/2)"
+                "the {name} is {values}, or *, a list (1,3), an ascending range (1-5) or a step \
+                 (*/2)"
             );
             return invalid(text, &format!("its {name} cannot be {field:?}"), &hint);
         }

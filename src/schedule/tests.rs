@@ -367,7 +367,7 @@ fn any_other_schedule_needs_a_zone() {
     for text in uneven.concat() {
         let error = Schedule::parse(text, None).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-        assert!(error.hint().unwrap().contains("the zone of the scheduler"), "{error:?}");
+        assert!(error.hint().unwrap().contains("the time zone of the scheduler"), "{error:?}");
     }
 }
 

@@ -169,7 +169,7 @@ impl ObjectStore for MemoryStore {
         _: &Path,
         _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        Err(unsupported("the library sends no uploads in parts"))
+        Err(unsupported("the library sends no multipart uploads"))
     }
 
     async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {

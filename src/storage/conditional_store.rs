@@ -169,7 +169,7 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         // The library reads whole objects only. Any other caller would take the whole body for its
         // range.
         if options.range.is_some() {
-            return unsupported("a read of a range");
+            return unsupported("a range read");
         }
 
         let found = self.store.read(location.as_ref()).await.map_err(failed)?;
@@ -237,11 +237,11 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         _: &Path,
         _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        unsupported("a write in parts")
+        unsupported("a multipart upload")
     }
 
     async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {
-        unsupported("a list of folders")
+        unsupported("a listing with a delimiter")
     }
 
     async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {

@@ -124,7 +124,7 @@ impl RecordStore {
         let folder = key::queues_root(&self.prefix);
         let removal = directory.remove_empty_folders(&folder, Some(idle_since));
         let result = clock::timeout(&*self.clock, REQUEST_TIMEOUT, removal).await;
-        tracing::debug!(%folder, ?result, "removed empty folders");
+        tracing::debug!(%folder, ?result, "removed empty directories");
     }
 
     /// The limits for the attempts of one request that begins now.

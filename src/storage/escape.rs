@@ -48,7 +48,7 @@ pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
     let bytes = text.as_ref();
     if bytes.is_empty() {
         let message =
-            "the text to escape is empty, so all callers that lack it could share one name";
+            "the string to escape is empty, so all callers that lack it could share one name";
         return Err(Error::new(ErrorKind::InvalidName, message)
             .with_hint("check that the variable or field which it comes from is set"));
     }

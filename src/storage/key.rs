@@ -71,12 +71,13 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
     };
     if let Some(fault) = size_fault(prefix, name) {
         let hint = "use a shorter name, or `escape`, which makes one part of at most 150 bytes from \
-                    any text; each byte outside ASCII and each sign such as % or # takes three bytes";
+                    any string; each non-ASCII byte and each character such as % or # takes three \
+                    bytes";
         return Err(refusal(fault, hint));
     }
     if let Some(fault) = name_fault(name) {
-        let hint = "a name looks like etl/nightly; `escape` makes a valid part from any text, such as the \
-             path of a file";
+        let hint = "a name looks like etl/nightly; `escape` makes a valid part from any string, such as \
+             the path of a file";
         return Err(refusal(fault, hint));
     }
 
@@ -132,7 +133,7 @@ pub(crate) fn check_unchanged(path: &Path) -> Result<()> {
     let Some(fault) = path.as_ref().split('/').find_map(changed_by_azure) else { return Ok(()) };
     let message = format!("the path {:?} cannot be used: {fault}", shorten(path.as_ref()));
     Err(Error::new(ErrorKind::InvalidName, message)
-        .with_hint("leave that character out, or let `escape` make a valid part from the text"))
+        .with_hint("leave that character out, or let `escape` make a valid part from the string"))
 }
 
 /// The folder of the tickets of the lock whose record is at `key`.
@@ -339,7 +340,7 @@ fn changed_by_azure(encoded: &str) -> Option<String> {
     let fault = if encoded.ends_with('.') {
         "ends in a dot, which Azure drops"
     } else if encoded.contains('\\') {
-        "has a backslash, which Azure takes for a slash"
+        "has a backslash, which Azure treats as a slash"
     } else {
         return None;
     };
@@ -360,12 +361,12 @@ pub(crate) fn look_alike(text: &str) -> Option<&'static str> {
     let is_unusual_space = |character: char| character.is_whitespace() && character != ' ';
 
     if text.trim() != text {
-        Some("white space at an end")
+        Some("leading or trailing whitespace")
     } else if text.chars().any(|character| is_invisible(character) || is_unusual_space(character)) {
         Some("an invisible character or an unusual space")
     } else if !unicode_normalization::is_nfc(text) {
         // For example, `é` can be one character, or `e` and an accent.
-        Some("characters that are not in Unicode's form NFC")
+        Some("characters that are not in Unicode normalization form NFC")
     } else {
         None
     }

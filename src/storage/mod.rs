@@ -193,7 +193,7 @@ impl RecordStore {
             // We sent no condition, so there is no version that could be unchanged. The caller has
             // no record to fall back on, and could only ask again forever.
             Err(RequestError::NotModified { .. }) => {
-                let message = "the store answered an unconditional read with 304 Not Modified";
+                let message = "the store responded to an unconditional read with 304 Not Modified";
                 Err(Error::new(ErrorKind::UnfitStore, message))
             }
             // A proxy or a login page may answer 404 to everything. If we believed it, a holder

@@ -255,12 +255,12 @@ impl ObjectWrite<'_> {
 /// The error for content that needs padding, but may not get it.
 fn not_json(path: &Path) -> Error {
     let message = format!(
-        "{path} was not changed: on this store leaselock has to add white space to it, which can \
+        "{path} was not changed: on this store leaselock has to add whitespace to it, which can \
          damage anything but JSON objects and arrays"
     );
     Error::new(ErrorKind::InvalidOptions, message).with_hint(
         "write a JSON object or array, give the file a new name with `put_new`, or publish it \
-         through a draft, as the page on fences shows; if its readers ignore white space at the \
+         through a draft, as the page on fences shows; if its readers ignore whitespace at the \
          end, set `allow_padding` on `objects()` (in Node.js, `putNew` and `allowPadding`)",
     )
 }

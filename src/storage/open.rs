@@ -272,12 +272,12 @@ fn require_withheld_options(options: &mut OpenOptions) -> Result<()> {
         return Ok(());
     }
     let message = format!(
-        "an outer `leaselock` command has kept these secrets out of LEASELOCK_STORE: {}",
+        "an outer `leaselock` command kept these secrets out of LEASELOCK_STORE: {}",
         missing.join(", ")
     );
     Err(Error::new(ErrorKind::MissingCredentials, message).with_hint(
-        "pass these options here too, or give the outer command its keys in the provider's \
-         variables, such as AWS_SECRET_ACCESS_KEY, which this program inherits",
+        "pass these options here too, or give the outer command its credentials in the provider's \
+         environment variables, such as AWS_SECRET_ACCESS_KEY, which this program inherits",
     ))
 }
 

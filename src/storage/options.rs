@@ -88,7 +88,7 @@ impl OpenOptions {
         let limit = text.trim().parse().ok().filter(|it| (MIN_SLOTS..=MAX_SLOTS).contains(it));
         let Some(limit) = limit else {
             let message = format!(
-                "the store option {MAX_REQUESTS} must be a whole number from {MIN_SLOTS} to {MAX_SLOTS}"
+                "the store option {MAX_REQUESTS} must be an integer from {MIN_SLOTS} to {MAX_SLOTS}"
             );
             return Err(Error::new(ErrorKind::InvalidUrl, message));
         };

@@ -235,8 +235,8 @@ pub(crate) fn misplaced_secret(url: &str) -> Option<&'static str> {
     let authority = rest.strip_prefix("//").and_then(|rest| rest.split('/').next());
     if is_cut_password || authority.is_some_and(|authority| authority.ends_with(':')) {
         return Some(
-            "it seems to have a password, which no store reads; pass keys as variables or options, \
-             and write an @ in a prefix as %40",
+            "it seems to have a password, which no store reads; pass credentials as environment \
+             variables or options, and write an @ in a prefix as %40",
         );
     }
     None

@@ -56,7 +56,7 @@ pub(super) async fn list(
     tracing::warn!(
         %folder,
         "listing the queue takes very long, so waiters may be served out of order; if the bucket has \
-         versioning, the delete markers in this folder can be the cause"
+         versioning, the delete markers under this prefix can be the cause"
     );
 
     // The transport only limits the wait for each page, so we limit the whole here.

@@ -57,7 +57,7 @@ impl Connection {
 
     fn bucket(&self) -> Result<MutexGuard<'_, Bucket>, BoxError> {
         if self.is_cut() {
-            return Err("the test has started an outage".into());
+            return Err("the test started an outage".into());
         }
         Ok(self.bucket.lock())
     }

@@ -117,7 +117,7 @@ fn permanent_errors_are_reported_with_their_cause() {
         (301, "", 64, "another region", "AWS_REGION"),
         (400, object_lock, 64, "checksum", "aws_checksum_algorithm=sha256"),
         (400, "<Code>KMS.NotFoundException</Code>", 64, "refuses an option", "encryption"),
-        (501, "", 78, "does not know a request", ""),
+        (501, "", 78, "does not support a request", ""),
         (405, "", 64, "the endpoint is wrong", ""),
     ] {
         let output = soon(&Server::answering(status, answer).url(KEYS), &[]);
@@ -135,7 +135,7 @@ fn wrong_endpoint_is_reported_at_once() {
     let server = Server::answering(200, "");
     let (http, tls) = (format!("http://{}", server.address), format!("https://{}", server.address));
     for (endpoint, message) in [
-        (server.address.as_str(), "must be an address such as https://"),
+        (server.address.as_str(), "must be a URL such as https://"),
         (http.as_str(), "allow_http=true"),
         (tls.as_str(), "does not speak TLS"),
     ] {

@@ -51,7 +51,7 @@ fn proxy_that_removes_conditions_is_78() {
     let (code, text, message) = behind(Fault::StripPreconditions);
     assert_eq!(code, 78, "{text}{message}");
     assert!(text.contains("✗ refuse to create it again"), "{text}");
-    assert!(text.contains("two holders of one lock at once"), "{text}");
+    assert!(text.contains("two concurrent holders of one lock"), "{text}");
     assert!(text.lines().last().unwrap().starts_with("Verdict: NOT SAFE."), "{text}");
     assert!(message.contains("hint:"), "{message}");
 }

@@ -221,7 +221,7 @@ fn first_waiting_line_names_a_wrong_port() {
     let url = "s3://b?aws_endpoint=http://127.0.0.1:1&allow_http=true&aws_skip_signature=true";
     let sandbox = Sandbox::new();
     let run = ["run", "--wait", "2m", "x", "--", "true"];
-    for (arguments, start) in [(&run[..], "waiting"), (&["ls"], "trying for up to 30s")] {
+    for (arguments, start) in [(&run[..], "waiting"), (&["ls"], "retrying for up to 30s")] {
         let mut command = sandbox.leaselock(&[&["--store", url], arguments].concat());
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
 

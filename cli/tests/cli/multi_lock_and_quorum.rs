@@ -346,7 +346,7 @@ fn two_unreachable_stores_of_three_are_69() {
         let output = sites.start(&stores, patience, &["touch", "ran"]).output();
         assert_code(&output, 69);
         let text = stderr(&output);
-        assert!(text.contains("1 of 3 stores answered, 2 failed, and 2 are needed"), "{text}");
+        assert!(text.contains("1 of 3 stores responded, 2 failed, and 2 are needed"), "{text}");
         assert!(text.contains("hint: ") && !text.contains("HUSH"), "{text}");
         assert_eq!(report(&output)["outcome"], "failed");
         assert!(sites.show(0)["holders"].as_array().unwrap().is_empty(), "the entry was removed");
@@ -435,7 +435,7 @@ fn option_that_the_library_refuses_is_64_with_its_reason() {
     let [a, b, c] = [(); 3].map(|()| Sandbox::new());
     let quorum = ["--store", &a.url, "--store", &b.url, "--store", &c.url];
     let cases: [(&[&str], &[&str], &str); 2] = [
-        (&quorum, &["--fair"], "a quorum cannot have options for waiting"),
+        (&quorum, &["--fair"], "a quorum cannot have waiting options"),
         (&["--once"], &["--fair"], "work that runs once cannot have fairness"),
     ];
     for (kind, option, reason) in cases {

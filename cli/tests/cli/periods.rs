@@ -69,7 +69,7 @@ fn call_that_is_skipped_for_another_schedule_says_so_whoever_began_the_period() 
         assert_code(&skipped, 0);
         let said = stderr(&skipped);
         assert!(said.contains(r#"under another schedule, "87600h""#), "{said}");
-        assert!(said.contains("spell schedule and zone alike"), "{said}");
+        assert!(said.contains("use the same schedule and time zone"), "{said}");
         assert_eq!(stderr_without_progress(&run(&sandbox, &other, "exit 1")), "");
     }
 }

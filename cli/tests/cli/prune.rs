@@ -252,7 +252,11 @@ fn run_that_cannot_tell_the_age_of_records_says_so_and_is_78() {
         let output = finish(&mut store.prune(&[]));
         assert_code(&output, 78);
         assert!(stdout(&output).contains("2  age unknown"), "{}", stdout(&output));
-        assert!(stderr(&output).contains("could not tell the age of 2"), "{}", stderr(&output));
+        assert!(
+            stderr(&output).contains("could not determine the age of 2"),
+            "{}",
+            stderr(&output)
+        );
         assert_eq!(store.locks(), ["a", "b"]);
     };
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::Failure;
 
 // The consequences of failed steps are noun phrases, so that they fit after "the result would be".
-pub(crate) const TWO_HOLDERS: &str = "two holders of one lock at once";
+pub(crate) const TWO_HOLDERS: &str = "two concurrent holders of one lock";
 pub(crate) const NO_LOCKS: &str = "locks that cannot be acquired, renewed or released";
 pub(crate) const NO_WAITERS: &str = "waiters that fail, or never take over from a dead holder";
 
@@ -132,7 +132,7 @@ impl<E: Display> From<Failure<E>> for Finding<E> {
     /// A step that ended without a usable response.
     fn from(failure: Failure<E>) -> Self {
         let unclear =
-            Self { verdict: Verdict::Unclear, ..Self::failed("no clear answer", NO_LOCKS) };
+            Self { verdict: Verdict::Unclear, ..Self::failed("no clear response", NO_LOCKS) };
         match failure {
             Failure::Refused | Failure::Absent => unclear,
             Failure::Unclear(it) | Failure::Unreachable(it) => Self { error: Some(it), ..unclear },

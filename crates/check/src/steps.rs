@@ -241,9 +241,7 @@ impl<'a, E: Display> Check<'a, E> {
                 Ok(Finding { consequence: Some(NO_WAITERS), ..rejection.into() })
             }
             Err(failure) => Err(failure),
-            Ok(_) => {
-                Ok(Finding::warning("answered in full", "waiting for a lock costs more bytes"))
-            }
+            Ok(_) => Ok(Finding::warning("sent in full", "waiting for a lock costs more bytes")),
         }
     }
 
@@ -363,7 +361,7 @@ impl<'a, E: Display> Check<'a, E> {
         // A missing header reads as the epoch.
         let Some(stamp) = stamp.ok().filter(|it| it.timestamp() > 0).map(SystemTime::from) else {
             let follows = "waiters take longer to take over from a dead holder";
-            return Finding::warning("the store does not tell its time", follows);
+            return Finding::warning("the store does not report its time", follows);
         };
         // Most stores round their stamps down to a second.
         let ahead = before.duration_since(stamp + Duration::from_secs(1));

@@ -13,7 +13,7 @@ use crate::Verdict::Unclear;
 use crate::steps::version;
 use crate::{Check, Diagnosis, Finding};
 
-const LOST_UPDATES: &str = "two holders of one lock at once, one at each end";
+const LOST_UPDATES: &str = "two concurrent holders of one lock, one at each end";
 const STOPPED: &str = "the other process has stopped";
 
 /// The pause between two reads of an object that the other side writes.

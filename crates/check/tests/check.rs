@@ -138,7 +138,7 @@ async fn races_detect_conditions_without_atomicity() {
     let diagnosis = check(&Faulty(InMemory::new(), Fault::NotAtomic)).run(Depth::Report).await;
     assert_eq!(steps(&diagnosis, Verdict::Failed), ["races of 16 creates", "races of 16 updates"]);
     let json = format!("{:#}", serde_json::json!(diagnosis));
-    assert!(json.contains("\"fit\": false") && json.contains("two holders"), "{json}");
+    assert!(json.contains("\"fit\": false") && json.contains("two concurrent holders"), "{json}");
 }
 
 #[tokio::test]

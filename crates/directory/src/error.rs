@@ -16,7 +16,7 @@ pub enum DirectoryError {
     #[error("there is no directory {}", .0.display())]
     Absent(PathBuf),
     /// The store's directory is a bucket that this program has mounted.
-    #[error("{0:?} is a bucket mounted by {1}, where several writers can win at once")]
+    #[error("{0:?} is a bucket mounted by {1}, where several concurrent writers can win")]
     MountedBucket(PathBuf, &'static str),
     /// A symbolic link leads out of the store's directory.
     #[error("{0:?} is a symbolic link that leads out of the store's directory")]

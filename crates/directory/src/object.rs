@@ -144,7 +144,7 @@ impl DirectoryObject<'_> {
                 io::ErrorKind::Other
             },
             "two versions are current: the directory was copied during a write, or this file system lets two \
-             writers win. If that lasts, keep only the newer now.* and its v.*",
+             writers win. If this persists, keep only the newer now.* and its v.*",
         ))
     }
 
@@ -216,8 +216,8 @@ impl DirectoryObject<'_> {
         }
         // This proves neither damage nor a deletion: the listing may be old, and the object alive.
         Err(io::Error::other(
-            "the listed version is missing. A share may list old names for a minute. If that lasts, the file \
-             is lost, or this client does not show symbolic links",
+            "the listed version is missing. A share may list old names for a minute. If this persists, the \
+             file is lost, or this client does not show symbolic links",
         ))
     }
 
@@ -431,7 +431,7 @@ fn inherit_owner(path: &Path, parent: &Metadata) -> io::Result<()> {
         entry.as_ref().is_ok_and(|entry| [&b"."[..], b".."].contains(&entry.file_name().to_bytes()))
     };
     if !Dir::read_from(&made)?.all(|entry| is_own(&entry)) {
-        return Err(io::Error::other("another process has put something into a new directory"));
+        return Err(io::Error::other("another process put something into a new directory"));
     }
     // Failures are ignored: a file system without owners or modes keeps no user out. Only root may change the
     // owner. Other users may set a group that they are in.

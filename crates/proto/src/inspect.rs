@@ -497,7 +497,7 @@ impl Error {
             _ if info.retry_in.is_some() => {
                 let seconds = info.retry_in.unwrap_or_default().as_secs_f64().ceil();
                 let attempts = info.describe_attempts();
-                format!("{name:?} may be tried again in {seconds} s: {attempts}")
+                format!("{name:?} may be retried in {seconds} s: {attempts}")
             }
             [] if info.ended_period.is_some() && info.attempts > 0 => {
                 format!("{name:?} has failed: {}", info.describe_attempts())

@@ -531,8 +531,8 @@ fn check_not_handed_off(name: &str, record: &Record, targets: &[HolderInfo]) -> 
     };
 
     let message = format!(
-        "{name:?} cannot be freed at once by a token: its lease may have been handed off, so its holder may have \
-         any token from {} to {}",
+        "{name:?} cannot be freed immediately by a token: its lease may have been handed off, so its holder may \
+         have any token from {} to {}",
         entry.token, record.token
     );
     let hint = format!(

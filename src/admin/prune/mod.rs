@@ -29,8 +29,8 @@ use crate::storage::key;
 use crate::storage::key::OwnObject;
 use crate::storage::{ListedRecord, may_lack_permission};
 
-const PERMISSIONS: &str = "pruning needs the permissions to list and read objects, to delete records \
-     on the condition of their version, and to write and delete below `.leaselock/`";
+const PERMISSIONS: &str = "pruning needs permission to list and read objects, to delete records \
+     conditionally, and to write and delete below `.leaselock/`";
 
 /// Prunes the names that start with `prefix`, in a task of the library.
 pub(crate) async fn run(
@@ -102,8 +102,7 @@ impl Walk {
         }
 
         let Some(Denials { first, count }) = self.denials.lock().take() else { return Ok(()) };
-        let message =
-            format!("pruning has passed over {count} of the objects: {}", first.message());
+        let message = format!("pruning skipped {count} of the objects: {}", first.message());
         Err(Error::new(ErrorKind::PermissionDenied, message).caused_by(first))
     }
 
@@ -132,7 +131,7 @@ impl Walk {
     fn count(&self, key: &Path, result: Result<Fate>) -> Result<()> {
         let error = match result {
             Ok(fate) => {
-                tracing::debug!(%key, ?fate, "pruning has dealt with an object");
+                tracing::debug!(%key, ?fate, "pruning processed an object");
                 self.progress.count(fate);
                 // A young object has cost no request, and so does not show that the store answers.
                 if fate != Fate::Kept(KeptReason::Recent) {
@@ -168,11 +167,11 @@ async fn let_others_run() {
 
 fn ages_unknown(objects: u64) -> Error {
     let message = format!(
-        "pruning could not tell the age of {objects} of the objects, because the store's dates are \
-         missing or contradict each other"
+        "pruning could not determine the age of {objects} of the objects, because the store's \
+         dates are missing or contradict each other"
     );
     let hint = "these objects were kept; run `leaselock doctor`, and look for a cache or a proxy that \
-                changes the Date header, or for a server of the store whose clock is wrong";
+                changes the Date header, or for a storage server whose clock is wrong";
     Error::new(ErrorKind::UnfitStore, message).with_hint(hint)
 }
 

@@ -30,8 +30,8 @@ pub fn check_key(key: &str, more_words: &[&str]) -> Result<()> {
         "the key {key:?} has the word {word:?}, so all callers that lack a value could share one \
          result"
     );
-    let hint = "check for the missing value before you make the key; if the word is meant, use \
-                the option trust_key (--trust-key for the command)";
+    let hint = "check for the missing value before you make the key; if the word is meant, use the \
+                option trust_key (--trust-key in the CLI)";
     Err(Error::new(ErrorKind::InvalidName, message).with_hint(hint))
 }
 

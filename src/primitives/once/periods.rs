@@ -319,8 +319,9 @@ impl<'a> PeriodCall<'a> {
             let name = &self.target.name;
             tracing::warn!(
                 target: WARNINGS,
-                "{name}: not run for {own:?}, because it has succeeded under another schedule, {other:?}; \
-                 if these are two jobs, give each a name of its own, and otherwise spell schedule and zone alike"
+                "{name}: not run for {own:?}, because it has succeeded under another schedule, {other:?}; if \
+                 these are two jobs, give each a name of its own, and otherwise use the same schedule and time \
+                 zone"
             );
         }
     }

@@ -201,7 +201,7 @@ impl Tally {
 }
 
 fn no_answer() -> Error {
-    Error::new(ErrorKind::Unavailable, "it has not answered in time")
+    Error::new(ErrorKind::Unavailable, "it did not respond in time")
 }
 
 #[cfg(test)]

@@ -122,7 +122,8 @@ pub(super) fn no_majority(answered: usize, stores: usize, failures: Vec<Error>) 
 
     let causes: Vec<_> = failures.iter().map(|failure| format!("{failure:?}")).collect();
     let message = format!(
-        "no majority of the quorum: {answered} of {stores} stores answered, {} failed, and {} are needed",
+        "no majority of the quorum: {answered} of {stores} stores responded, {} failed, and {} are \
+         needed",
         failures.len(),
         stores / 2 + 1
     );

@@ -556,7 +556,7 @@ impl Batch {
                 return Err(error);
             }
             Err(error) => {
-                let message = "the survey of a batch has failed, so this worker reads each key";
+                let message = "the survey of a batch failed, so this worker reads each key";
                 tracing::warn!(prefix = self.settings.prefix, %error, "{message}");
                 self.agenda.stop_listing();
                 self.agenda.on_surveyed(|_| false);

@@ -493,7 +493,7 @@ fn on_attempt_failed(
 ) -> Result<()> {
     match error {
         AttemptError::Work(error) => {
-            tracing::warn!(key, attempt, %error, "the work of an item has failed");
+            tracing::warn!(key, attempt, %error, "the work of an item failed");
             own_errors.insert((item, attempt), error);
         }
         // The batch finds out what has become of the item.

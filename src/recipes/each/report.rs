@@ -68,12 +68,12 @@ impl Report {
             return Ok(self);
         }
         let mut message = match &self.failures[..] {
-            [] => "the batch has stopped before its end".to_owned(),
-            [only] => format!("an item has failed: {only}"),
-            all @ [first, ..] => format!("{} items have failed, such as {first}", all.len()),
+            [] => "the batch stopped early".to_owned(),
+            [only] => format!("an item failed: {only}"),
+            all @ [first, ..] => format!("{} items failed, such as {first}", all.len()),
         };
         if self.is_halted {
-            message += "; no further item has begun, because of max_failures";
+            message += "; no further item was started, because of max_failures";
         }
         Err(Error::new(ErrorKind::GaveUp, format!("{self}; {message}")).caused_by(self))
     }

@@ -422,7 +422,7 @@ impl Election {
                 if error.kind() != ErrorKind::Unavailable || !self.store.has_answered() {
                     return Err(error);
                 }
-                tracing::warn!(election = %self.name(), %error, "the store is unavailable: campaigning on");
+                tracing::warn!(election = %self.name(), %error, "the store is unavailable: still campaigning");
 
                 // An acquisition has usually tried for 30 s by now. The pause is for one that fails at
                 // once, which would otherwise make this a busy loop.

@@ -153,8 +153,8 @@ impl StatusQuery {
         };
         let message = format!("{prefix:?} is a batch, and `status` judges only jobs");
         let hint = format!(
-            "`leaselock show {prefix}` or the batch's `inspect` says how it stands; \
-             to monitor it, run it from a scheduled job"
+            "`leaselock show {prefix}` or the batch's `inspect` shows its progress; to monitor it, \
+             run it from a scheduled job"
         );
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
@@ -180,7 +180,7 @@ impl StatusQuery {
         self.refuse_batch(&info.name).await?;
         let message = format!("{:?} has no schedule that would say when it is late", info.name);
         let hint = "say how old its last success may be, in the option succeeded_within \
-                    (--succeeded-within for the command)";
+                    (--succeeded-within in the CLI)";
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
 

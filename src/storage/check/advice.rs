@@ -19,8 +19,8 @@ use crate::storage::transport::error::{is_refusal, may_lack_permission};
 
 /// What an operator can do on a store without a safe conditional delete.
 pub(super) const INSTEAD_OF_PRUNING: &str = "put a date into the names of your locks, and let a \
-     lifecycle rule of the bucket expire the prefixes that will never be used again. Never delete \
-     records whose names are still in use";
+     bucket lifecycle rule expire the prefixes that will never be used again. Never delete records \
+     whose names are still in use";
 
 const TRY_AGAIN: &str = "try again";
 
@@ -170,7 +170,7 @@ pub(super) fn judge(trials: Trials) -> Vec<Support> {
     let list_own = problem(
         trials.list_own,
         "objects cannot be listed",
-        "allow listing below `.leaselock/`. On Google Cloud, remove any condition from the role's \
+        "allow listing below `.leaselock/`. On Google Cloud, remove any condition from the role \
          binding",
         use_another_store,
     );
@@ -191,8 +191,8 @@ pub(super) fn judge(trials: Trials) -> Vec<Support> {
         trials.clock,
         "the store's clock cannot be used",
         "allow reading below `.leaselock/`",
-        "set the clocks of the store and of any proxy in front of it, and let its headers Date and \
-         Last-Modified through",
+        "set the clocks of the store and of any proxy in front of it, and let its Date and \
+         Last-Modified headers through",
     );
     let as_pruner = "run `prune` with credentials that may read and delete records. Your jobs do \
                      not need that permission";
@@ -267,7 +267,7 @@ pub(super) fn problem_of_check(steps: &leaselock_check::Diagnosis<Error>) -> Opt
         // Missing credentials or an outage do not make the store unfit.
         Some(error) => error.clone(),
         None if finding.verdict == Verdict::Unclear => {
-            Error::new(ErrorKind::Unavailable, "the store gave too few clear answers")
+            Error::new(ErrorKind::Unavailable, "the store gave too few clear responses")
                 .with_hint(TRY_AGAIN)
         }
         None => {
@@ -289,8 +289,8 @@ fn missing_permission(check: &str, denial: &Error) -> String {
         }
         // These two read an object that does not exist.
         step::MISSING | step::DELETE => {
-            "allow listing the bucket (on S3, s3:ListBucket). Without that, a \
-             store may answer \"access denied\" instead of \"not found\" for a lock that is new"
+            "allow listing the bucket (on S3, s3:ListBucket). Without that, a store may respond \
+             with \"access denied\" instead of \"not found\" for a lock that is new"
                 .to_owned()
         }
         _ => format!("{general}. Read-only credentials are only enough to look at locks"),

@@ -262,7 +262,7 @@ impl RecordStore {
 
     async fn read_scratch(&self, key: &Path) -> Result<(Candidate, Version)> {
         let Some(found) = self.read_candidate(key).await? else {
-            let message = format!("{key} has disappeared during the check of the store");
+            let message = format!("{key} disappeared during the store check");
             return Err(Error::new(ErrorKind::Unavailable, message));
         };
         let version = found.read.version.clone().expect("an object that was found has a version");

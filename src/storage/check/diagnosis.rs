@@ -267,8 +267,8 @@ fn to_poll_failure(error: RequestError, key: &Path) -> check::Failure<Error> {
         "the store cannot hold locks, because it refuses the conditional read by which waiters poll",
     )
     .with_hint(
-        "a proxy before the store must pass on If-None-Match and have its cache off; a Rust program \
-         should open the store by its URL instead of through object_store_opendal",
+        "a proxy in front of the store must forward If-None-Match and have its cache off; a Rust \
+         program should open the store by its URL instead of through object_store_opendal",
     );
     match error {
         RequestError::Indeterminate(cause)

@@ -75,8 +75,8 @@ impl SavedRaces {
         if old.content == Content::Proof {
             tracing::warn!(
                 target: ALERT_TARGET,
-                "a client with the name of this one has let two writers win, so every process repeats \
-                 the whole check; once the client or the server is repaired, delete {}",
+                "a client with the same name let two writers win, so every process repeats the whole \
+                 check; once the client or the server is repaired, delete {}",
                 self.key(transport)
             );
             return Ok(());
@@ -111,8 +111,8 @@ impl SavedRaces {
         }
         tracing::warn!(
             target: ALERT_TARGET,
-            "the store has failed its check, but that could not be saved in {}, so other processes may \
-             go on using it",
+            "the store failed its check, but that could not be saved in {}, so other processes may \
+             keep using it",
             self.key(transport)
         );
     }

@@ -82,7 +82,7 @@ impl Proof {
         let mut finding = Finding::from(Failure::Rejected(self.to_error()));
         finding.seen = format!("that happened at {}", self.date());
         finding.check = "never let two writers win";
-        finding.consequence = Some("two holders of one lock at once");
+        finding.consequence = Some("two concurrent holders of one lock");
         finding
     }
 
@@ -90,8 +90,8 @@ impl Proof {
     /// may be one server under two names, or before and after an update.
     pub(super) fn warn_of_origin(&self, origin: &str, ours: &str, steps: &mut Diagnosis<Error>) {
         let seen = format!(
-            "at {}, two writers won at {origin}. This check has reached {ours}, so that proof does \
-             not count here, and cannot be lifted from here",
+            "at {}, two writers won at {origin}. This check reached {ours}, so that proof does not \
+             count here, and cannot be lifted from here",
             self.date()
         );
         let consequence = "two holders of one lock, if both are the same server and it was not \
@@ -131,7 +131,7 @@ pub(super) fn report_lifting(
     // The proof itself is one of the steps that speak against the store.
     let failures = steps.findings.iter().filter(|finding| finding.speaks_against()).count();
     let reason = if failures > 1 {
-        "the store has not passed this check"
+        "the store did not pass this check"
     } else if before == Some(proof) {
         "the pass could not be written to .leaselock/"
     } else {

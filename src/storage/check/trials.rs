@@ -57,10 +57,10 @@ impl RecordStore {
         let clock = self.try_clock(&scratch, began).await;
         if let Err(error) = &clock {
             let consequence = "results of once that never expire, a prune that fails, and takeovers \
-                               that are slower or go by this host's clock alone";
+                               that are slower or use this host's clock alone";
             let took = self.transport.now().since(began);
             steps.add_warning(
-                "date its answers by one clock",
+                "date its responses by one clock",
                 error.message().to_owned(),
                 consequence,
                 took,
@@ -132,13 +132,15 @@ impl RecordStore {
         };
         let Some(response) = &object.response else {
             let now = self.fetch_time(CHECK_REQUEST_TIMEOUT).await;
-            return now.map(drop).ok_or_else(|| unfit("the store does not tell a consistent time"));
+            return now
+                .map(drop)
+                .ok_or_else(|| unfit("the store does not report a consistent time"));
         };
         if !response.has_date {
-            return Err(unfit("the store's answers have no current Date"));
+            return Err(unfit("the store's responses have no current Date header"));
         }
         let Some(now) = object.now else {
-            return Err(unfit("the dates of the store's answers contradict each other"));
+            return Err(unfit("the dates of the store's responses contradict each other"));
         };
 
         // A proxy with a wrong clock may date all answers consistently, but not the objects.

@@ -313,7 +313,7 @@ impl Capabilities {
             }
             // The old pass stays. So does the claim, which makes others wait for the interval too.
             Err(error) => {
-                tracing::info!(%error, "the check of the store will be repeated later");
+                tracing::info!(%error, "the store check will be repeated later");
                 return Refresh::StillDue;
             }
         }
@@ -520,7 +520,7 @@ impl Capabilities {
         if is_overdue {
             tracing::warn!(
                 target: ALERT_TARGET,
-                "the store was last checked over 90 days ago: if this warning comes again, no process \
+                "the store was last checked over 90 days ago: if this warning recurs, no process \
                  lives long enough to repeat the check, so run `leaselock doctor` once"
             );
         }
@@ -637,8 +637,8 @@ impl Capabilities {
         } else {
             tracing::warn!(
                 target: ALERT_TARGET,
-                "the store has let two writers win, but that could not be saved in {}, so other \
-                 processes may go on using it",
+                "the store let two writers win, but that could not be saved in {}, so other \
+                 processes may keep using it",
                 transport.scratch_folder()
             );
         }
@@ -680,7 +680,7 @@ fn to_result(diagnosis: Steps) -> Result<()> {
     // outage, so it gets a kind that callers retry.
     let (kind, summary) = match finding.verdict {
         Verdict::Failed => (ErrorKind::UnfitStore, "the store cannot hold locks"),
-        _ => (ErrorKind::Unavailable, "the store gave its check too few clear answers"),
+        _ => (ErrorKind::Unavailable, "the store gave its check too few clear responses"),
     };
     Err(Error::new(kind, format!("{summary} ({}: {})", finding.check, finding.seen)))
 }
@@ -694,7 +694,7 @@ fn metadata_error(finding: Finding) -> Error {
         // something that it does not support.
         _ => Error::new(
             ErrorKind::UnfitStore,
-            "the store does not keep the metadata of objects, where fences write their tokens",
+            "the store does not keep object metadata, where fences write their tokens",
         ),
     }
 }

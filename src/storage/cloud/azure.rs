@@ -32,7 +32,7 @@ const VARIABLES: ProviderVariables = ProviderVariables {
 const CREDENTIAL_HELP: &str = "set AZURE_STORAGE_CONNECTION_STRING, or \
      AZURE_STORAGE_ACCOUNT_NAME and one of AZURE_STORAGE_ACCOUNT_KEY, AZURE_STORAGE_SAS_TOKEN, \
      AZURE_CLIENT_ID with its secret and tenant, or AZURE_USE_AZURE_CLI=true after `az login`; \
-     leaselock also reads a workload identity, and the managed identity of a virtual machine or \
+     leaselock also supports a workload identity, and the managed identity of a virtual machine or \
      of App Service";
 
 /// The key of [`EMULATOR_ACCOUNT`], which Microsoft has published.

@@ -115,7 +115,7 @@ pub(super) fn finish<C, K>(
         let is_about_an_option =
             fault.contains("Config error") || fault.contains("HTTP client error");
         let hint = if is_about_an_option {
-            "check the options in the URL and the provider's variables"
+            "check the options in the URL and the provider's environment variables"
         } else {
             credential_help
         };

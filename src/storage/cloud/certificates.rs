@@ -101,7 +101,7 @@ pub(super) fn parse(texts: &[Vec<u8>]) -> Result<Vec<Certificate>> {
     for text in texts {
         let found = usable(CertificateDer::pem_slice_iter(text).flatten());
         if found.is_empty() {
-            let message = "the text that was given as root certificates has no valid certificate";
+            let message = "the string given as root certificates has no valid certificate";
             let hint = "pass the content of a PEM file, with -----BEGIN CERTIFICATE-----";
             return Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint));
         }

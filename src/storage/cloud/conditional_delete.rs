@@ -192,7 +192,7 @@ fn unsigned_request<P: Provider>(address: &Uri, version: &UpdateVersion) -> Resu
     // Servers take an empty condition for none, and the asterisk matches every version.
     let Some(expected) = expected.filter(|value| !matches!(value.trim_matches('"'), "" | "*"))
     else {
-        return Err(unsupported("the store has named no version of the object"));
+        return Err(unsupported("the store returned no object version"));
     };
 
     // The query can only be a shared access signature of Azure, which signing adds again.

@@ -52,7 +52,9 @@ pub(super) fn apply(
     let (text, rank, origin) = match (option, settings.variables().get(VARIABLE).map(str::to_owned))
     {
         (Some(text), _) => (text, Rank::Option, "the store option connection_string".to_owned()),
-        (None, Some(text)) => (text, Rank::Variable, format!("the variable {VARIABLE}")),
+        (None, Some(text)) => {
+            (text, Rank::Variable, format!("the environment variable {VARIABLE}"))
+        }
         (None, None) => return Ok(()),
     };
     // An empty option cancels the variable.
@@ -144,7 +146,7 @@ impl ConnectionString {
                 (account.to_owned(), format!("{protocol}://{account}.blob.{suffix}"))
             }
             (None, Some(endpoint)) => {
-                let account = account_of(endpoint).ok_or("its BlobEndpoint is not an address")?;
+                let account = account_of(endpoint).ok_or("its BlobEndpoint is not a URL")?;
                 (account, endpoint.to_owned())
             }
             (None, None) => return Err("it has neither AccountName nor BlobEndpoint"),

@@ -401,7 +401,8 @@ fn is_creation_or_listing(request: &HttpRequest) -> bool {
 fn no_store_at(uri: &http::Uri, status: StatusCode) -> Error {
     let server = server_in(&uri.to_string()).unwrap_or_default();
     let message = format!(
-        "there is no object store at this address: {server} answers {status}, without an error code"
+        "there is no object store at this address: {server} responds with {status}, without an \
+         error code"
     );
     let hint = "check the port and the path of the endpoint, and the name of the bucket; for gs://, the \
                 server needs Google's XML API, which emulators lack";

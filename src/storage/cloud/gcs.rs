@@ -34,7 +34,7 @@ const VARIABLES: ProviderVariables = ProviderVariables {
 /// The hint for a person without credentials.
 const CREDENTIAL_HELP: &str = "run `gcloud auth application-default login`, or set \
      GOOGLE_APPLICATION_CREDENTIALS to a file for workload identity federation or to a service \
-     account's key; leaselock also reads GOOGLE_BEARER_TOKEN and the host's service account";
+     account key; leaselock also reads GOOGLE_BEARER_TOKEN and the host's service account";
 
 /// The settings that override Google's *application default credentials*, which are those in a file
 /// or of the host.
@@ -94,7 +94,7 @@ fn add_emulator(settings: &mut Settings<GoogleConfigKey>) -> Result<bool> {
     let host = host.trim_end_matches('/').trim_end_matches("/storage/v1");
     let address = if host.contains("://") { host.to_owned() } else { format!("http://{host}") };
 
-    let origin = "the variable STORAGE_EMULATOR_HOST";
+    let origin = "the environment variable STORAGE_EMULATOR_HOST";
     settings.imply(Rank::Default, origin, "google_base_url", &address)?;
     if settings.get("google_base_url") != Some(&address) {
         return Ok(false);

@@ -99,8 +99,8 @@ fn split_path(url: &Url) -> (&str, &str) {
 /// Parses an `endpoint`. The error is about the store at `url`, and does not quote the endpoint,
 /// which may contain a password.
 fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
-    let hint = "use an address such as https://store.example:9000";
-    Url::parse(endpoint).map_err(|_| refusal(url, "its endpoint is not an address", hint))
+    let hint = "use a URL such as https://store.example:9000";
+    Url::parse(endpoint).map_err(|_| refusal(url, "its endpoint is not a URL", hint))
 }
 
 /// An endpoint in the form for a builder. The builders add a slash of their own, and most do not
@@ -146,7 +146,8 @@ fn bucket_twice(url: &Url) -> Error {
 /// another server, because its author has written it together with the URL.
 #[cfg(any(feature = "aws-base", feature = "azure-base"))]
 fn redirected(url: &Url) -> Error {
-    let fault = "a variable or a profile sets the endpoint of another server than the URL names";
+    let fault = "an environment variable or a profile sets an endpoint other than the server that \
+                 the URL names";
     refusal(
         url,
         fault,

@@ -76,7 +76,7 @@ pub(super) fn proxy_for(variables: &Variables, uri: &Uri) -> Result<Option<Strin
         return Ok(server_of(&address));
     }
 
-    let message = format!("the variable {name} names no proxy that leaselock can use");
+    let message = format!("the environment variable {name} names no proxy that leaselock can use");
     // boto3 does not read ALL_PROXY, so it works on hosts that have a SOCKS proxy there.
     if !name.eq_ignore_ascii_case("ALL_PROXY") {
         return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(HINT));

@@ -61,7 +61,12 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     // boto3 prefers this older name to AWS_SESSION_TOKEN.
     if let Some(token) = options.variables.get("AWS_SECURITY_TOKEN") {
-        settings.imply(Rank::Variable, "the variable AWS_SECURITY_TOKEN", SESSION_TOKEN, token)?;
+        settings.imply(
+            Rank::Variable,
+            "the environment variable AWS_SECURITY_TOKEN",
+            SESSION_TOKEN,
+            token,
+        )?;
     }
     remove_overridden_variables(&mut settings, &choice);
 
@@ -204,8 +209,8 @@ fn reject_options_of_web_identity(settings: &Settings<AmazonS3ConfigKey>) -> Res
     for name in ["aws_role_arn", "aws_web_identity_token_file"] {
         if settings.is_option(name) && settings.contains(name) {
             let message = format!(
-                "the store option {name} would be ignored, because it only applies to a login with \
-                 a web identity, and there is none or other credentials come first"
+                "the store option {name} would be ignored, because it only applies to a web \
+                 identity, and there is none or other credentials come first"
             );
             let hint = "to assume a role with other credentials, choose a profile with role_arn by the \
                         option aws_profile, or pass a function that returns the role's credentials \
@@ -234,6 +239,9 @@ fn host_preferences(profile: &Profile) -> HostPreferences {
 /// The error for a profile with which the store cannot be opened. Its kind is `InvalidUrl`, which
 /// also covers a store's options.
 fn invalid_profile(fault: String) -> Error {
-    Error::new(ErrorKind::InvalidUrl, "the settings in ~/.aws or in AWS_… variables are invalid")
-        .caused_by(fault)
+    Error::new(
+        ErrorKind::InvalidUrl,
+        "the settings in ~/.aws or in AWS_… environment variables are invalid",
+    )
+    .caused_by(fault)
 }

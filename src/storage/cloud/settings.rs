@@ -132,7 +132,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
 
             // A value that is not UTF-8 gets replacement characters here, which are refused unless
             // the setting is free text.
-            let origin = format!("the variable {variable}");
+            let origin = format!("the environment variable {variable}");
             let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
             // An empty variable must not hide another one for the same setting.
             if !value.is_empty() {
@@ -401,8 +401,8 @@ fn typing_error(value: &str) -> Option<String> {
     let (before, odd) = value.chars().enumerate().find(|(_, letter)| !letter.is_ascii_graphic())?;
     let what = match odd {
         '\n' | '\r' => "a line break",
-        odd if odd.is_whitespace() => "white space",
-        odd if odd.is_alphabetic() => "a letter that is not ASCII",
+        odd if odd.is_whitespace() => "whitespace",
+        odd if odd.is_alphabetic() => "a non-ASCII letter",
         // Such as a byte order mark, a control character or a long dash.
         _ => "an invisible or typographic character",
     };
@@ -416,7 +416,7 @@ fn why_malformed(name: &str, value: &str) -> Option<String> {
     let is_address =
         name == "google_base_url" || (name.contains("endpoint") && !name.starts_with("azure_use_"));
     if is_address && !is_http(value) {
-        return Some("it must be an address such as https://store.example:9000".to_owned());
+        return Some("it must be a URL such as https://store.example:9000".to_owned());
     }
 
     // Messages and the check cache name the host and the path of an endpoint.
@@ -490,9 +490,9 @@ mod tests {
         }
         for (value, fault) in [
             ("abc\ndef", "a line break after 3"),
-            ("abc def", "white space after 3"),
-            ("abc\u{a0}def", "white space after 3"),
-            ("abcö", "not ASCII"),
+            ("abc def", "whitespace after 3"),
+            ("abc\u{a0}def", "whitespace after 3"),
+            ("abcö", "non-ASCII"),
             ("abc\u{200b}", "invisible"),
             ("\u{feff}abc", "invisible"),
             ("a–b", "typographic"),

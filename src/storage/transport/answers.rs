@@ -123,7 +123,7 @@ const UNKNOWN_REFUSAL: KnownAnswer = KnownAnswer {
     signs: &[],
     outlook: Outlook::Permanent(PermissionDenied),
     message: "the store refuses the request",
-    hint: "look its error code up in the store's documentation, and check the limits and settings \
+    hint: "look up its error code in the store's documentation, and check the limits and settings \
            of the bucket",
 };
 
@@ -165,7 +165,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             (Google, Codes(&["CloudEkmNetworkingError"])),
         ],
         outlook: Outlook::Passes,
-        message: "the service that keeps the store's encryption key is busy or down",
+        message: "the store's key management service (KMS) is throttling or unavailable",
         hint: "try again later; on S3, a Bucket Key saves most requests to that service",
     },
     KnownAnswer {
@@ -186,7 +186,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             (R2, Codes(&["TooManyRequests"])),
         ],
         outlook: Outlook::Passes,
-        message: "the store asks for fewer requests",
+        message: "the store is throttling requests",
         hint: "try again later; a longer TTL needs fewer renewals",
     },
     KnownAnswer {
@@ -206,7 +206,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             (Azure, Codes(&["Md5Mismatch", "Crc64Mismatch"])),
         ],
         outlook: Outlook::Passes,
-        message: "the request did not reach the store in one piece",
+        message: "the request did not reach the store intact",
         hint: "try again; if this repeats, check the network and any proxy in between",
     },
     // The state of one object.
@@ -276,8 +276,8 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             ),
         ],
         outlook: Outlook::Permanent(PermissionDenied),
-        message: "the object is encrypted with a key that each request has to bring along",
-        hint: "give all programs that use the prefix the same options for encryption",
+        message: "the object is encrypted with a customer-provided key, which each request must include",
+        hint: "give all programs that use the prefix the same encryption options",
     },
     KnownAnswer {
         signs: &[
@@ -294,7 +294,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         ],
         outlook: Outlook::Permanent(InvalidName),
         message: "the store cannot have an object of this name",
-        hint: "use a shorter or simpler name, which is not also the name of a folder",
+        hint: "use a shorter or simpler name, which is not also the name of a directory",
     },
     // The bucket and its account.
     KnownAnswer {
@@ -363,8 +363,8 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         ],
         outlook: Outlook::Permanent(PermissionDenied),
         message: "the store cannot use its encryption key",
-        hint: "check in the key service that the key exists and is enabled, and that its policy \
-               allows encrypting and decrypting",
+        hint: "check in KMS that the key exists and is enabled, and that its policy allows \
+               encrypting and decrypting",
     },
     // The credentials.
     KnownAnswer {
@@ -390,12 +390,12 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         outlook: Outlook::Permanent(PermissionDenied),
         message: "the store does not accept the session token",
         hint: "set all of AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN from one \
-               login; long-lived keys have no token",
+               session; long-term access keys have no token",
     },
     KnownAnswer {
         signs: &[(S3, Codes(&["InvalidAccessKeyId"]))],
         outlook: Outlook::Permanent(PermissionDenied),
-        message: "the store does not know the access key",
+        message: "the store does not recognise the access key",
         hint: "check AWS_ACCESS_KEY_ID and the endpoint, and that the key is active; a key that \
                begins with ASIA needs AWS_SESSION_TOKEN",
     },
@@ -410,12 +410,12 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         signs: &[(S3, Phrase("headers present in the request which were not signed"))],
         outlook: Outlook::Permanent(PermissionDenied),
         message: "the headers differ from those that were signed",
-        hint: "a proxy before the store must pass on all headers unchanged, and have its cache off",
+        hint: "a proxy in front of the store must forward all headers unchanged, and have its cache off",
     },
     KnownAnswer {
         signs: &[(Azure, Codes(&["KeyBasedAuthenticationNotPermitted"]))],
         outlook: Outlook::Permanent(PermissionDenied),
-        message: "the account does not accept its shared keys",
+        message: "the account does not allow Shared Key authorization",
         hint: "remove the account key, and log in with a managed identity, a service principal or \
                the Azure CLI",
     },
@@ -434,8 +434,8 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         signs: &[(Azure, Codes(&["AuthorizationFailure", "AuthorizationSourceIPMismatch"]))],
         outlook: Outlook::Permanent(PermissionDenied),
         message: "the store denied access to this host or these credentials",
-        hint: "check the network rules of the account, and the addresses and permissions that a \
-               SAS token allows; Azurite also says this of a wrong key",
+        hint: "check the account's network rules, and the IP addresses and permissions that a SAS \
+               token allows; Azurite also reports this for a wrong key",
     },
     KnownAnswer {
         signs: &[(Azure, Codes(&["AuthorizationPermissionMismatch", "UnauthorizedBlobOverwrite"]))],
@@ -460,12 +460,12 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         outlook: Outlook::Permanent(InvalidUrl),
         message: WRONG_REGION,
         hint: "check the endpoint; on S3, set AWS_REGION or add ?aws_region=REGION to the URL, and \
-               check the id of the access key",
+               check the access key ID",
     },
     KnownAnswer {
         signs: &[(Alibaba, Codes(&["SecondLevelDomainForbidden"]))],
         outlook: Outlook::Permanent(InvalidUrl),
-        message: "the store wants the bucket in the host name, and not in the path",
+        message: "the store requires virtual-hosted-style requests, with the bucket in the host name",
         hint: "set the option aws_virtual_hosted_style_request=true, and then ask `leaselock \
                doctor` whether this store can hold locks",
     },
@@ -491,7 +491,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             (Azure, Phrase("resource name length")),
         ],
         outlook: Outlook::Permanent(InvalidUrl),
-        message: "the name of the bucket or container is invalid",
+        message: "the bucket or container name is invalid",
         hint: "correct the URL (s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX), or the \
                path of the endpoint",
     },
@@ -505,7 +505,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         signs: &[(FakeGcs, Phrase("invalid uploadType"))],
         outlook: Outlook::Permanent(InvalidUrl),
         message: "the emulator lacks Google's XML API",
-        hint: "test with a directory, memory:/// or an emulator of S3 instead",
+        hint: "test with a directory, memory:/// or an S3 emulator instead",
     },
     KnownAnswer {
         signs: &[
@@ -516,13 +516,13 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             (Http, Phrase("plain HTTP request was sent to HTTPS port")),
         ],
         outlook: Outlook::Permanent(InvalidUrl),
-        message: "the endpoint speaks TLS",
+        message: "the endpoint requires TLS",
         hint: "use https:// in the endpoint",
     },
     KnownAnswer {
         signs: &[(Http, Phrase("407 Proxy Authentication Required"))],
         outlook: Outlook::Permanent(InvalidUrl),
-        message: "the proxy requires a user and a password",
+        message: "the proxy requires a username and password",
         hint: "set them in HTTP_PROXY: `http://USER:PASSWORD@HOST:PORT`",
     },
     KnownAnswer {
@@ -531,7 +531,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
             (Azure, Codes(&["ConditionHeadersNotSupported"])),
         ],
         outlook: Outlook::Permanent(UnfitStore),
-        message: "the store does not know a request that locks need",
+        message: "the store does not support a request that locks need",
         hint: "`leaselock doctor` shows what a store can do",
     },
     KnownAnswer {
@@ -541,7 +541,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         ],
         outlook: Outlook::Permanent(ErrorKind::InvalidOptions),
         message: "the store refuses the size of the object, or its metadata",
-        hint: "write less at once, and use short names of letters and digits for metadata",
+        hint: "write a smaller object, and use short alphanumeric names for metadata",
     },
     // The general codes.
     KnownAnswer {
@@ -562,7 +562,7 @@ const KNOWN_ANSWERS: &[KnownAnswer] = &[
         ],
         outlook: Outlook::Permanent(InvalidUrl),
         message: "the store refuses an option or a header",
-        hint: "check the options of the store, such as encryption and checksums",
+        hint: "check the store options, such as encryption and checksums",
     },
     KnownAnswer {
         signs: &[(S3, Codes(&["AccessDenied"]))],

@@ -197,7 +197,9 @@ impl RequestError {
                 (UnfitStore, "the store cannot write conditionally")
             }
             E::InvalidPath { .. } => (InvalidName, "the store does not support such a key"),
-            E::UnknownConfigurationKey { .. } => (InvalidUrl, "the store does not know an option"),
+            E::UnknownConfigurationKey { .. } => {
+                (InvalidUrl, "the store does not recognise an option")
+            }
 
             // The object came without the kind of version that a condition needs on this store, such
             // as Google's generation, so the client cannot even make the request.
@@ -239,7 +241,7 @@ impl RequestError {
 
             // With these statuses, a server refuses the request itself, and applies nothing.
             Some(300..400) => {
-                (InvalidUrl, "the store redirects requests: region or endpoint are wrong")
+                (InvalidUrl, "the store redirects requests: the region or endpoint is wrong")
             }
             // This may be transient, as when S3 has waited too long for the body. Permanent causes
             // do not get here.
@@ -248,9 +250,10 @@ impl RequestError {
             // reason to object to ours, so a retry would not help.
             Some(402 | 405..=407 | 410 | 411 | 413..=417 | 421 | 426 | 431) => (
                 InvalidUrl,
-                "no object store responds like this: the endpoint is wrong, or a proxy objects",
+                "no object store responds like this: the endpoint is wrong, or a proxy rejects the \
+                 request",
             ),
-            Some(501) => (UnfitStore, "the store does not know a request that locks need"),
+            Some(501) => (UnfitStore, "the store does not support a request that locks need"),
 
             // Silence proves nothing, and a status such as 500 or 503 may come after the commit.
             _ => return Self::Indeterminate(cause),
@@ -362,7 +365,8 @@ impl RequestError {
         let Self::PreconditionFailed(cause) = self else { return self.into_error(key) };
 
         let message = "the store refuses a conditional write although its condition holds";
-        let hint = "run `leaselock doctor`: the server, or a proxy before it, may have changed";
+        let hint =
+            "run `leaselock doctor`: the server, or a proxy in front of it, may have changed";
         Self::NotApplied { kind: Unavailable, message, cause }.into_error(key).with_hint(hint)
     }
 
@@ -371,7 +375,7 @@ impl RequestError {
             Self::NotApplied { kind, message, cause } => (kind, message, cause),
             Self::Denied { kind, cause, .. } => (kind, answers::DENIED, cause),
             Self::Indeterminate(cause) | Self::PreconditionFailed(cause) => {
-                (Unavailable, "no clear answer from the store", cause)
+                (Unavailable, "no clear response from the store", cause)
             }
             // Callers that expect these two have handled them before. One that does not, such as
             // the reader of a scratch object that it has just written, gets a transient error.

@@ -117,7 +117,7 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
         // The key is left out, because the caller adds it to the message, and it may be very long.
         DirectoryError::IllegalKey(_, reason) => {
             let message = "a directory store cannot have an object of this name";
-            let hint = "use another name; in a file name, each byte outside ASCII and each sign \
+            let hint = "use another name; in a file name, each non-ASCII byte and each character \
                         such as % or # takes three bytes";
             Error::new(InvalidName, message).with_hint(hint).caused_by(reason.clone())
         }
@@ -145,13 +145,13 @@ fn explain_io_error(error: &io::Error) -> Option<Error> {
             "free some space or inodes; `df -h` and `df -i` show both",
         ),
         (io::ErrorKind::QuotaExceeded, _) => {
-            (Unavailable, "the disk quota is used up", "delete files, or ask for a larger quota")
+            (Unavailable, "the disk quota is exceeded", "delete files, or ask for a larger quota")
         }
         (io::ErrorKind::ReadOnlyFilesystem, _) => (
             PermissionDenied,
             "the file system is read-only",
-            "mount it for writing; after disk errors, Linux makes a file system read-only: \
-             see `dmesg`",
+            "mount it read-write; after disk errors, Linux makes a file system read-only: see \
+             `dmesg`",
         ),
         (io::ErrorKind::PermissionDenied, _) => (
             PermissionDenied,
@@ -200,9 +200,10 @@ pub(in crate::storage) fn wrong_region(region: &str) -> Option<Error> {
 pub(in crate::storage) fn missing_place(body: &str) -> Error {
     let answer = io::Error::other(body);
     let explanation = explain_response(&answer).unwrap_or_else(|| {
-        Error::new(ErrorKind::StoreNotFound, "the server finds no bucket at this address").with_hint(
-            "check the name of the bucket, and the path of the endpoint, which must not contain it",
-        )
+        Error::new(ErrorKind::StoreNotFound, "the server finds no bucket at this address")
+            .with_hint(
+                "check the bucket name, and the path of the endpoint, which must not contain it",
+            )
     });
     explanation.caused_by(format!("404 {}", ErrorText::of(&answer).gist().unwrap_or_default()))
 }
@@ -248,10 +249,10 @@ fn explain_no_connection(error: &NoConnection) -> Error {
         return too_many_open_files();
     } else if says(&["CaUsedAsEndEntity"]) {
         let hint = "make one with `openssl req -x509 -addext basicConstraints=critical,CA:FALSE`";
-        (address_error, format!("the TLS certificate of {store} is that of an authority"), hint)
+        (address_error, format!("the TLS certificate of {store} is a CA certificate"), hint)
     } else if says(&["certificate", "CertExpired", "UnknownIssuer"]) {
         let hint = "check the store's host name and this host's clock; for a private store, set \
-                    SSL_CERT_FILE to the certificate of its authority";
+                    SSL_CERT_FILE to its CA certificate";
         (address_error, format!("the TLS certificate of {store} is not trusted"), hint)
     } else if says(&["InvalidContentType", "corrupt message"]) {
         let hint = "use http:// in the endpoint, with the option allow_http=true, or another port";
@@ -267,7 +268,7 @@ fn explain_no_connection(error: &NoConnection) -> Error {
         let message = if says(&["tunnel error: unsuccessful"]) {
             format!("the proxy {proxy} does not connect to {store}")
         } else if says(&["proxy authorization required"]) {
-            format!("the proxy {proxy} requires a user and a password")
+            format!("the proxy {proxy} requires a username and password")
         } else {
             format!("the proxy {proxy} cannot be reached for a request to {store}")
         };
@@ -275,7 +276,7 @@ fn explain_no_connection(error: &NoConnection) -> Error {
                     proxy in NO_PROXY";
         (ErrorKind::Unavailable, message, hint)
     } else if says(platform::UNKNOWN_HOST) {
-        let hint = "check the endpoint, the region and the account name for typing errors";
+        let hint = "check the endpoint, the region and the account name for typos";
         (ErrorKind::Unavailable, format!("the host {store} does not exist"), hint)
     } else if says(&["failed to lookup address", "dns error"]) {
         let hint = platform::RESOLVER_HINT;

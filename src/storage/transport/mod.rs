@@ -596,7 +596,7 @@ impl Transport {
         if self.has_read_object.load(Ordering::Relaxed) {
             return RequestError::Indeterminate(cause);
         }
-        let message = "the store does not tell the version of its objects";
+        let message = "the store does not report the version of its objects";
         RequestError::NotApplied { kind: ErrorKind::UnfitStore, message, cause }
     }
 
@@ -631,7 +631,7 @@ impl Transport {
         if failure.kind() == ErrorKind::PermissionDenied {
             return Ok(());
         }
-        let message = "the listing that should confirm the object's absence has failed";
+        let message = "the listing that should confirm the object's absence failed";
         let cause = Error::new(ErrorKind::Unavailable, message).caused_by(failure);
         Err(RequestError::Indeterminate(cause.into()))
     }
@@ -1078,7 +1078,7 @@ async fn wait_for_slot<'a>(
 fn no_slot(timed_out: TimedOut) -> RequestError {
     RequestError::NotApplied {
         kind: ErrorKind::Unavailable,
-        message: "the store does not answer the requests that are ahead of this one",
+        message: "the store is not responding to the requests that are ahead of this one",
         cause: timed_out.into(),
     }
 }
@@ -1175,7 +1175,7 @@ mod tests {
     #[tokio::test]
     async fn failed_deletion_is_not_blamed_on_credentials() {
         for (answer, kind, message) in [
-            ("status code: 500 Internal Server Error", ErrorKind::Unavailable, "no clear answer"),
+            ("status code: 500 Internal Server Error", ErrorKind::Unavailable, "no clear response"),
             ("failed for key x (code: AccessDenied)", ErrorKind::PermissionDenied, "denied access"),
         ] {
             let transport = Transport {

@@ -86,7 +86,7 @@ impl Attempts<'_> {
         if self.failures == FAILURES_BEFORE_WARNING {
             let has_warned = self.patience.has_warned.swap(true, Ordering::Relaxed);
             if !has_warned {
-                tracing::warn!(target: "leaselock::outage", "trying for up to {MAX_OUTAGE:?}: {}", error.without_hint());
+                tracing::warn!(target: "leaselock::outage", "retrying for up to {MAX_OUTAGE:?}: {}", error.without_hint());
             }
         }
         Ok(now.plus(self.backoff.next_delay()))

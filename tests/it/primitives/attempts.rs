@@ -199,7 +199,7 @@ async fn waiter_begins_only_after_the_pause_that_follows_a_failure() {
     world.clock.pass(50 * SECOND).await;
     let error = refusal(&world, &new_once(&world).await.retry_after(MINUTE)).await;
     assert_eq!(error.kind(), ErrorKind::Busy);
-    assert!(error.message().contains("may be tried again in 10 s"), "{error}");
+    assert!(error.message().contains("may be retried in 10 s"), "{error}");
     assert!(error.lock_info().expect("has the record").retry_in.is_some());
     world.clock.pass(9 * SECOND).await;
     assert!(!waiter.is_finished());

@@ -328,7 +328,7 @@ async fn googles_s3_endpoint_is_refused_with_a_hint() {
 async fn names_that_look_like_others_are_refused() {
     let store = leaselock::open("memory:///").await.expect("opens");
     let cases: [(&str, &[&str]); 3] = [
-        ("white space", &["a ", " a", "a\u{a0}", "\u{3000}a"]),
+        ("whitespace", &["a ", " a", "a\u{a0}", "\u{3000}a"]),
         (
             "invisible",
             &[

@@ -416,6 +416,6 @@ async fn run_goes_on_after_records_that_it_may_not_delete() {
     let error = new_process(&world).await.prune("", &options()).await.expect_err("is denied");
 
     assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error:?}");
-    assert!(error.message().contains("passed over 200 of"), "{error:?}");
+    assert!(error.message().contains("skipped 200 of"), "{error:?}");
     assert!(!keys(&world).contains(&"old.lock".to_owned()));
 }

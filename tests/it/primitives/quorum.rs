@@ -251,7 +251,7 @@ async fn acquire_without_two_of_three_members_fails_with_the_reason() {
     let error = clock.passing(lock.try_acquire()).await.expect_err("no majority");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(
-        error.message().contains("1 of 3 stores answered, 2 failed, and 2 are needed"),
+        error.message().contains("1 of 3 stores responded, 2 failed, and 2 are needed"),
         "{error}"
     );
     let source = std::error::Error::source(&error).expect("has a cause").to_string();

@@ -273,7 +273,7 @@ async fn prefix_that_some_store_would_change_or_refuse_is_refused() {
     for (prefix, reason) in [
         ("Acme Inc./locks", "ends in a dot"),
         ("a\\b", "backslash"),
-        ("prod /locks", "white space"),
+        ("prod /locks", "whitespace"),
         ("cafe\u{301}", "NFC"),
         ("a\u{81}b", "control character"),
         ("a\u{fffe}b", "noncharacter"),

@@ -164,7 +164,7 @@ async fn diagnosis_after_a_repair_says_why_it_has_lifted_nothing() {
 
     assert!(lifting(&world, &world.bucket).await.contains("no proof was found"));
     prove_unfit(&world).await;
-    assert!(lifting(&world, &faulty_line(&world)).await.contains("has not passed"));
+    assert!(lifting(&world, &faulty_line(&world)).await.contains("did not pass"));
     assert!(lifting(&world, &denying).await.contains("could not be written"));
     assert!(lifting(&world, &world.bucket).await.contains("is lifted"));
 }

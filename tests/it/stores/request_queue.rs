@@ -28,7 +28,7 @@ async fn max_requests_is_checked_when_the_store_is_opened() {
     for value in ["15", "4097", "-1", "many", "1.5", ""] {
         let error = leaselock::open(&bucket(value)).await.expect_err("is refused");
         assert_eq!(error.kind(), ErrorKind::InvalidUrl);
-        assert!(error.message().contains("max_requests must be a whole number from 16 to 4096"));
+        assert!(error.message().contains("max_requests must be an integer from 16 to 4096"));
     }
 }
 

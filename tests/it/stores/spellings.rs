@@ -249,7 +249,7 @@ async fn spelling_that_could_mean_two_places_is_refused() {
         ("gs://lake/prod?base_url=https://storage.googleapis.com/lake", "twice"),
         ("gs://lake/prod?base_url=https://lake.storage.googleapis.com", "twice"),
         ("s3://lake?endpoint=http://one.test&aws_endpoint=http://two.test", "contradict"),
-        ("https://s3.amazonaws.com/lake?region=cn-north-1", "another part of AWS"),
+        ("https://s3.amazonaws.com/lake?region=cn-north-1", "a different AWS partition"),
         ("az://lake?account_name=team&connection_string=AccountName=other", "another account"),
         ("az://lake?use_emulator=true&endpoint=http://store.test/team", "emulator"),
     ] {

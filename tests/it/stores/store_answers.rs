@@ -279,7 +279,7 @@ async fn hint_names_a_proxy_or_an_emulator_that_may_be_the_cause() {
     for (answer, kind, words) in [
         (UNSIGNED, PermissionDenied, "cache off"),
         ("403\r\n\r\n<Code>SignatureDoesNotMatch</Code>", PermissionDenied, "proxy"),
-        ("400\r\n\r\ninvalid uploadType", InvalidUrl, "emulator of S3"),
+        ("400\r\n\r\ninvalid uploadType", InvalidUrl, "S3 emulator"),
     ] {
         let diagnosis = s3_at(&stub(move |_| answer)).await.diagnose().await.expect("is open");
 

@@ -118,7 +118,7 @@ fn in_options() -> Vec<Way> {
             .variable("LEASELOCK_STORE_OPTIONS", options.join("\n")),
         Way::new("store-options").file(toml(&options)),
         Way::new("a profile").arguments(&["--profile", "p"]).file(in_profile),
-        Way::new("the provider's variables")
+        Way::new("the provider's environment variables")
             .file(plain)
             .variable("AWS_SECRET_ACCESS_KEY", SECRET)
             .variable("AWS_SESSION_TOKEN", SECRET),

@@ -98,13 +98,9 @@ impl PollPolicy {
     pub fn check(self) -> Result<Self> {
         // A pause of zero would be a busy loop, and a longest one below the shortest leaves none that
         // satisfies both.
+        check_duration("the minimum polling interval", self.min_interval, MILLISECOND..=MAX_DELAY)?;
         check_duration(
-            "the shortest pause between polls",
-            self.min_interval,
-            MILLISECOND..=MAX_DELAY,
-        )?;
-        check_duration(
-            "the longest pause between polls",
+            "the maximum polling interval",
             self.max_interval,
             self.min_interval..=MAX_DELAY,
         )?;
@@ -134,7 +130,7 @@ mod tests {
 
         assert_eq!(
             policy.check().unwrap_err().to_string(),
-            "the longest pause between polls is 5s, but must be at least 6s"
+            "the maximum polling interval is 5s, but must be at least 6s"
         );
     }
 

@@ -26,7 +26,7 @@ pub fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
         "choose another name"
     } else {
         "choose another name, or leave this one unused for an hour, and then delete it with \
-         `leaselock prune --older-than 1h NAME`, which selects all names that start so"
+         `leaselock prune --older-than 1h NAME`, which selects all names with that prefix"
     };
     Error::new(ErrorKind::WrongKind, message).with_hint(hint)
 }
@@ -35,8 +35,8 @@ pub fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
 pub fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     let message = format!("the semaphore {name:?} has {stored} permits, not {limit}");
     Error::new(ErrorKind::LimitMismatch, message).with_detail(stored).with_hint(format!(
-        "use the limit {stored} and no more permits than that, or change it for everybody with \
-         `leaselock resize {name} {limit}` or the method `resize`; processes with the old number go on working"
+        "use the limit {stored} and no more permits than that, or change it for everybody with `leaselock \
+         resize {name} {limit}` or the method `resize`; processes with the old number keep working"
     ))
 }
 
@@ -54,14 +54,14 @@ pub(crate) fn queue_failed(name: &str, error: &Error) -> Error {
     }
     let message = format!("cannot join the queue of {name:?}");
     Error::new(error.kind(), message).caused_by(error.clone()).with_hint(
-        "fair locks, read-write locks and semaphores need the rights to list, create and \
-         delete objects below .leaselock/queue/; a plain lock works without them",
+        "fair locks, read-write locks and semaphores need permission to list, create and delete \
+         objects below .leaselock/queue/; a plain lock works without them",
     )
 }
 
 /// The object is corrupt, or in a format that this version does not know. It may describe a live
 /// holder, which is why we do not overwrite it.
 pub fn unreadable(name: &str, error: RecordError) -> Error {
-    let message = format!("the record of {name:?} cannot be understood; it is left untouched");
+    let message = format!("the record of {name:?} cannot be parsed; it is left untouched");
     Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint()).caused_by(error)
 }

@@ -661,7 +661,7 @@ fn decode_format(fields: &mut Fields) -> Decoded<u64> {
 /// Reads a list of the limits that a semaphore once had.
 fn decode_former_limits(fields: &mut Fields, key: &str) -> Decoded<Box<[u32]>> {
     let limits = fields.required(key)?;
-    serde_json::from_value(limits).map_err(|_| fields.error(key, "expected a list of limits"))
+    serde_json::from_value(limits).map_err(|_| fields.error(key, "expected an array of limits"))
 }
 
 /// Reads the list `holders`, and refuses holders that should have excluded each other.

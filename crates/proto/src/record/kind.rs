@@ -87,7 +87,7 @@ impl Kind {
     pub const fn described(self) -> &'static str {
         match self {
             Self::Lock => "a lock",
-            Self::RwLock => "a lock for readers and writers",
+            Self::RwLock => "a read-write lock",
             Self::Semaphore => "a semaphore",
             Self::Once => "work that is run once",
             Self::Ticket => "a ticket",

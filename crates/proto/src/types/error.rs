@@ -316,7 +316,7 @@ pub fn printable(text: &str) -> String {
 /// The error for a caller whose reply channel was closed without a reply. The task behind it has
 /// panicked, or its runtime has shut down.
 pub fn ended_early() -> Error {
-    Error::new(ErrorKind::Internal, "a task of the library has ended early")
+    Error::new(ErrorKind::Internal, "an internal task ended early")
 }
 
 /// The error for an operation that `Store::shutdown` has ended or
@@ -332,7 +332,7 @@ impl FromStr for FencingToken {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         text.parse().ok().and_then(Self::new).ok_or_else(|| {
             let message =
-                format!("{text:?} is not a fencing token (a whole number from 0 to 2^53 - 1)");
+                format!("{text:?} is not a fencing token (an integer from 0 to 2^53 - 1)");
             Error::new(ErrorKind::InvalidOptions, message)
         })
     }

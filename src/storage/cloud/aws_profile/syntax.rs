@@ -57,7 +57,7 @@ pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> 
             if title == INHERITED {
                 current = Some(0);
             } else if sections.iter().any(|(other, _)| other == title) {
-                return Err(malformed("repeats the title of an earlier section"));
+                return Err(malformed("repeats the name of an earlier section"));
             } else {
                 current = Some(sections.len());
                 sections.push((title.to_owned(), Section::new()));
@@ -163,7 +163,7 @@ mod tests {
     fn fault_is_reported_with_its_line() {
         for (text, line, fault) in [
             ("\u{feff}[a]", 1, "byte order mark"),
-            ("[a]\r\n\r\n[a]", 3, "repeats the title"),
+            ("[a]\r\n\r\n[a]", 3, "repeats the name"),
             ("[a]\nkey = 1\n# comment\nKEY: 2", 4, "repeats a key"),
             ("[a]\rsecret", 2, "neither"),
             ("[a]\ns3 =\n  key: 1", 3, "has no ="),

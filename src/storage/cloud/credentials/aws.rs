@@ -37,7 +37,7 @@ mod token_service;
 /// The hint for a person without credentials.
 pub(in crate::storage::cloud) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
      AWS_SECRET_ACCESS_KEY, or AWS_PROFILE to a profile in ~/.aws (`aws configure list-profiles`); \
-     leaselock also reads web identities, and the roles of EC2, ECS and EKS";
+     leaselock also supports web identities, EC2 instance profiles, and ECS and EKS roles";
 
 /// The variables of a web identity.
 const WEB_IDENTITY_VARIABLES: [&str; 3] =
@@ -45,8 +45,8 @@ const WEB_IDENTITY_VARIABLES: [&str; 3] =
 /// How long we wait for a token of EC2's metadata service if we may do without, as boto3 does.
 const OPTIONAL_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-const HOP_LIMIT: &str = "EC2's metadata service does not answer the request for a token. In a \
-     container on EC2, raise the instance's hop limit to 2 (`aws ec2 \
+const HOP_LIMIT: &str = "the EC2 metadata service does not respond to the IMDSv2 token request. In \
+     a container on EC2, raise the instance's hop limit to 2 (`aws ec2 \
      modify-instance-metadata-options --http-put-response-hop-limit 2`), or set \
      AWS_IMDSV1_FALLBACK=true if the instance allows requests without a token";
 
@@ -78,7 +78,8 @@ impl Source<AwsCredential> for AwsSources {
         let headers = [Some(&credentials.key_id), credentials.token.as_ref()];
         if !headers.into_iter().flatten().all(|text| text.chars().all(|c| c.is_ascii_graphic())) {
             return Err(
-                "the key id or the session token has white space or an unusual character".into()
+                "the access key ID or the session token has whitespace or an unusual character"
+                    .into(),
             );
         }
         // Despite its name, `expires_in` is a point in time.
@@ -137,8 +138,8 @@ impl AwsSources {
         let obsolete_file = aws_profile::obsolete_file_with_keys(&self.variables);
         if let Some(file) = obsolete_file.map_err(Error::config_invalid)? {
             return Err(Error::config_invalid(format!(
-                "boto3 would use the keys in {file}, whose format leaselock does not read: move \
-                 them to ~/.aws/credentials"
+                "boto3 would use the credentials in {file}, whose format leaselock does not read: \
+                 move them to ~/.aws/credentials"
             )));
         }
         if let Some(credentials) = self.ask(aws::ECSCredentialProvider::new()).await? {
@@ -300,12 +301,12 @@ impl AwsSources {
         let failure = if output.success() {
             match serde_json::from_slice::<Printed>(&output.stdout) {
                 Ok(Printed { version: 1, keys }) => return Ok(keys.into()),
-                Ok(_) => "prints another Version than 1".to_owned(),
-                Err(error) => format!("prints no keys: {error}"),
+                Ok(_) => "printed a Version other than 1".to_owned(),
+                Err(error) => format!("printed no credentials: {error}"),
             }
         } else {
             let complaint = String::from_utf8_lossy(&output.stderr);
-            format!("has failed with status {}: {}", output.status, complaint.trim())
+            format!("failed with status {}: {}", output.status, complaint.trim())
         };
         Err(Error::unexpected(format!("the credential process {program:?} {failure}")))
     }

@@ -82,12 +82,12 @@ impl Source<AzureCredential> for AzureCommand {
         let output = output.map_err(|error| format!("the command `az` cannot run: {error}"))?;
         if output.status != 0 {
             let complaint = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("the command `az` has failed: {}", complaint.trim()));
+            return Err(format!("the command `az` failed: {}", complaint.trim()));
         }
 
         // The parser's message could quote the token.
         let printed: Printed = serde_json::from_slice(&output.stdout)
-            .map_err(|_| "the command `az` prints no access token")?;
+            .map_err(|_| "the command `az` printed no access token")?;
         let expiry = match printed.expires_on {
             Some(seconds) => Expiry::At((UNIX_EPOCH + Duration::from_secs(seconds.into())).into()),
             None => Expiry::Unknown,

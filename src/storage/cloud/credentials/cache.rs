@@ -49,8 +49,8 @@ const SILENT_RETRIES: u32 = 2;
 /// cannot renew its lease until it has the new credentials.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(2);
 
-const OUTAGE_HELP: &str = "try again later; if it lasts, check that this host can reach that \
-     service, and that not too many processes ask it at once";
+const OUTAGE_HELP: &str = "try again later; if this persists, check that this host can reach that \
+     service, and that not too many processes call it concurrently";
 
 /// Provides the credentials of a source from memory.
 pub(in crate::storage::cloud) struct CachedCredentials<C> {
@@ -206,7 +206,7 @@ impl<C: PartialEq> Fetcher<C> {
     async fn ask_source(&self, occasion: Occasion) -> Result<Fetched<C>, Error> {
         // A reason may quote a setting, or a request that the service has refused.
         let outage = |reason: String| {
-            Error::new(ErrorKind::Unavailable, "the source of credentials is not available")
+            Error::new(ErrorKind::Unavailable, "the source of credentials is unavailable")
                 .with_hint(OUTAGE_HELP)
                 .caused_by(redact(&reason))
         };

@@ -27,7 +27,7 @@ pub(in crate::storage) trait FromSecret: Sized {
 impl FromSecret for object_store::aws::AwsCredential {
     fn from_secret(secret: Secret) -> Result<Self, String> {
         let Secret::AwsKeys { key_id, secret_key, session_token } = secret else {
-            return Err(for_another_cloud("a key id and a secret key"));
+            return Err(for_another_cloud("an access key ID and a secret key"));
         };
         // An empty token means none, and must not be sent as a header.
         let token = session_token.filter(|token| !token.is_empty()).map(for_header).transpose()?;
@@ -74,6 +74,6 @@ fn for_header(text: String) -> Result<String, String> {
     if text.chars().all(|letter| letter.is_ascii_graphic()) {
         Ok(text)
     } else {
-        Err("the key id or the token has white space or an unusual character".to_owned())
+        Err("the access key ID or the token has whitespace or an unusual character".to_owned())
     }
 }

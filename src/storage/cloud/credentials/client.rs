@@ -298,7 +298,7 @@ fn outcome_of(status: StatusCode, body: &[u8]) -> Outcome {
         return Outcome::Final;
     }
     if status.is_redirection() {
-        let explanation = "the service redirects, and no secret is sent on to another address";
+        let explanation = "the service redirects, and no secret is forwarded to another address";
         return Outcome::Refused { explanation: explanation.to_owned() };
     }
     // Azure's metadata service says 410 while it is being updated.

@@ -119,8 +119,7 @@ impl MetadataService {
             format!("http://{host}/computeMetadata/v1/instance/service-accounts/default/token");
         let request =
             http::Request::get(url).header("Metadata-Flavor", "Google").body(Bytes::new());
-        let request =
-            request.map_err(|_| format!("{host:?} is no address of a metadata service"))?;
+        let request = request.map_err(|_| format!("{host:?} is not a metadata service address"))?;
 
         let response = self.http.http_send(request).await.map_err(|error| with_context(&error))?;
         if !response.status().is_success() {
@@ -128,7 +127,7 @@ impl MetadataService {
         }
         // The parser's message could quote the token.
         serde_json::from_slice(response.body())
-            .map_err(|_| format!("the answer of the metadata service {host} has no token"))
+            .map_err(|_| format!("the response from the metadata service {host} has no token"))
     }
 }
 

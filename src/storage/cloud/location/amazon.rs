@@ -102,5 +102,5 @@ pub(super) fn is_directory_bucket(bucket: &str) -> bool {
 
 fn no_such_host(setting: &str, circumstance: &str) -> Error {
     Error::new(ErrorKind::InvalidUrl, format!("{setting} cannot be used {circumstance}"))
-        .with_hint("change that setting in the variables or in ~/.aws/config")
+        .with_hint("change that setting in the environment or in ~/.aws/config")
 }

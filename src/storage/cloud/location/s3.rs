@@ -109,7 +109,7 @@ pub(in crate::storage::cloud) fn locate(
         // virtual-hosted style, and the second would become a part of each key.
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, without_last_slash(&endpoint));
     } else if named.server.is_some_and(|server| server != address.server) {
-        let fault = "its host belongs to another part of AWS than the region in the settings";
+        let fault = "its host belongs to a different AWS partition than the region in the settings";
         return Err(refusal(
             url,
             fault,
@@ -367,7 +367,7 @@ fn reject_google(endpoint: &Url) -> Result<()> {
     if !endpoint.domain().is_some_and(|host| host.contains("storage.googleapis.com")) {
         return Ok(());
     }
-    let message = "Google's S3 endpoint ignores conditions, so a lock could have two holders";
+    let message = "Google's S3 endpoint ignores preconditions, so a lock could have two holders";
     Err(Error::new(ErrorKind::UnfitStore, message)
         .with_hint("use Google's own protocol: gs://BUCKET/PREFIX"))
 }

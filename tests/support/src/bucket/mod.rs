@@ -409,7 +409,7 @@ impl ObjectStore for Bucket {
         _: &Path,
         _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        unreachable!("the library sends no uploads in parts")
+        unreachable!("the library sends no multipart uploads")
     }
 
     async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {

@@ -413,7 +413,7 @@ impl PendingAcquire {
         }
 
         if self.poll_is_stalled(in_flight, cx) {
-            let message = format!("the store has not answered a request for {name:?} in time");
+            let message = format!("the store did not respond to a request for {name:?} in time");
             return Resolution::Failed(Error::new(ErrorKind::Unavailable, message));
         }
         Resolution::Undecided

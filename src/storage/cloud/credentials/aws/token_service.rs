@@ -80,7 +80,7 @@ impl TokenService {
         let url = Url::parse(&endpoint).ok().filter(|url| {
             matches!(url.scheme(), "http" | "https") && !endpoint.contains(char::is_whitespace)
         });
-        let url = url.ok_or("the endpoint_url of the token service (sts) is not an address")?;
+        let url = url.ok_or("the endpoint_url for STS is not a URL")?;
         Ok(Self { url, signing_region: signing_region.to_owned() })
     }
 
@@ -118,13 +118,13 @@ impl TokenService {
         let mut fault = match (answer.result, answer.error) {
             (Some(result), _) => return Ok(result.credentials.into()),
             (None, Some(Refusal { code, message })) => format!("{code}: {message}"),
-            (None, None) => format!("its answer with the status {} has none", response.status()),
+            (None, None) => format!("its response with status {} has none", response.status()),
         };
         if let Proof::WebIdentity(token) = proof {
             fault = fault.replace(*token, "…");
         }
         let (host, arn) = (self.url.host_str().unwrap_or_default(), role.arn);
-        let message = format!("the token service {host} gives no keys for {arn:?}: {fault}");
+        let message = format!("STS at {host} returned no credentials for {arn:?}: {fault}");
         Err(Error::permission_denied(message))
     }
 }
