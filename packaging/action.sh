@@ -15,7 +15,7 @@ case $RUNNER_OS-$RUNNER_ARCH in
     Linux-ARM64) target=aarch64-unknown-linux-musl ;;
     macOS-X64) target=x86_64-apple-darwin ;;
     macOS-ARM64) target=aarch64-apple-darwin ;;
-    *) fail "there is no build for $RUNNER_OS on $RUNNER_ARCH; use a runner with Linux or macOS" ;;
+    *) fail "there is no build for $RUNNER_OS on $RUNNER_ARCH; use a Linux or macOS runner" ;;
 esac
 
 version=${VERSION:-$(sed -n 's/^version = "\(.*\)"$/\1/p' "$GITHUB_ACTION_PATH/Cargo.toml")}

@@ -102,7 +102,7 @@ fn main() -> ExitCode {
 fn needs_unix() -> exit::CliError {
     exit::CliError::new(
         exit::USAGE,
-        "`run`, `elect` and `each` need Unix, to stop a command at a loss",
+        "`run`, `elect` and `each` need Unix, to stop a command if the lease is lost",
     )
     .hint("let your program start `leaselock hold`: see `leaselock hold --help`")
 }

@@ -14,8 +14,8 @@ INTRODUCTION = """\
 # Command reference
 
 This page has what `--help` prints for `leaselock` and for each of its subcommands. What several of them share is
-listed only once, so the options of every command and the exit codes of errors are in the first section. For a summary
-that fits on a screen, use `-h`. If you are new to the command, begin with its [tutorial](../start/command.md).
+listed only once, so the global options and the exit codes of errors are in the first section. For a summary
+that fits on a screen, use `-h`. If you are new to the CLI, begin with its [tutorial](../start/command.md).
 """
 
 #: The site shows this many columns without scrolling.
@@ -70,7 +70,7 @@ def without_repetitions(help_text, title, homes):
 
     def shorten_section(section):
         heading, body = section.groups()
-        if heading == "Options of every command":
+        if heading == "Global options":
             return section[0] if title == "leaselock" else ""
         if heading == "Commands":
             # Each of these lines would come again as the first of its command's section.

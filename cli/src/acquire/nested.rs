@@ -61,7 +61,7 @@ pub(crate) fn exit_code_if_busy(name: &str, wanted: u8) -> u8 {
     if wanted != 0 || !is_under_outer_once() {
         return wanted;
     }
-    format::print_status(&format!("{name}: busy, which is no success for the outer --once"));
+    format::print_status(&format!("{name}: busy, so no success for the outer --once"));
     format::print_status("hint: wait for the lock, or move --skip-if-busy to the outer command");
     exit::UNFINISHED
 }

@@ -47,12 +47,12 @@ pub(crate) async fn record(
                 }
                 has_had_signal = true;
                 format::print_status(&format!(
-                    "{key}: {signal}: recording the success first; another signal gives that up"
+                    "{key}: {signal}: recording the success first; send another signal to abort"
                 ));
             }
             () = &mut notice, if owes_notice => {
                 owes_notice = false;
-                format::print_status(&format!("{key}: the success is not recorded yet: trying on"));
+                format::print_status(&format!("{key}: the success is not recorded yet: retrying"));
             }
         }
     };

@@ -87,7 +87,7 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         ))
         .hint(
             "check that every variable in the key is set; `leaselock escape` makes a valid part \
-             from the path of a file",
+             from a file path",
         ));
     }
     // A wrong schedule is reported before the store is opened, which may be slow or fail.

@@ -195,7 +195,7 @@ pub(crate) async fn finish_checks(stores: &[Store], signals: &mut Signals, quiet
         return;
     }
     if !quiet {
-        format::print_status("finishing the check of a store: some seconds, only this once");
+        format::print_status("finishing the store check: a few seconds, first use only");
     }
     tokio::select! {
         biased;
@@ -231,7 +231,7 @@ async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
     // During a check we wait for the store and not for a holder. Afterwards the acquisition gets
     // the same time to succeed silently. Otherwise we would print "waiting" for a lock that is
     // free.
-    format::print_status("checking that the store can hold locks: some seconds, only this once");
+    format::print_status("checking that the store can hold locks: a few seconds, first use only");
     wait_for_checks(stores).await;
     pause(DELAY).await;
     show_waiting(request, started).await

@@ -18,7 +18,7 @@ pub(crate) struct AcquireArgs {
 
     /// How long you keep the lock unless you renew it
     ///
-    /// This is the lease's time to live, 1s to 24h. Choose more than your longest step takes.
+    /// This is the lease's time to live, 1s to 24h. Make it longer than your longest step.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) ttl: Duration,
 
@@ -73,7 +73,7 @@ pub(crate) struct ReleaseArgs {
     #[command(flatten)]
     pub(crate) lease: HandleArgs,
 
-    /// Tell the next holder that the work has failed
+    /// Tell the next holder that the work failed
     #[arg(long, value_name = "REASON", conflicts_with = "interrupted")]
     pub(crate) failed: Option<String>,
 

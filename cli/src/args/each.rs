@@ -10,19 +10,19 @@ use super::values::{DEFAULT_TTL, duration};
 
 #[derive(Args, Debug)]
 pub(crate) struct EachArgs {
-    /// Work on N items at a time
+    /// Run N items concurrently
     ///
-    /// N is 1 to 1000, and counts only this call. With more than 1, CMD writes to pipes, and its
-    /// output is passed on in whole lines.
+    /// N is 1 to 1000, and applies only to this call. With more than 1, CMD writes to pipes, and
+    /// its output is line-buffered.
     #[arg(short, long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) jobs: u16,
 
-    /// Items end with NUL, as those of `find -print0` do
+    /// Items are NUL-terminated, as from `find -print0`
     #[arg(short = '0', long)]
     pub(crate) null: bool,
 
-    /// Give an item up after N attempts, over all calls
+    /// Give up on an item after N attempts across calls
     ///
     /// Attempts count if they fail, crash or are interrupted, on any host. A worker whose attempts
     /// fail leaves the last one to others. Without a limit, a failed item is tried by each
@@ -32,7 +32,7 @@ pub(crate) struct EachArgs {
 
     /// Start no further item after N failed attempts here
     ///
-    /// Running items go on, and so do other hosts. It is `--halt soon,fail=N` of GNU parallel.
+    /// Running items continue, and so do other hosts. This is GNU parallel's `--halt soon,fail=N`.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_failures: Option<u32>,
 
@@ -46,18 +46,18 @@ pub(crate) struct EachArgs {
     #[arg(long, conflicts_with = "json")]
     pub(crate) dry_run: bool,
 
-    /// Wait this long before trying a failed item again
+    /// Delay before retrying a failed item
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retry_after: Option<Duration>,
 
     /// How long an item counts as done [default: forever]
     ///
-    /// Choose it longer than the batch and its repetitions, or items run again.
+    /// Make it longer than the batch and its reruns, or items run again.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(hide_short_help = true)]
     pub(crate) retention: Option<Duration>,
 
-    /// Accept a PREFIX with a word such as null or None, which usually is a missing value
+    /// Accept a PREFIX with a word such as null or None, which usually means a missing value
     #[arg(long, hide_short_help = true)]
     pub(crate) trust_key: bool,
 
@@ -72,7 +72,7 @@ pub(crate) struct EachArgs {
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
-    /// If CMD fails or is stopped, store the end of its stderr
+    /// If CMD fails or is stopped, store its stderr tail
     ///
     /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. If stderr
     /// is a terminal, nothing is kept [env: LEASELOCK_KEEP_STDERR]
@@ -85,7 +85,7 @@ pub(crate) struct EachArgs {
     #[command(flatten)]
     pub(crate) stop: StopArgs,
 
-    /// At the end, print a report in JSON to stderr
+    /// At the end, print a JSON report to stderr
     ///
     /// Its fields are total, done, ran_here, failures, open and exit_code.
     #[arg(long)]
@@ -95,7 +95,7 @@ pub(crate) struct EachArgs {
     #[arg(value_name = "PREFIX")]
     pub(crate) prefix: String,
 
-    /// The command; the item replaces each {}, or else is added at its end
+    /// The command; the item replaces each {}, or else is appended
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 }

@@ -7,7 +7,7 @@ use crate::args::run::RunArgs;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 
-const HINT: &str = "in place of flock, write `leaselock run NAME -- CMD`; \
+const HINT: &str = "instead of flock, write `leaselock run NAME -- CMD`; \
                     docs/tasks/from-filelock.md translates its options";
 
 /// Words that are common in lines for `flock`, and that leaselock does not know.

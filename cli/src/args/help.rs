@@ -15,7 +15,7 @@ pub(super) const KINDS: &str = "Kinds of locks";
 pub(super) const ONCE: &str = "Work that must succeed only once";
 pub(super) const DEAD: &str = "Dead holders";
 pub(super) const STOP: &str = "Stopping CMD";
-pub(super) const GLOBAL: &str = "Options of every command";
+pub(super) const GLOBAL: &str = "Global options";
 
 const LAST_LINE: &str = "For all options and the details, use --help instead of -h.";
 
@@ -48,11 +48,8 @@ pub(super) fn end_of_short_help(text: &str) -> String {
 pub(super) fn flags() -> [Arg; 2] {
     let help = Arg::new("help").short('h').long("help").action(ArgAction::Help);
     let version = Arg::new("version").short('V').long("version").action(ArgAction::Version);
-    [
-        help.help("Print a summary (-h) or the whole help (--help)"),
-        version.help("Print the version"),
-    ]
-    .map(|flag| flag.global(true).help_heading(GLOBAL).hide_short_help(true))
+    [help.help("Print a summary (-h) or the full help (--help)"), version.help("Print the version")]
+        .map(|flag| flag.global(true).help_heading(GLOBAL).hide_short_help(true))
 }
 
 #[cfg(test)]

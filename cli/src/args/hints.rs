@@ -145,7 +145,7 @@ fn instead_of(unknown: &str) -> Option<&'static str> {
         // The word means one thing to `flock` and another to `timeout`. If we chose either, half of
         // the users would have no limit where they believe to have one.
         "--timeout" => {
-            "--wait limits the wait for a lock, and --max-hold of `run` limits how long the \
+            "--wait limits the wait for a lock, and `run --max-hold` limits how long the \
              command runs"
         }
         "--tz" | "--zone" | "--time-zone" => "--timezone sets the time zone of --once-per",

@@ -17,11 +17,11 @@ pub(crate) struct HoldArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
 
-    /// Wait in order of arrival
+    /// Wait in FIFO order
     ///
     /// Otherwise a waiter joins the queue only when it notices others, or after half of its --ttl,
     /// so give --fair to all commands if the order matters. --shared, --exclusive and --limit
-    /// always queue. The queue needs the permissions to list and to delete.
+    /// always queue. The queue needs list and delete permissions.
     #[arg(long, help_heading = help::BUSY)]
     pub(crate) fair: bool,
 
@@ -73,7 +73,7 @@ pub(crate) struct HoldArgs {
     /// The name of the lock, such as etl/nightly
     ///
     /// If you name several, you get all or none. They must be plain locks in one store, and are
-    /// taken in sorted order, so two commands cannot deadlock.
+    /// acquired in sorted order, so two commands cannot deadlock.
     #[arg(value_name = "LOCK", required = true)]
     pub(crate) locks: Vec<String>,
 }

@@ -10,7 +10,7 @@ use super::values::duration;
 
 #[derive(Args, Debug)]
 pub(crate) struct LsArgs {
-    /// List only the names that begin with this text, such as etl/
+    /// List only names with this prefix, such as etl/
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
     /// Also list free locks and idle keys
@@ -19,25 +19,25 @@ pub(crate) struct LsArgs {
     /// List only the keys of `run --once`, idle ones too
     #[arg(long)]
     pub(crate) once: bool,
-    /// List only keys whose last attempt has gone wrong
+    /// List only keys whose last attempt went wrong
     #[arg(long, conflicts_with = "names")]
     pub(crate) failed: bool,
-    /// List all that was used within DUR, such as 1d (fast)
+    /// List everything used within DUR, such as 1d (fast)
     ///
     /// Free locks and idle keys are listed too, and no others are read. This can miss a lock that
     /// is held with a long TTL, or by more than four holders, because its record is then rarely
-    /// written. `history --since` tells how the holds have ended.
+    /// written. `history --since` shows how the holds ended.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print only the names, in use or not (fastest)
     ///
-    /// This reads no lock, and one request yields about 1,000 names.
+    /// This reads no lock, and one request returns about 1,000 names.
     #[arg(long, conflicts_with = "once")]
     pub(crate) names: bool,
     /// List who waits in a queue, and for whom
     ///
     /// Without --fair, a waiter for a plain lock may take half of its TTL to join the queue.
-    /// Waiters for a key of --once or for a lock on several stores, and standbys of `elect`, do not
+    /// Waiters for a --once key or for a quorum lock, and `elect` standbys, do not
     /// appear.
     #[arg(long, conflicts_with_all = ["all", "once", "failed", "since", "names"])]
     pub(crate) waiters: bool,
@@ -66,9 +66,9 @@ pub(crate) struct HistoryArgs {
     pub(crate) lock: Option<String>,
     /// List what has run within DUR, such as 12h
     ///
-    /// This covers all locks and keys that begin with LOCK, or all if you leave it out. A lock
-    /// remembers 16 holds, among them its last failure and its last success. A warning names each
-    /// lock for which that does not reach back far enough.
+    /// This covers all locks and keys that begin with LOCK, or all if you leave it out. A lock's
+    /// history keeps 16 holds, including its last failure and its last success. A warning names
+    /// each lock for which that does not reach back far enough.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print one JSON object
@@ -91,18 +91,19 @@ pub(crate) struct StatusArgs {
     pub(crate) grace: Option<Duration>,
     /// How old the last success of each NAME may be
     ///
-    /// Only this age then decides, so a scheduled job may fail now and then. A job without a schedule
-    /// needs it. Allow for how often the job runs and for how much its length varies, such as 26h for
-    /// a daily job. For a key of --once, a plain `run` of its name is no success.
+    /// Only this age then counts, so a scheduled job may fail now and then. A job without a
+    /// schedule needs it. Allow for how often the job runs and for how much its duration varies,
+    /// such as 26h for a daily job. For a --once key, a plain `run` of its name does not count as a
+    /// success.
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
     pub(crate) succeeded_within: Option<Duration>,
     /// Print a line of JSON for each job
     #[arg(long)]
     pub(crate) json: bool,
-    /// Print a web page, with a timeline of the runs
+    /// Print an HTML page with a timeline of the runs
     #[arg(long, conflicts_with = "json")]
     pub(crate) html: bool,
-    /// Print gauges for Prometheus
+    /// Print Prometheus gauges
     ///
     /// The exit code is then 0 whenever the store could be read.
     #[arg(long, conflicts_with_all = ["json", "html"])]

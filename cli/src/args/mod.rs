@@ -106,10 +106,10 @@ fn words() -> Vec<String> {
 
 /// Run a command on one host at a time, with a lock in storage you already have
 ///
-/// The locks are kept in a store: a directory, or a bucket in Amazon S3, Azure Blob Storage, Google
-/// Cloud Storage or an S3-compatible server. There is no lock server. A lock is held as a lease,
-/// which leaselock renews while your command runs. If the holder crashes, the lease expires, and
-/// another host can take over.
+/// These distributed locks live in a store: a directory, or a bucket in Amazon S3, Azure Blob
+/// Storage, Google Cloud Storage or an S3-compatible server. There is no lock server. A lock is
+/// held as a lease, which leaselock renews while your command runs. If the holder crashes, the
+/// lease expires, and another host can take over.
 #[derive(Debug, Parser)]
 #[command(name = "leaselock", version, max_term_width = 100)]
 // Otherwise the usage would say `leaselock.exe`, unlike the examples, and unlike the text that `main`
@@ -136,15 +136,15 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, value_name = "URL", value_delimiter = '\n')]
     pub(crate) store: Vec<String>,
 
-    /// A setting for all stores, such as aws_region=eu-central-1; can be repeated
+    /// An option for all stores, such as aws_region=eu-central-1; can be repeated
     ///
-    /// For one store, put it into the URL, after a `?` [env: LEASELOCK_STORE_OPTIONS]
+    /// For one store, put it in the URL's query string [env: LEASELOCK_STORE_OPTIONS]
     // Parsed later: clap repeats a value that it refuses, and this may be a secret.
     #[arg(long, global = true, value_name = "KEY=VALUE")]
     #[arg(hide_short_help = true)]
     pub(crate) store_option: Vec<String>,
 
-    /// Skip the test of a new store
+    /// Skip the check of a new store
     ///
     /// An unfit store can give a lock two holders, so do this only for one that has passed
     /// `leaselock doctor` [env: LEASELOCK_NO_CHECK]
@@ -162,7 +162,7 @@ pub(crate) struct GlobalArgs {
     #[arg(hide_short_help = true, hide_env = true)]
     pub(crate) config: Option<OsString>,
 
-    /// Let the section [profile.NAME] of that file override its general settings
+    /// Let that file's [profile.NAME] section override its top-level settings
     /// [env: LEASELOCK_PROFILE]
     #[arg(long, global = true, value_name = "NAME", env = "LEASELOCK_PROFILE")]
     #[arg(hide_short_help = true, hide_env = true)]
@@ -199,23 +199,23 @@ pub(crate) enum Command {
     Run(Box<RunArgs>),
     /// Run a service on one of many hosts, with the others on standby
     ///
-    /// Start `elect` with the same NAME on every host. The one that gets the lock NAME is the
-    /// leader, and runs CMD. The others wait without a time limit. When CMD ends by itself, the
-    /// leader releases the lock and exits.
+    /// For leader election, start `elect` with the same NAME on every host. The one that acquires
+    /// the lock NAME is the leader, and runs CMD. The others wait with no timeout. When CMD exits
+    /// on its own, the leader releases the lock and exits.
     #[command(after_help = help::short!("elect"), after_long_help = help::long!("elect"))]
     Elect(ElectArgs),
     /// Run a command once for each line of stdin, shared among hosts
     ///
-    /// Start the same line on any number of hosts, at any time. They share the items, take over
-    /// those of a host that dies, and end when every item is done or has failed. To go on after a
-    /// failure or an interruption, repeat the line.
+    /// Start the same command on any number of hosts, at any time. They share the items, take over
+    /// those of a host that dies, and exit when every item is done or has failed. To resume after a
+    /// failure or an interruption, rerun the command.
     #[command(after_help = help::short!("each"), after_long_help = help::long!("each"))]
     Each(EachArgs),
     /// Hold a lock for a program in any language, over stdin and stdout
     ///
     /// Start `hold` as a child process, with pipes as its stdin and stdout. It acquires the lock,
     /// renews the lease, and prints each event as a line of JSON. Unlike `run`, it cannot stop your
-    /// work: your program must do that when the event `lost` arrives or the stdout of `hold`
+    /// work: your program must do that when the `lost` event arrives or the stdout of `hold`
     /// closes.
     #[command(after_help = help::short!("hold"), after_long_help = help::long!("hold"))]
     Hold(HoldArgs),
@@ -227,14 +227,14 @@ pub(crate) enum Command {
     Renew(RenewArgs),
     /// Release a lock from `acquire`
     ///
-    /// Repeating a release does no harm, because it never frees the lock of another holder. But the
-    /// handle is deleted, unless the store has not answered, so a second `release --handle` exits
+    /// Repeating a release is safe, because it never frees the lock of another holder. But the
+    /// handle is deleted, unless the store did not respond, so a second `release --handle` exits
     /// with 78.
     #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Release(ReleaseArgs),
     /// List the locks that are in use, and their holders
     ///
-    /// The table has the locks that are held, expired or unreadable, and the keys of `run --once`
+    /// The table lists the locks that are held, expired or unreadable, and the `run --once` keys
     /// whose work is running. AGE says how long the holder has had the lock, and LEFT how long its
     /// lease lasts unless it is renewed.
     ///
@@ -245,9 +245,9 @@ pub(crate) enum Command {
     Ls(LsArgs),
     /// Show one lock: its holders, waiters, payload and history
     ///
-    /// Of a key of `run --once`, it also shows the result, the failed attempts and the period.
-    /// Of the prefix of `each`, it counts the items that have succeeded, and names those that are
-    /// running or have failed. That takes a read for each key directly below the prefix.
+    /// For a `run --once` key, it also shows the result, the failed attempts and the period.
+    /// For an `each` prefix, it counts the items that succeeded, and lists those that are
+    /// running or have failed. That takes one read per key directly under the prefix.
     #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]
     Show(ShowArgs),
     /// List the past holders of a lock, and how each hold ended
@@ -255,22 +255,22 @@ pub(crate) enum Command {
     History(HistoryArgs),
     /// Show how jobs are doing, and fail if one needs attention
     ///
-    /// It has a row for each job of `run --once-per`, and judges it by its schedule. It only reads,
-    /// so any host can run it. For a batch of `each`, use `show`.
+    /// It prints a row for each `run --once-per` job, checked against its schedule. It is
+    /// read-only, so any host can run it. For a batch of `each`, use `show`.
     /// With --quiet it prints only what needs attention.
     #[command(after_help = help::short!("status"), after_long_help = help::long!("status"))]
     Status(StatusArgs),
-    /// Take a job off the list of `status`
+    /// Remove a job from the `status` list
     ///
     /// Its records stay as they are, and it returns to the list if it runs again.
     #[command(after_help = help::short!("retire"), after_long_help = help::long!("retire"))]
     Retire(RetireArgs),
     /// Take a lock away from its holder, such as a job that hangs
     ///
-    /// The holder notices at its next renewal, and stops. To keep the next job from starting beside
-    /// it, the lock stays busy until it has stopped or its lease expires. But a lock from `acquire`
-    /// that was never renewed is free at once, and nothing stops its holder's work. A break never
-    /// erases the success of a key: `leaselock forget` does that.
+    /// The holder notices at its next renewal, and stops. To keep the next job from overlapping
+    /// with it, the lock stays busy until it has stopped or its lease expires. But a lock from
+    /// `acquire` that was never renewed is free immediately, and nothing stops its holder's work. A
+    /// break never erases a key's success: `leaselock forget` does that.
     ///
     /// In a terminal, `break` asks you to confirm. A script needs --expect-token or --force.
     #[command(after_help = help::short!("break"), after_long_help = help::long!("break"))]
@@ -289,21 +289,21 @@ pub(crate) enum Command {
     /// Change the limit of a semaphore while it is in use
     ///
     /// Run this first, and then change --limit on one host after another. The new limit applies to
-    /// all of them at once. Commands that still give one of the last eight limits go on working,
+    /// all of them immediately. Commands that still pass one of the last eight limits keep working,
     /// with a warning, unless their --permits exceed the new limit.
     ///
     /// A lower limit stops nobody. Waiters get their turn when enough holders have finished.
     #[command(after_help = help::short!("resize"), after_long_help = help::long!("resize"))]
     Resize(ResizeArgs),
-    /// Delete the locks and keys that have not been used for long
+    /// Delete locks and keys that have been unused for a while
     ///
     /// Every name leaves a small object in the store, its record, so names such as payments/42 pile
-    /// up. You can prune while the locks are in use, and on several hosts at once.
+    /// up. You can prune while the locks are in use, and on several hosts concurrently.
     #[command(after_help = help::short!("prune"), after_long_help = help::long!("prune"))]
     Prune(PruneArgs),
-    /// Turn any text into a valid part of a lock's name or of a key
+    /// Turn any string into a valid part of a lock name or key
     ///
-    /// Use it for text that you do not control, such as an email address. Different texts never
+    /// Use it for input that you do not control, such as an email address. Different strings never
     /// give the same result, and the libraries escape in the same way.
     #[command(after_help = help::short!("escape"), after_long_help = help::long!("escape"))]
     Escape(EscapeArgs),
@@ -324,11 +324,11 @@ pub(crate) enum Command {
     /// Show each setting and where it comes from, without secrets
     #[command(after_help = help::short!("config"), after_long_help = help::long!("config"))]
     Config,
-    /// Print a script that completes commands and options in a shell
+    /// Print a shell completion script
     #[command(after_help = help::short!("completions"))]
     #[command(after_long_help = help::long!("completions"))]
     Completions(CompletionsArgs),
-    /// Print a manual page
+    /// Print a man page
     #[command(after_help = help::short!("man"), after_long_help = help::long!("man"))]
     Man(ManualArgs),
 }

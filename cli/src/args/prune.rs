@@ -11,12 +11,12 @@ use super::values::duration;
 
 #[derive(Args, Debug)]
 pub(crate) struct PruneArgs {
-    /// Delete only the names that begin with this text, such as payments/
+    /// Delete only names with this prefix, such as payments/
     ///
-    /// Without it, `prune` also deletes what dead processes have left in the folder .leaselock/.
+    /// Without it, `prune` also deletes what dead processes left under .leaselock/.
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Least time since the last use, from 1h
+    /// Minimum idle time, at least 1h
     #[arg(long, value_name = "DUR", default_value = "30d", value_parser = age)]
     pub(crate) older_than: Duration,
     /// Also delete these kinds of old records; separate several with commas
@@ -36,7 +36,7 @@ pub(crate) enum Also {
     /// Locks with a payload, which is data that a holder has attached. The payload is lost
     Payloads,
     /// Locks and keys whose last holder crashed, failed or was stopped. The next holder is not told
-    /// that work may be half done, and a key that was given up runs again
+    /// that work may be half done, and a key that ran out of attempts runs again
     Crashes,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum Also {
 fn age(text: &str) -> Result<Duration, String> {
     let age = duration(text)?;
     if age < PruneOptions::MIN_AGE {
-        return Err("at least 1h is expected, so that delayed requests have arrived".to_owned());
+        return Err("expected at least 1h, so that delayed requests have arrived".to_owned());
     }
     Ok(age)
 }

@@ -21,17 +21,17 @@ pub(crate) struct BreakArgs {
     pub(crate) expect_token: Option<FencingToken>,
     /// Break whoever holds the lock, without asking
     ///
-    /// If the lock's record is unreadable, this replaces it, and the lock is free at once, even if
-    /// a newer leaselock or another tool holds it. If nobody holds the lock, it empties the queue,
-    /// where a dead job can block others for up to a minute. Living jobs join the queue again.
+    /// If the lock's record is unreadable, this replaces it, and the lock is free immediately, even
+    /// if a newer leaselock or another tool holds it. If nobody holds the lock, it empties the
+    /// queue, where a dead job can block others for up to a minute. Live jobs rejoin the queue.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Free the lock at once; only if the holder is dead
+    /// Free the lock now; only if the holder is dead
     ///
-    /// A living holder would go on working beside the next one.
+    /// A live holder would keep running and overlap with the next one.
     #[arg(long)]
     pub(crate) now: bool,
-    /// Why you do this, for the history
+    /// The reason, for the history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
 }
@@ -51,7 +51,7 @@ pub(crate) struct ForgetArgs {
     /// Erase whatever is recorded, without asking
     #[arg(long)]
     pub(crate) force: bool,
-    /// Why you do this, for the history
+    /// The reason, for the history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
 }

@@ -19,16 +19,16 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
 
-    /// Exit with 0 at once, and do not run CMD
+    /// Exit with 0 immediately, and skip CMD
     #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
     #[arg(help_heading = help::BUSY)]
     pub(crate) skip_if_busy: bool,
 
-    /// Wait in order of arrival
+    /// Wait in FIFO order
     ///
     /// Otherwise a waiter joins the queue only when it notices others, or after half of its --ttl,
     /// so give --fair to all commands if the order matters. --shared, --exclusive and --limit
-    /// always queue. The queue needs the permissions to list and to delete.
+    /// always queue. The queue needs list and delete permissions.
     #[arg(long, help_heading = help::BUSY)]
     pub(crate) fair: bool,
 
@@ -43,7 +43,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
-    /// If CMD fails or is stopped, store the end of its stderr
+    /// If CMD fails or is stopped, store its stderr tail
     ///
     /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. If stderr
     /// is a terminal, nothing is kept [env: LEASELOCK_KEEP_STDERR]
@@ -72,7 +72,8 @@ pub(crate) struct RunArgs {
     /// Skip CMD if it has succeeded before, on any host
     ///
     /// LOCK is then a key, which names one piece of work, such as payments/42. A plain `run` or
-    /// `acquire` of the same name waits for that work and holds it back, but is no success.
+    /// `acquire` of the same name waits for that work and blocks it, but does not count as a
+    /// success.
     // `--once-per` sets it too, because all that holds for a key holds for each of its periods.
     #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
     #[arg(help_heading = help::ONCE)]
@@ -90,17 +91,18 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) stop: StopArgs,
 
-    /// At the end, print a report in JSON to stderr
+    /// At the end, print a JSON report to stderr
     ///
-    /// Its field `outcome` tells CMD's exit codes from leaselock's: it is `completed` if CMD ran to
-    /// its end under the lock. Other fields are token, exit_code, waited_ms and held_ms.
+    /// Its `outcome` field distinguishes CMD's exit codes from leaselock's: it is `completed` if
+    /// CMD ran to completion under the lock. Other fields are token, exit_code, waited_ms and
+    /// held_ms.
     #[arg(long)]
     pub(crate) json: bool,
 
     /// The name of the lock, such as etl/nightly
     ///
     /// If you name several, you get all or none. They must be plain locks in one store, and are
-    /// taken in sorted order, so two commands cannot deadlock.
+    /// acquired in sorted order, so two commands cannot deadlock.
     #[arg(value_name = "LOCK", required = true)]
     pub(crate) locks: Vec<String>,
 
@@ -129,16 +131,16 @@ pub(crate) struct ElectArgs {
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) on_lost: OnLost,
 
-    /// CMD's time to shut down, between SIGTERM and SIGKILL
+    /// CMD's grace period between SIGTERM and SIGKILL
     ///
-    /// After a SIGTERM from outside, a script's commands get theirs after three quarters of this.
-    /// The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s need --ttl 60s
-    /// [env: LEASELOCK_KILL_GRACE]
+    /// After an external SIGTERM, a script's child processes get theirs after three quarters of
+    /// this. The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s needs --ttl
+    /// 60s [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) kill_grace: Option<Duration>,
 
-    /// At the end, print a report in JSON to stderr
+    /// At the end, print a JSON report to stderr
     ///
     /// It has the fields of `run`: `token` is the last term, and `waited_ms` and `held_ms` are
     /// totals.

@@ -14,14 +14,14 @@ use crate::output::{exit, format};
 /// What to do if the lock is busy.
 #[derive(Args, Debug, Default)]
 pub(crate) struct BusyArgs {
-    /// Exit with 75 at once
+    /// Exit with 75 immediately
     #[arg(short, long, conflicts_with = "wait", help_heading = help::BUSY)]
     pub(crate) no_wait: bool,
 
     /// Wait at most this long, such as 5m [default: forever]
     ///
-    /// The exit code is then 75. The test of a new store, which takes some seconds, does not count
-    /// as waiting, not even with --no-wait [env: LEASELOCK_WAIT]
+    /// The exit code is then 75. The check of a new store, which takes a few seconds, does not
+    /// count as waiting, not even with --no-wait [env: LEASELOCK_WAIT]
     #[arg(short, long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::BUSY)]
     pub(crate) wait: Option<Duration>,
@@ -60,12 +60,12 @@ pub(crate) struct OwnerArgs {
     #[arg(long, value_name = "TEXT", hide_short_help = true)]
     pub(crate) note: Option<String>,
 
-    /// Free a busy lock at once if this shell command says that its holder is dead
+    /// Free a busy lock immediately if this shell command says that its holder is dead
     ///
     /// CHECK gets the holder as JSON on stdin, with the fields owner.label, owner.host, owner.note
     /// and token, which is 0 for a waiter ahead of you. It frees the lock by printing `gone` and
-    /// exiting with 0, so it must be sure: a living holder would work on beside the next one. It
-    /// runs after 0.25s of waiting, then with pauses that double up to 30s, and is killed after
+    /// exiting with 0, so it must be sure: a live holder would overlap with the next one. It
+    /// runs after 0.25s of waiting, then with exponential backoff up to 30s, and is killed after
     /// 30s. With --no-wait it runs once. For example:
     ///
     /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
@@ -94,11 +94,11 @@ pub(crate) struct StopArgs {
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) on_lost: OnLost,
 
-    /// CMD's time to shut down, between SIGTERM and SIGKILL
+    /// CMD's grace period between SIGTERM and SIGKILL
     ///
-    /// After a SIGTERM from outside, a script's commands get theirs after three quarters of this.
-    /// The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s need --ttl 60s. A
-    /// shorter --max-hold takes the place of --ttl here [env: LEASELOCK_KILL_GRACE]
+    /// After an external SIGTERM, a script's child processes get theirs after three quarters of
+    /// this. The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s needs --ttl
+    /// 60s. A shorter --max-hold takes the place of --ttl here [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) kill_grace: Option<Duration>,
@@ -116,14 +116,14 @@ pub(crate) enum OnLost {
     Term,
     /// Send only SIGKILL, before the lease ends
     Kill,
-    /// Only print a warning. CMD then keeps running beside the next holder
+    /// Only print a warning. CMD keeps running and overlaps with the next holder
     Warn,
 }
 
 /// The options for a key of `--once` or `--once-per`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct KeyArgs {
-    /// How long a success of --once is remembered, 1s to 100 years [default: forever]
+    /// How long a --once success is kept, 1s to 100 years [default: forever]
     ///
     /// After that, the same key runs the work again, and `leaselock prune` may delete it.
     #[arg(long, value_name = "DUR", value_parser = duration)]
@@ -143,15 +143,15 @@ pub(crate) struct KeyArgs {
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) retry_after: Option<Duration>,
 
-    /// Exit with 65 if the key has succeeded with another TEXT, such as another amount
+    /// Exit with 65 if the key succeeded with a different TEXT, such as another amount
     ///
-    /// Only a hash is stored. In a JSON object or array, spacing and the order of members do not
+    /// Only a hash is stored. In a JSON object or array, whitespace and member order do not
     /// matter.
     #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) fingerprint: Option<String>,
 
-    /// Accept a key with a word such as null or None, which usually is a missing value
+    /// Accept a key with a word such as null or None, which usually means a missing value
     #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) trust_key: bool,
 }
@@ -162,10 +162,10 @@ pub(crate) struct ScheduleArgs {
     /// Like --once, in each period, such as @daily
     ///
     /// SCHEDULE can also be a cron expression such as '30 1 * * *', or a duration such as 10m. A
-    /// success counts until the next firing time. A call up to 30s early, and within a tenth of the
-    /// period, waits for that time, even with --no-wait. Runs never overlap. A call that is still
-    /// waiting when its period ends exits with 75. Missed periods cause a warning, but are not made
-    /// up for.
+    /// success counts until the next scheduled time. A call up to 30s early, and within a tenth of
+    /// the period, waits for that time, even with --no-wait. Runs never overlap. A call that is
+    /// still waiting when its period ends exits with 75. Missed periods cause a warning, but are
+    /// not backfilled.
     #[arg(long, value_name = "SCHEDULE", group = "kind", conflicts_with = "retention")]
     #[arg(help_heading = help::ONCE)]
     once_per: Option<String>,

@@ -8,7 +8,7 @@ use clap::Args;
 
 #[derive(Args, Debug)]
 pub(crate) struct EscapeArgs {
-    /// The text, not empty; put -- before it if it may begin with a dash
+    /// A non-empty string; put -- before it if it may begin with a dash
     #[arg(value_name = "TEXT")]
     pub(crate) text: OsString,
 }
@@ -22,7 +22,7 @@ pub(crate) struct DoctorArgs {
     /// two minutes.
     #[arg(long, value_name = "NAME")]
     pub(crate) meet: Option<String>,
-    /// Accept a repaired store again, if it passes
+    /// Accept a fixed store again, if it passes
     ///
     /// Keep this out of scripts, because an unfit store can pass by luck.
     #[arg(long, conflicts_with = "meet")]

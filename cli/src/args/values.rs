@@ -26,7 +26,7 @@ pub(super) fn unix_only(_text: &str) -> Result<String, String> {
 /// make different requests look equal.
 pub(super) fn not_empty(text: &str) -> Result<String, String> {
     if text.is_empty() {
-        return Err("it is empty; check that its variable is set".to_owned());
+        return Err("it is empty; check that the shell variable is set".to_owned());
     }
     Ok(text.to_owned())
 }
@@ -39,7 +39,7 @@ pub(super) fn holder(text: &str) -> Result<HolderId, String> {
 
 /// Parses `--expect-token`: the fencing token that `leaselock show` prints for a holder.
 pub(super) fn token(text: &str) -> Result<FencingToken, String> {
-    text.parse().map_err(|_| "not a fencing token: a whole number is expected".to_owned())
+    text.parse().map_err(|_| "not a fencing token: expected an integer".to_owned())
 }
 /// `word` as one has to type it in a shell.
 pub(crate) fn quoted(word: &str) -> String {

@@ -22,7 +22,7 @@ use crate::output::stdout;
 
 /// What a break means for a holder that does not renew, and so never learns of it.
 const WITHOUT_RENEWALS: &str =
-    "Nothing renews this lock, so it is free at once. Its owner may work on: ask them to stop.";
+    "Nothing renews this lock, so it is free now. Its owner may keep working: ask them to stop.";
 
 /// Breaks the lock or the run of a key, and says what has happened. It asks first,
 /// unless `--expect-token` or `--force` has already said whom to break. It does not wait for the
@@ -144,10 +144,9 @@ fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
     if !holder.renewing {
         WITHOUT_RENEWALS
     } else if args.now {
-        "A living holder works beside the next one, until its next renewal and its end."
+        "A live holder overlaps with the next one until its next renewal makes it stop."
     } else {
-        "The holder stops at its next renewal. The next one waits for that, or for the end of the \
-         lease."
+        "The holder stops at its next renewal. The next one waits for that, or for the lease to expire."
     }
 }
 
@@ -178,7 +177,7 @@ fn describe_outcome(
         return if outcome.repaired {
             format!("{name}: the unreadable record was replaced; {state}")
         } else {
-            format!("{name}: the queue was emptied, and living waiters join it again; {state}")
+            format!("{name}: the queue was emptied, and live waiters will rejoin it; {state}")
         };
     };
 
@@ -198,7 +197,7 @@ fn describe_outcome(
     match outcome.pending.map(format::duration) {
         Some(ttl) => format!(
             "{who}{others} must stop{repaired}; the lock stays busy until then, for about {ttl} \
-             at most\nIf the holder is dead, --now frees the lock at once."
+             at most\nIf the holder is dead, --now frees the lock immediately."
         ),
         None if holder.renewing => format!("{who} lost the lock{others}{repaired}; {state}"),
         None => format!("{who} lost the lock{repaired}; {state}\n{WITHOUT_RENEWALS}"),

@@ -41,7 +41,7 @@ pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8
 fn describe_default(global: &GlobalArgs, key: &Key) -> (String, &'static str) {
     match key.name {
         // Other commands would fail and not use the default directory, so we must not show it.
-        STORE if global.require_store => ("none, but require-store demands one".into(), "default"),
+        STORE if global.require_store => ("none, but require-store needs one".into(), "default"),
         STORE => match open::default_store() {
             Ok((url, _)) => (url, "default: local to this user on this machine"),
             Err(failure) => (failure.message, "default"),

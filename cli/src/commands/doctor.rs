@@ -67,7 +67,7 @@ fn verdict(diagnosis: &Diagnosis) -> String {
     let Some(obstacle) = diagnosis.obstacle() else { return verdict_without_obstacle(diagnosis) };
     let kind = obstacle.problems.first().map(leaselock::Error::kind);
     let text = match (obstacle.status, obstacle.feature, kind) {
-        (Status::Unclear, ..) => "UNKNOWN. The store gave too few clear answers, so try again.",
+        (Status::Unclear, ..) => "UNKNOWN. The store gave too few clear responses, so try again.",
         (_, Feature::PlainLocks, Some(ErrorKind::UnfitStore)) => {
             "NOT SAFE. Do not keep locks in this store (see ✗ above)."
         }

@@ -146,7 +146,7 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
         return Ok(is_confirmed.then_some(failure.token));
     }
     if !is_running && info.done.is_none() && info.period.is_some() {
-        let question = "The next caller will begin the current period anew.\nForget this period?";
+        let question = "The next caller will restart the current period.\nForget this period?";
         let is_confirmed = question::ask(&show::lines(&info), question)?;
         return Ok(if is_confirmed { info.token } else { None });
     }

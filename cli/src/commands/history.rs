@@ -55,7 +55,7 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
     stdout::print(&text)?;
     // The name may be that of a folder.
     if info.state == LockState::Absent && !args.json && !global.quiet {
-        format::print_status("hint: --since 12h lists the runs of all names that begin like this");
+        format::print_status("hint: --since 12h lists the runs of all names with this prefix");
     }
     Ok(0)
 }

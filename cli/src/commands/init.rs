@@ -25,7 +25,7 @@ pub(crate) async fn init(global: &GlobalArgs) -> Result<u8, CliError> {
         // so, or the user would not learn that it has to be created elsewhere.
         if !url.starts_with("file:") {
             return Err(CliError::new(exit::USAGE, "`init` creates only directories")
-                .hint("create a bucket or container with its provider's tools"));
+                .hint("create a bucket or container with your cloud provider's tools"));
         }
         let store = Store::builder(url).option("create", "true").open().await?;
         stdout::print(store.url())?;

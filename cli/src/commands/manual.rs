@@ -31,7 +31,7 @@ pub(crate) fn manual(args: &ManualArgs) -> Result<u8, CliError> {
         })?;
     }
     let text = render(page).map_err(|error| {
-        CliError::new(exit::INTERNAL, format!("cannot create the manual page: {error}"))
+        CliError::new(exit::INTERNAL, format!("cannot create the man page: {error}"))
     })?;
     stdout::write(&text)?;
     Ok(0)

@@ -58,9 +58,9 @@ pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, C
         return Err(unfit.into());
     }
     if report.unknown > 0 {
-        let message = format!("the store gave no clear answer about {}", objects(report.unknown));
+        let message = format!("the store gave no clear response for {}", objects(report.unknown));
         return Err(CliError::new(exit::UNAVAILABLE, message)
-            .hint("no harm is done; run the command again to delete what is left"));
+            .hint("this is harmless; run the command again to delete what is left"));
     }
     Ok(0)
 }
@@ -68,7 +68,7 @@ pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, C
 fn interruption(signal: i32) -> CliError {
     let message = format!("stopped by {} before the end", signals::name(signal));
     CliError::new(exit::for_signal(signal), message)
-        .hint("no harm is done; run the command again to delete the rest")
+        .hint("this is harmless; run the command again to delete the rest")
 }
 
 /// Shows the counts on stderr until the future is dropped, which also erases the spinner.
@@ -114,7 +114,7 @@ fn lines(report: &PruneReport, older_than: Duration) -> Vec<String> {
         lines.push(row(count, &reason_text(reason, older_than)));
     }
     if report.unknown > 0 {
-        lines.push(format!("got no clear answer about {}", objects(report.unknown)));
+        lines.push(format!("got no clear response for {}", objects(report.unknown)));
     }
     lines
 }
@@ -126,7 +126,7 @@ fn objects(count: u64) -> String {
 fn kind_text(kind: PrunedKind) -> &'static str {
     match kind {
         PrunedKind::Lock => "locks",
-        PrunedKind::Once => "keys of --once",
+        PrunedKind::Once => "--once keys",
         PrunedKind::Ticket => "tickets of dead waiters",
         PrunedKind::Scratch => "scratch objects",
         // A kind of a later version of the library.
@@ -141,13 +141,13 @@ fn reason_text(reason: KeptReason, older_than: Duration) -> String {
             return format!("used within the last {}", format::exact_duration(older_than));
         }
         KeptReason::Held => "may still be held",
-        KeptReason::ResultRetained => "succeeded, and the retention is not over",
+        KeptReason::ResultRetained => "succeeded, and the retention has not expired",
         KeptReason::ResultForever => "succeeded, without a retention (see `leaselock forget`)",
         KeptReason::Payload => "with a payload (see --also payloads)",
         KeptReason::Crashed => "last holder crashed, failed or was stopped (see --also crashes)",
         KeptReason::Resized => "semaphores whose limit `leaselock resize` has changed",
         KeptReason::TokenAhead => "fencing token too close to the store's time (try again later)",
-        KeptReason::NoTime => "age unknown, because the store's times are missing or inconsistent",
+        KeptReason::NoTime => "age unknown, as the store's timestamps are missing or inconsistent",
         KeptReason::Unreadable => "unreadable, or written by a newer version of leaselock",
         KeptReason::UnfitStore => "old, but this store cannot delete safely",
         // A reason of a later version of the library.

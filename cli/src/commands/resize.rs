@@ -20,7 +20,7 @@ pub(crate) async fn resize(global: &GlobalArgs, args: &ResizeArgs) -> Result<u8,
                 "check the name; a new semaphore gets its limit from the first `run --limit`",
             ),
             ErrorKind::LimitMismatch => CliError::from(error)
-                .hint("somebody else has just resized it; repeat the command to overrule them"),
+                .hint("someone else just resized it; repeat the command to override that"),
             _ => error.into(),
         });
     }

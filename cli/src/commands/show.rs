@@ -173,7 +173,7 @@ fn spell_firing(period: &PeriodInfo, time: SystemTime) -> String {
     match Schedule::from_record(&period.schedule).and_then(|schedule| schedule.period_at(time)) {
         Ok(next) if next.start() == time => next.start_text(),
         // This host does not know the zone, or has other rules for it.
-        _ => format!("{} (not in the job's zone)", format::rfc3339(time)),
+        _ => format!("{} (not in the job's time zone)", format::rfc3339(time)),
     }
 }
 
@@ -189,7 +189,7 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     if holder.broken {
         lines.push(field(
             "  broken",
-            "the lock is free once this holder has stopped, or its time is over",
+            "the lock is free once this holder has stopped, or its lease expires",
         ));
     }
 

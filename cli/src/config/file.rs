@@ -146,7 +146,7 @@ impl ConfigFile {
     /// at once, and not on the day when someone first needs that profile.
     fn parse(&self) -> Result<Contents, CliError> {
         let mut top = DeTable::parse(&self.text).map(Spanned::into_inner).map_err(|error| {
-            let message = format!("this is not TOML: {}", error.message());
+            let message = format!("invalid TOML: {}", error.message());
             self.error_at(error.span().unwrap_or_default(), &message).hint("see https://toml.io")
         })?;
         let mut profiles = BTreeMap::new();
@@ -208,7 +208,7 @@ impl ConfigFile {
             DeValue::String(text) => Ok(text.to_string()),
             DeValue::Boolean(truth) => Ok(truth.to_string()),
             DeValue::Integer(number) => Ok(number.to_string()),
-            _ => Err(self.error_at(value.span(), "text in quotes is expected")),
+            _ => Err(self.error_at(value.span(), "expected a quoted string")),
         }
     }
 
@@ -216,14 +216,13 @@ impl ConfigFile {
     /// value that is no string, such as an empty list or a number, gets the same error.
     fn url<'a>(&self, value: &'a Value<'_>) -> Result<&'a str, CliError> {
         let url = value.get_ref().as_str().filter(|url| !url.trim().is_empty());
-        url.ok_or_else(|| self.error_at(value.span(), "store is a URL or a list of URLs"))
+        url.ok_or_else(|| self.error_at(value.span(), "store must be a URL or an array of URLs"))
     }
 
     /// `value` as a table. If it is none, as in `profile = "ci"`, the error shows `example` as the
     /// right way to write it.
     fn table<'a>(&self, value: &'a Value<'_>, example: &str) -> Result<&'a DeTable<'a>, CliError> {
-        let wrong =
-            || self.error_at(value.span(), &format!("a table such as {example} is expected"));
+        let wrong = || self.error_at(value.span(), &format!("expected a table such as {example}"));
         value.get_ref().as_table().ok_or_else(wrong)
     }
 

@@ -25,7 +25,7 @@ pub(crate) const KEYS: [Key; 10] = [
     Key { name: "ttl", default: args::DEFAULT_TTL, check: check_ttl },
     Key { name: "wait", default: "forever", check: check_duration },
     Key { name: "kill-grace", default: "a sixth of the TTL, at most 5s", check: check_duration },
-    Key { name: "owner", default: "the user's name", check: |_| Ok(()) },
+    Key { name: "owner", default: "the user name", check: |_| Ok(()) },
     Key { name: "on-lost", default: "term", check: |text| parse_on_lost(text).map(drop) },
     Key { name: "keep-stderr", default: "false", check: |text| parse_switch(text).map(drop) },
     Key { name: "require-store", default: "false", check: |text| parse_switch(text).map(drop) },
@@ -73,7 +73,7 @@ impl Key {
             }
             // There is no `=`, or no name before it. The text may be a bare secret, so we do not
             // quote it.
-            _ => Err("KEY=VALUE is expected".to_owned()),
+            _ => Err("expected KEY=VALUE".to_owned()),
         }
     }
 }
@@ -176,14 +176,14 @@ pub(super) fn parse_switch(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err("true or false is expected".to_owned()),
+        _ => Err("expected true or false".to_owned()),
     }
 }
 
 /// Parses what happens to the child after a loss of the lease. It takes the same words as
 /// `--on-lost`, in lower case only.
 pub(super) fn parse_on_lost(text: &str) -> Result<OnLost, String> {
-    OnLost::from_str(text, false).map_err(|_| "one of term, kill, warn is expected".to_owned())
+    OnLost::from_str(text, false).map_err(|_| "expected one of term, kill, warn".to_owned())
 }
 
 /// Accepts a duration with a unit, such as `30s` or `1h30m`. It checks no range.
@@ -195,7 +195,7 @@ fn check_duration(text: &str) -> Result<(), String> {
 /// say which file or variable has set it.
 fn check_ttl(text: &str) -> Result<(), String> {
     let ttl = args::duration(text)?;
-    if args::TTL.contains(&ttl) { Ok(()) } else { Err("1s to 24h is expected".to_owned()) }
+    if args::TTL.contains(&ttl) { Ok(()) } else { Err("expected 1s to 24h".to_owned()) }
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ fn from_variables() -> Result<Vec<Setting>, CliError> {
         let name = key.variable();
         let fault = |fault: &str| {
             CliError::new(exit::CONFIGURATION, format!("{name}: {fault}"))
-                .hint("correct or unset this variable")
+                .hint("fix or unset this environment variable")
         };
 
         // Ignoring a value that we cannot read could mean locking in another store.

@@ -28,7 +28,7 @@ pub(crate) fn only_url(global: &GlobalArgs) -> Result<String, CliError> {
         // The user has asked for this error, because a host that lacks the setting would otherwise
         // lock locally, and exclude nobody on other hosts.
         [] if global.require_store => Err(CliError::new(exit::CONFIGURATION, "no store is set")
-            .hint("set --store or LEASELOCK_STORE: --require-store demands it")),
+            .hint("set --store or LEASELOCK_STORE: --require-store needs one")),
         [] => {
             let (url, directory) = default_store()?;
 

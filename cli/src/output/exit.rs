@@ -142,7 +142,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
             Some("set the provider's environment variables, or pass --store-option KEY=VALUE"),
         ),
         ErrorKind::PermissionDenied => {
-            (DENIED, Some("allow reading, writing and listing below the prefix"))
+            (DENIED, Some("allow reading, writing and listing under the prefix"))
         }
         // The bucket or container does not exist, or the directory is missing or unusable.
         ErrorKind::StoreNotFound => (CONFIGURATION, Some("create it, or correct --store")),

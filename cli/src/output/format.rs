@@ -175,7 +175,7 @@ fn holders_summary(info: &LockInfo) -> String {
         },
         // A waiter sees this if its own write is slow. A bare "is free" would puzzle the user.
         (LockState::Free | LockState::Absent, _) => {
-            format!("{name} is free, and our request for it is on its way")
+            format!("{name} is free, and our request for it is in flight")
         }
         (LockState::Done, _) => format!("{name} has succeeded"),
         // Such as an unreadable record.
@@ -198,7 +198,7 @@ pub(crate) fn failed_attempts(info: &LockInfo) -> String {
 /// [`lock_summary`] for a lock on several stores.
 pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
     let answered = info.members.iter().filter(|member| member.answer.is_ok()).count();
-    let stores = format!("{answered} of {} stores answer", info.members.len());
+    let stores = format!("{answered} of {} stores respond", info.members.len());
     match &info.holder {
         Some(holder) => format!(
             "{} is held by {} for {}; {stores}",

@@ -346,7 +346,7 @@ impl<'a> Supervisor<'a> {
         let action = if self.config.policy.stops_child() {
             "stopping the command"
         } else {
-            "the command runs on"
+            "the command keeps running"
         };
         let text = format!("{cause}: {action}");
 
@@ -448,7 +448,7 @@ impl<'a> Supervisor<'a> {
         // With `--on-lost warn` the user has asked us never to stop the child. We free nothing
         // then, because the next holder would start at once, alongside it.
         if !self.config.policy.stops_child() {
-            self.alert("the watchdog is dead: the command runs on, and the lease expires");
+            self.alert("the watchdog is dead: the command keeps running, and the lease expires");
             return Ok(Outcome::WatchdogDied {
                 holders_to_free: Vec::new(),
                 has_said_done: self.has_child_said_done(),
@@ -511,6 +511,6 @@ impl<'a> Supervisor<'a> {
 /// Why the lease has not been renewed, in words for the user. There is no error if the store has
 /// simply not answered yet.
 fn renewal_error(status: &LeaseStatus) -> String {
-    let no_answer = "the store has not confirmed a renewal in time";
+    let no_answer = "the store did not confirm a renewal in time";
     redact::redact(status.last_error.as_deref().unwrap_or(no_answer))
 }

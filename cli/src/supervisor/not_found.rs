@@ -27,7 +27,7 @@ pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
         return Some(format!("no shell runs the command: use {shell} {line} after the `--`"));
     }
     if program.split_once('=').is_some_and(|(name, _)| !name.contains('/')) {
-        return Some("to set a variable, write `env` before it".to_owned());
+        return Some("to set an environment variable, write `env` before it".to_owned());
     }
     None
 }
@@ -53,7 +53,7 @@ fn missing_interpreter(path: &Path) -> String {
         Some(_) if line.ends_with("\r\n") => {
             "its lines end with CRLF, so convert them to LF".to_owned()
         }
-        Some(interpreter) => format!("its first line asks for {:?}", interpreter.trim()),
+        Some(interpreter) => format!("its shebang line asks for {:?}", interpreter.trim()),
         None => "it may be built for another system or C library".to_owned(),
     };
     format!("the file exists, but its interpreter is missing: {cause}")

@@ -146,7 +146,7 @@ impl fmt::Display for LeaseEndCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::MaxHold(max_hold) => {
-                write!(f, "--max-hold {} is over", format::exact_duration(*max_hold))
+                write!(f, "--max-hold {} expired", format::exact_duration(*max_hold))
             }
             Self::Other(text) => f.write_str(text),
         }

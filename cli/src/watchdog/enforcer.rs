@@ -408,7 +408,7 @@ impl Enforcer {
                 return None;
             }
             self.warn_with_names(
-                "processes that the command left in the background run on without the lock",
+                "processes that the command left in the background keep running without the lock",
             );
             if has_work {
                 self.events.push(FromWatchdog::LeftWorkBehind);

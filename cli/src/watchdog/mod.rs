@@ -272,7 +272,7 @@ async fn end_after_supervisor_died(
     let (work_is_over, fate) = if policy.stops_child() {
         (enforcer.end_after_crash().await, "was stopped")
     } else {
-        (false, "runs on without the lock")
+        (false, "keeps running without the lock")
     };
 
     // We print this even with `-q`, because nobody else is left to say why the job has ended.

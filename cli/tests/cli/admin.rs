@@ -50,7 +50,7 @@ fn ls_only_counts_what_is_not_in_use() {
     let text = unfolded(&output);
     let names: Vec<_> = text.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(names, ["NAME", "etl/held", "odd"]);
-    let note = "leaselock: not shown: 1 free lock, 2 keys of --once (add --all)\n";
+    let note = "leaselock: not shown: 1 free lock, 2 --once keys (add --all)\n";
     assert_eq!(stderr(&output), note);
     assert_eq!(unfolded(&sandbox.output(&["ls", "--all"])).lines().count(), 6);
     assert_eq!(stderr(&sandbox.output(&["ls", "--quiet"])), "");
@@ -62,7 +62,7 @@ fn empty_ls_names_the_store() {
     for (arguments, expected) in [
         (&["ls", "elt"][..], "there are no locks with the prefix \"elt\" in file://"),
         (&["ls", "etl/free"], "no locks are held with the prefix \"etl/free\" in file://"),
-        (&["ls", "--once", "etl"], "there are no keys of --once with the prefix \"etl\" in file"),
+        (&["ls", "--once", "etl"], "there are no --once keys with the prefix \"etl\" in file"),
     ] {
         let output = sandbox.output(arguments);
         assert_code(&output, 0);

@@ -234,7 +234,7 @@ fn untrusted_handle_is_refused_without_a_misleading_hint() {
     }
     fs::write(&file, handle.to_string()).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o666)).unwrap();
-    assert_handle_is_refused(&sandbox, "every user can write to it");
+    assert_handle_is_refused(&sandbox, "it is world-writable");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     assert_code(&sandbox.output(&["release", "--handle", "lease.json"]), 0);
 }

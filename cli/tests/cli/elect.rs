@@ -180,7 +180,7 @@ fn campaign_outlasts_a_long_outage() {
     wait_until("an answer of the store", || has_logged("is held by"));
 
     let outage = sandbox.outage();
-    wait_until("the warning", || has_logged("campaigning on"));
+    wait_until("the warning", || has_logged("still campaigning"));
     drop(outage);
     leading.signal(Signal::SIGTERM);
 

@@ -24,7 +24,7 @@ fn show_and_ls_know_keys() {
     says(&sandbox, "run --once --retention 60d night -- true", 0, "");
     says(&sandbox, "show night", 0, " 60days\n");
     says(&sandbox, "history night", 0, "succeeded");
-    says(&sandbox, "ls", 0, "1 key of --once (add --all)");
+    says(&sandbox, "ls", 0, "1 --once key (add --all)");
     says(&sandbox, "ls --once", 0, "\nnight  succeeded ");
     assert_eq!(sandbox.state("night"), "done");
 }
@@ -41,7 +41,7 @@ fn limited_wait_says_that_it_gave_up() {
 fn timeout_is_refused_because_it_has_two_meanings() {
     let sandbox = Sandbox::new();
     for line in ["run --timeout 1s a -- true", "run --timeout=1s a true", "hold --timeout 1s a"] {
-        says(&sandbox, line, 64, "--wait limits the wait for a lock, and --max-hold");
+        says(&sandbox, line, 64, "--wait limits the wait for a lock, and `run --max-hold`");
     }
 }
 

@@ -181,7 +181,7 @@ fn break_says_that_a_lock_without_renewals_is_free_at_once() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["acquire", "--ttl", "8h", "a"]), 0);
     let said = stdout(&sandbox.output(&["break", "a", "--force"]));
-    assert!(said.contains("Nothing renews this lock, so it is free at once"), "{said}");
+    assert!(said.contains("Nothing renews this lock, so it is free now"), "{said}");
     assert_eq!(sandbox.state("a"), "free");
 }
 
@@ -194,7 +194,7 @@ fn broken_lease_only_warns_with_warn() {
     let run = Running::logging_to(&mut sandbox.leaselock(&run), &log);
     let child = pid_in(&sandbox.file("pid"));
     assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
-    wait_until("the warning", || line_of(&log).contains("runs on"));
+    wait_until("the warning", || line_of(&log).contains("keeps running"));
     assert!(lives(child));
     run.signal(Signal::SIGTERM);
     assert_code(&run.output(), 121);

@@ -296,7 +296,7 @@ fn majority_of_stores_holds_the_lock() {
     assert_code(&late, 75);
     let text = stderr(&late);
     assert!(text.contains("waiting: lock is held by holder ("), "{text}");
-    assert!(text.contains("; 3 of 3 stores answer"), "{text}");
+    assert!(text.contains("; 3 of 3 stores respond"), "{text}");
     let output = sites.end(holder);
     assert_code(&output, 0);
     assert_eq!(report(&output)["token"], token);

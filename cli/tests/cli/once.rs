@@ -453,7 +453,7 @@ fn failed_keys_are_listed_with_totals() {
     assert_eq!(stderr(&listed), "leaselock: 3 keys: 1 failed, 2 succeeded\n");
 
     let plain = stderr(&sandbox.output(&["ls"]));
-    assert!(plain.contains("2 keys of --once, 1 failed key"), "{plain}");
+    assert!(plain.contains("2 --once keys, 1 failed key"), "{plain}");
 }
 
 /// Starts a job that succeeds when the file `go` appears, and waits until it runs. Its lease outlasts the test.

@@ -123,9 +123,9 @@ fn report_says_what_was_deleted_and_why_the_rest_was_kept() {
     let expected = [
         "deleted 3 objects",
         "  2  locks",
-        "  1  keys of --once",
+        "  1  --once keys",
         "kept 2 objects",
-        "  1  succeeded, and the retention is not over",
+        "  1  succeeded, and the retention has not expired",
         "  1  succeeded, without a retention (see `leaselock forget`)",
     ];
     assert_eq!(stdout(&output).lines().collect::<Vec<_>>(), expected);

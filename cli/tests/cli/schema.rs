@@ -13,7 +13,7 @@ pub(crate) struct Schema(BTreeMap<&'static str, BTreeMap<&'static str, Field>>);
 #[derive(Clone, Copy)]
 struct Field {
     kind: &'static str,
-    sometimes: bool,
+    optional: bool,
 }
 
 impl Schema {
@@ -28,8 +28,8 @@ impl Schema {
             // A row has one field, or several of the same type.
             let fields = rows.flat_map(|line| {
                 let cells: Vec<_> = line.split(" | ").collect();
-                let sometimes = cells.get(2).is_some_and(|text| text.starts_with("sometimes"));
-                let field = Field { kind: cells[1].trim_end_matches(" |"), sometimes };
+                let optional = cells.get(2).is_some_and(|text| text.starts_with("optional"));
+                let field = Field { kind: cells[1].trim_end_matches(" |"), optional };
                 cells[0].split('`').skip(1).step_by(2).map(move |name| (name, field))
             });
             objects.insert(object, fields.collect());
@@ -48,7 +48,7 @@ impl Schema {
             assert!(self.is(field.kind, value), "{object}.{name} is {}, not {value}", field.kind);
         }
         for (name, field) in fields {
-            let missing = !field.sometimes && !found.contains_key(*name);
+            let missing = !field.optional && !found.contains_key(*name);
             assert!(!missing, "{object}.{name} is missing in {value}");
         }
     }
@@ -57,7 +57,7 @@ impl Schema {
         if let Some(kind) = kind.strip_suffix(" or null") {
             return value.is_null() || self.is(kind, value);
         }
-        if let Some(object) = kind.strip_prefix("list of ") {
+        if let Some(object) = kind.strip_prefix("array of ") {
             let list = value.as_array();
             return list.is_some_and(|list| {
                 list.iter().for_each(|value| self.check(object, value));
@@ -65,14 +65,16 @@ impl Schema {
             });
         }
         match kind {
-            "text" => value.is_string(),
+            "string" => value.is_string(),
             "number" => value.is_number(),
-            "true or false" => value.is_boolean(),
-            "time" => value.as_str().is_some_and(|text| humantime::parse_rfc3339(text).is_ok()),
-            "numbers by name" => {
+            "boolean" => value.is_boolean(),
+            "timestamp" => {
+                value.as_str().is_some_and(|text| humantime::parse_rfc3339(text).is_ok())
+            }
+            "map of numbers" => {
                 value.as_object().is_some_and(|all| all.values().all(Value::is_number))
             }
-            "anything" => true,
+            "any" => true,
             object => {
                 self.check(object, value);
                 true

@@ -268,8 +268,8 @@ pub(crate) fn stderr(output: &Output) -> String {
 pub(crate) fn stderr_without_progress(output: &Output) -> String {
     let is_progress = |line: &str| {
         line.starts_with("leaselock: waiting: ")
-            || line.ends_with(": some seconds, only this once\n")
-            || line.ends_with(": the success is not recorded yet: trying on\n")
+            || line.ends_with(": a few seconds, first use only\n")
+            || line.ends_with(": the success is not recorded yet: retrying\n")
     };
     stderr(output).split_inclusive('\n').filter(|line| !is_progress(line)).collect()
 }

@@ -68,14 +68,14 @@ impl Handle {
         };
         let text = io::read_to_string(file.take(MAX_SIZE)).map_err(unreadable)?;
         let handle = Self::parse(&text).map_err(|fault| {
-            let message = format!("{} is no handle: {}", shown(path), format::printable(&fault));
+            let message = format!("{} is not a handle: {}", shown(path), format::printable(&fault));
             CliError::new(exit::CONFIGURATION, message)
         })?;
 
         // `acquire` never writes options. One such as an endpoint could send the user's credentials
         // to another server.
         if handle.store.contains(['?', '#']) {
-            return Err(refuse("the URL of its store has options"));
+            return Err(refuse("its store URL has options"));
         }
         Ok(handle)
     }
@@ -86,10 +86,10 @@ impl Handle {
         let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let part = |name: &str| value.get(name).ok_or_else(|| format!("{name} is missing"));
         let string = |name: &str| {
-            part(name)?.as_str().ok_or_else(|| format!("{name} is not text")).map(str::to_owned)
+            part(name)?.as_str().ok_or_else(|| format!("{name} is not a string")).map(str::to_owned)
         };
         let number = |name: &str| {
-            part(name)?.as_u64().ok_or_else(|| format!("{name} is not a whole number"))
+            part(name)?.as_u64().ok_or_else(|| format!("{name} is not a non-negative integer"))
         };
         Ok(Self {
             name: string("name")?,
@@ -123,7 +123,7 @@ pub(super) fn fault_of_store(text: &str) -> Option<&'static str> {
     let host = url.host_str().unwrap_or_default();
     let is_bucket_name = match (url.scheme(), url.username()) {
         // We would open a new, empty store, and take the lease for lost.
-        ("memory", _) => return Some("no other process sees a store in memory"),
+        ("memory", _) => return Some("an in-memory store is invisible to other processes"),
         // The host of such a URL is the server itself.
         ("http" | "https", _) => false,
         // This form has a host, `container@account.dfs.core.windows.net`, so it must be

@@ -159,7 +159,7 @@ impl Tally {
             let mut lines: Vec<_> =
                 failures.iter().map(|failure| format!("{prefix}: left {failure}")).collect();
             lines.push(format!("{prefix}: {cause}; {ran_here} of {total} succeeded here"));
-            lines.push("hint: repeat the command to go on".to_owned());
+            lines.push("hint: rerun the command to resume".to_owned());
             return lines;
         };
 

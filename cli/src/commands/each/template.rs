@@ -34,20 +34,19 @@ pub(super) fn check_habits(template: &[OsString]) -> Result<(), CliError> {
         if let Some(separator) = LIST_SEPARATORS.iter().find(|separator| word == *separator) {
             let message = format!("`each` reads its items from stdin, and not after {separator}");
             return Err(CliError::new(exit::USAGE, message).hint(
-                "pipe them in, as in `printf '%s\\n' a b | leaselock each …`; if the colons are meant \
-                 as text, put the command into a script",
+                "pipe them in, as in `printf '%s\\n' a b | leaselock each …`; if the colons are literal, put the command in a script",
             ));
         }
         if let Some(placeholder) = foreign_placeholder(&word.to_string_lossy()) {
-            let message = format!("`each` knows only the placeholder {{}}, and not {placeholder}");
+            let message =
+                format!("`each` supports only the placeholder {{}}, and not {placeholder}");
             return Err(CliError::new(exit::USAGE, message).hint(
-                "let a shell work on the item, as in sh -c 'echo \"${LEASELOCK_ITEM%.*}\"'; if the \
-                 braces are meant as text, put the command into a script",
+                "let a shell work on the item, as in sh -c 'echo \"${LEASELOCK_ITEM%.*}\"'; if the braces are literal, put the command in a script",
             ));
         }
     }
     if puts_item_into_script(template) {
-        let message = "the item would be a part of the shell's script, and be executed as code";
+        let message = "the item would become part of the shell script and be executed as code";
         return Err(CliError::new(exit::USAGE, message).hint(
             "write \"$LEASELOCK_ITEM\" in place of {}, and put the script in single quotes",
         ));

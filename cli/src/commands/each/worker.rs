@@ -230,7 +230,7 @@ impl Worker<'_> {
 
         match end {
             Ok(TermEnd::WatchdogDied) => {
-                Err(CliError::new(exit::LOST, "a worker has ended, because its watchdog is dead"))
+                Err(CliError::new(exit::LOST, "a worker stopped because its watchdog is dead"))
             }
             Ok(_) => {
                 let Some((ended, reason)) = summary.report.work_end().trouble() else {
@@ -239,7 +239,7 @@ impl Worker<'_> {
                 job.inform(&format::printable(&format!("attempt {attempt} {ended}: {reason}")));
                 // Under `| head`, every further item would fail half-way, and use up its attempts.
                 if stdout::has_lost_its_reader() {
-                    let message = "nobody reads the output any more, so no further item starts";
+                    let message = "the output pipe is closed, so no further item starts";
                     return Err(CliError::new(exit::for_signal(SIGPIPE), message));
                 }
                 Ok(())

@@ -240,7 +240,7 @@ impl<'a> Listing<'a> {
 /// just like a store in which nothing is held. `is_empty` says that no record was listed at all,
 /// as opposed to none that we show.
 pub(super) fn nothing_found(args: &LsArgs, store: &Store, is_empty: bool) -> String {
-    let what = if args.once || args.failed { "keys of --once" } else { "locks" };
+    let what = if args.once || args.failed { "--once keys" } else { "locks" };
     let finding = if is_empty {
         match args.since {
             Some(age) => format!("no {what} were used within {}", format::exact_duration(age)),
@@ -284,7 +284,7 @@ impl Hidden {
     fn describe(&self) -> Option<String> {
         let sorts = [
             (self.locks, "free lock", "free locks"),
-            (self.keys, "key of --once", "keys of --once"),
+            (self.keys, "--once key", "--once keys"),
             (self.failed_keys, "failed key", "failed keys"),
         ];
         let parts: Vec<_> = sorts

@@ -93,7 +93,7 @@ impl Campaign<'_> {
             && term.exit_code() != 0
         {
             let code = term.exit_code();
-            self.job.alert(&format!("the success is recorded, in spite of exit code {code}"));
+            self.job.alert(&format!("the success is recorded, despite exit code {code}"));
         }
 
         // If the watchdog has died, the child's processes may still be working. A shutdown would
@@ -181,7 +181,7 @@ impl Campaign<'_> {
             let outcome = match outcome {
                 Ok(outcome) => outcome,
                 Err(error) if self.outlasts(&error) => {
-                    self.job.alert(&format!("{}: campaigning on", error.message));
+                    self.job.alert(&format!("{}: still campaigning", error.message));
                     tokio::select! {
                         biased;
                         signal = self.signals.termination_signal() => {

@@ -56,7 +56,7 @@ pub(super) fn render(overview: &Overview, store: &str, now: SystemTime) -> Strin
 {rows}</table>
 <p>{legend}</p>
 <h2>Runs, by job and host</h2>
-<p>This page watches jobs, and not hosts: a host that no longer calls is just missing here.<br>
+<p>This page monitors jobs, not hosts: a host that stops running them is just missing here.<br>
 Times are in UTC. The bar of a run that died ends where another host noticed that.<br>
 <i class="succeeded"></i>&nbsp;succeeded <i class="failed"></i>&nbsp;failed <i class="died"></i>&nbsp;died
 <i class="running"></i>&nbsp;running <i class="paused"></i>&nbsp;paused</p>

@@ -51,7 +51,7 @@ fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
     check_owner(&metadata, owners)?;
     // The right owner proves nothing if anyone can change the contents.
     if metadata.mode() & WRITABLE_BY_OTHERS != 0 {
-        return Err(OpenError::Untrusted("every user can write to it".to_owned()));
+        return Err(OpenError::Untrusted("it is world-writable".to_owned()));
     }
     // A pipe or a device could look empty, or never end, and a directory cannot be read.
     if !metadata.is_file() {

@@ -141,7 +141,7 @@ fn world_writable_file_is_refused_unless_it_is_named() {
     fs::set_permissions(&file, fs::Permissions::from_mode(0o664)).unwrap();
     assert_eq!(ttl(&mut home.leaselock(&[])), "11s", "the group may write");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o666)).unwrap();
-    assert_untrusted(home.leaselock(&[]), "every user can write to it");
+    assert_untrusted(home.leaselock(&[]), "it is world-writable");
     assert_eq!(ttl(&mut home.leaselock(&["--config", file.to_str().unwrap()])), "11s");
     assert_eq!(ttl(&mut home.leaselock(&["--config", ""])), "30s");
     assert!(home.has_no_locks(), "nothing was written");

@@ -83,5 +83,5 @@ fn require_store_fails_without_a_store() {
     assert!(!sandbox.file(".local").exists() && !sandbox.file("ran").exists());
     assert_code(&sandbox.output(&["--require-store", "run", "a", "--", "true"]), 0);
     let printed = unfolded(&finish(&mut without(&["config", "--require-store"])));
-    assert!(printed.contains("none, but require-store demands one"), "{printed}");
+    assert!(printed.contains("none, but require-store needs one"), "{printed}");
 }
