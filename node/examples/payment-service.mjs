@@ -70,12 +70,12 @@ async function callProvider(path, request) {
   } catch (cause) {
     throw new ProviderError("ProviderFailed", cause);
   }
-  // Only 402 says that nothing was charged. After a 409, for example, an earlier attempt may still be under way. If we
+  // Only 402 says that nothing was charged. After a 409, for example, an earlier attempt may still be in flight. If we
   // reported that as a refusal, the client would pay again under a new key.
   throw new ProviderError(response.status === 402 ? "Declined" : "ProviderFailed", response.status);
 }
 
-/** The charge may or may not have happened. A repetition with the same key is safe, and finds out. */
+/** The charge may or may not have happened. A retry with the same key is safe, and finds out. */
 const TRY_AGAIN = { status: 503, message: "please try again with the same key", retry: true };
 
 const ANSWERS_BY_CODE = {
@@ -106,7 +106,7 @@ app.post("/payments", express.json(), async (request, response) => {
     response.json(await pay(key, { user, cents }));
   } catch (error) {
     const answer = ANSWERS_BY_CODE[error.code];
-    if (!answer) throw error; // A fault of the set-up, such as missing credentials. It belongs in the log.
+    if (!answer) throw error; // A configuration error, such as missing credentials. It belongs in the log.
     if (answer.retry) response.set("Retry-After", "1");
     response.status(answer.status).json({ message: answer.message });
   }

@@ -53,7 +53,7 @@ fn ask(provider: &Provider) -> BoxFuture<'static, Answer> {
     let request = CredentialsRequest { reply_to: Some(reply_to) };
     provider.call(request, ThreadsafeFunctionCallMode::NonBlocking);
 
-    let unanswered = |_| Err("the function `credentials` can no longer answer".into());
+    let unanswered = |_| Err("the `credentials` function can no longer be called".into());
     reply.map(move |answer| answer.unwrap_or_else(unanswered)).boxed()
 }
 

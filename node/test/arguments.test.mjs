@@ -74,7 +74,7 @@ test("an option with a wrong name or value is refused", () => {
     [{ timeoutMs: -1 }, /not -1/],
     [{ timeoutMs: Number.NaN }, /not NaN/],
     [{ note: "\ud800" }, /lone surrogate/],
-    [{ payload: cycle }, /cannot be written as JSON/],
+    [{ payload: cycle }, /cannot be serialized as JSON/],
     [{ payload: () => {} }, /a JSON value, not a function/],
     [5000, /must be a plain object, not 5000/],
     [null, /not null/],

@@ -326,11 +326,11 @@ test("a result that would not come back is missing, but its work is done", async
     [{ toJSON: () => 1 }, /toJSON is a function/],
     ["\ud83d", /lone surrogate/],
     [{ "\ud83d": 1 }, /was not stored/],
-    [{ order: draft.proxy }, /has thrown/],
+    [{ order: draft.proxy }, /conversion threw/],
     [circle, /contains itself/],
     [JSON.parse(`${"[".repeat(150)}${"]".repeat(150)}`), /was not stored/],
     ["x".repeat(65_536), /over the 65536 allowed/],
-    [Object.defineProperty({}, "a", { enumerable: true, get: () => assert.fail("secret") }), /has thrown/],
+    [Object.defineProperty({}, "a", { enumerable: true, get: () => assert.fail("secret") }), /conversion threw/],
   ];
 
   for (const [index, [result, reason]] of cases.entries()) {

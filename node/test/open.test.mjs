@@ -83,8 +83,8 @@ test("a function for credentials that goes wrong fails the call, and says why", 
 
   const failures = [
     [() => assert.fail("the vault is sealed"), /the vault is sealed/],
-    [() => Promise.reject(), /`credentials` has failed/],
-    [() => Promise.reject(new Proxy({}, { get: () => assert.fail() })), /`credentials` has failed/],
+    [() => Promise.reject(), /`credentials` function failed/],
+    [() => Promise.reject(new Proxy({}, { get: () => assert.fail() })), /`credentials` function failed/],
     [() => undefined, /accessKeyId/],
     [() => ({ ...keys, expiration: "tomorrow" }), /a valid Date/],
   ].map(([credentials, message]) => assert.rejects(open(url, { credentials }).lock("a").tryAcquire(), message));

@@ -86,7 +86,7 @@ test("the loader says why it has no addon", (t) => {
   assert.throws(() => loadCopy(t, `throw new Error(${JSON.stringify(oldGlibc)})`), /needs glibc 2\.17 or later/);
   assert.throws(() => loadCopy(t, 'throw new Error("invalid ELF header")'), /invalid ELF header/);
   assert.throws(() => loadCopy(t, 'module.exports = "./leaselock-1.node"'), /a bundler has replaced/);
-  assert.throws(() => loadCopy(t, 'exports.version = () => "0.0.1"'), /in version 0\.0\.1\. Install leaselock-/);
+  assert.throws(() => loadCopy(t, 'exports.version = () => "0.0.1"'), /version 0\.0\.1 of its .*\. Install leaselock-/);
   const inSingleExecutable = 'throw Object.assign(new Error(), { code: "ERR_UNKNOWN_BUILTIN_MODULE" })';
   assert.throws(() => loadCopy(t, inSingleExecutable), /single executable/);
 

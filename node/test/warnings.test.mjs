@@ -55,7 +55,7 @@ test("a scheduled job warns of a result that is not stored only if that looks li
 
   await until(() => warnings.length >= 2);
   assert.match(warnings[0], /^LeaselockWarning LEASELOCK_RESULT: function: .*parentheses/);
-  assert.match(warnings[1], /^LeaselockWarning LEASELOCK_RESULT: codec: .*encode has failed.*no date/);
+  assert.match(warnings[1], /^LeaselockWarning LEASELOCK_RESULT: codec: .*encode failed.*no date/);
 });
 
 test("a batch whose work returns functions says so once", async (t) => {

@@ -61,7 +61,7 @@ export function nativeTimeout(timeoutMs: number | undefined): number | undefined
 
 export function checkCount(value: unknown, what: string): number {
   const isCount = typeof value === "number" && Number.isInteger(value) && value >= 1 && value < 2 ** 32;
-  return isCount ? value : invalid(what, "a whole number from 1 to 4,294,967,295", value);
+  return isCount ? value : invalid(what, "an integer from 1 to 4,294,967,295", value);
 }
 
 export function checkToken(value: unknown, what: string): number {
@@ -88,7 +88,7 @@ export function checkJson(value: unknown, what: string): string {
   try {
     json = JSON.stringify(value);
   } catch (cause) {
-    const message = `${what} cannot be written as JSON: ${Object(cause).message}`;
+    const message = `${what} cannot be serialized as JSON: ${Object(cause).message}`;
     throw Object.assign(new LeaselockError(message, "InvalidOptions"), { cause });
   }
   return json ?? invalid(what, "a JSON value", value);
@@ -143,6 +143,6 @@ function adviceOnOption(name: string, accepted: Checks, method: string): string 
   const isForCall = Object.hasOwn(accepted, "signal");
   if (isForLock && name === "signal") return "pass it to the call that waits, as in run(work, { signal })";
   if (isForCall)
-    return `${expected} (hint: options such as ttlMs go to the method of the store, such as lock() or once())`;
+    return `${expected} (hint: options such as ttlMs go to the store's method, such as lock() or once())`;
   return expected;
 }

@@ -20,11 +20,11 @@ export interface Run extends Guard {
    * is also the same in every period, so add `period.start`, or the provider may skip the next period's charge.
    */
   readonly key: string;
-  /** The number of this attempt: 1, plus those that have gone wrong since the key's last success. */
+  /** The number of this attempt: 1, plus the unsuccessful attempts since the key's last success. */
   readonly attempt: number;
   /** The period for which the work runs, if it comes from `oncePer`. */
   readonly period: Period | null;
-  /** How many periods in a row have had no success just before this one. It is 0 without a schedule. */
+  /** How many consecutive periods just before this one had no success. It is 0 without a schedule. */
   readonly missedPeriods: number;
 }
 
@@ -50,14 +50,14 @@ export interface AttemptOptions extends LeaseOptions {
    */
   retentionMs?: number | undefined;
   /**
-   * Give the key up after this many attempts have failed, crashed or been stopped, until somebody forgets it.
+   * Give up on the key after this many attempts have failed, crashed or been stopped, until somebody forgets it.
    * Only the count is stored, so a higher limit lets the work run again. By default there is no limit.
    */
   maxAttempts?: number | undefined;
-  /** The least time between the end of a failed attempt and the next one. Until then the key counts as busy. */
+  /** The minimum delay between the end of a failed attempt and the next one. Until then the key counts as busy. */
   retryAfterMs?: number | undefined;
   /**
-   * If the store fails when the work has returned, its success is tried again for one TTL and this much longer. The
+   * If the store fails after the work returns, recording the success is retried for one TTL plus this long. The
    * default is 5 minutes.
    */
   recordTimeoutMs?: number | undefined;

@@ -3,7 +3,7 @@
 import { checkText, invalid } from "./arguments.js";
 import type { NativeCredentialsRequest, NativeStoreBuilder } from "./native.js";
 
-/** What the credential providers of the AWS SDK return. */
+/** What the AWS SDK's credential providers return. */
 export interface AwsCredentials {
   accessKeyId: string;
   secretAccessKey: string;
@@ -29,7 +29,7 @@ async function answer(request: NativeCredentialsRequest, provider: () => unknown
   try {
     request.resolve(toJson(await provider()));
   } catch (error) {
-    request.reject(messageOf(error) ?? "the function `credentials` has failed");
+    request.reject(messageOf(error) ?? "the `credentials` function failed");
   }
 }
 

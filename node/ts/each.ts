@@ -15,18 +15,18 @@ import { optionsJson } from "./options.js";
 import { warnOfReturnedFunction } from "./warnings.js";
 import { checkWork } from "./work.js";
 
-/** What identifies one piece of work in a list: a string that is not empty, or an integer. */
+/** What identifies one piece of work in a list: a non-empty string or an integer. */
 export type Item = string | number | bigint;
 
 /** The options of `Store.each`. */
 export interface EachOptions extends AttemptOptions {
   /**
-   * Give an item up after this many attempts of all workers together, crashes included. Later calls leave it alone too.
-   * A worker whose attempts fail leaves the last one to others. Without a limit, an item whose work has thrown is tried
+   * Give up on an item after this many attempts across all workers, crashes included. Later calls skip it too.
+   * A worker whose attempts fail leaves the last one to others. Without a limit, an item whose work threw is tried
    * by each call whose items succeed, and then waits for a later call.
    */
   maxAttempts?: number | undefined;
-  /** Begin no further item once this many attempts of one call have gone wrong. It then throws an `ItemsFailedError`. */
+  /** Start no more items after this many unsuccessful attempts in one call. It then throws an `ItemsFailedError`. */
   maxFailures?: number | undefined;
 }
 
@@ -35,7 +35,7 @@ export const EACH_OPTIONS = { ...ATTEMPT_OPTIONS, maxFailures: checkCount };
 
 /** The options of one call of `Each.run`. */
 export interface BatchOptions {
-  /** How many items this call works on at a time. The default is 1. */
+  /** How many items this call works on concurrently. The default is 1. */
   concurrency?: number | undefined;
   /**
    * With `false`, the call resolves when other calls are running all remaining items, and its report says how many are
@@ -43,29 +43,29 @@ export interface BatchOptions {
    */
   wait?: boolean | undefined;
   /**
-   * After an abort no further item begins, and `run.signal` tells those in progress to stop. The call waits for them, and
+   * After an abort no more items start, and `run.signal` tells those in progress to stop. The call waits for them, and
    * then rejects with the signal's reason.
    */
   signal?: AbortSignal | undefined;
 }
 
-/** What has become of the items of a list. */
+/** The outcome of a batch. */
 export interface BatchReport<T extends Item = Item> {
-  /** The number of different items. */
+  /** The number of distinct items. */
   total: number;
-  /** The items that are done, whichever worker or earlier call has run them. */
+  /** The items that are done, whichever worker or earlier call ran them. */
   done: number;
-  /** How many of those this call has run. */
+  /** How many of those this call ran. */
   ranHere: number;
   /** The items that were given up, in the order of the list. */
   failures: ItemFailure<T>[];
   /** The items that other calls were still running. It is 0 unless `wait` is false. */
   open: number;
-  /** Set if the call has stopped at `maxFailures`. `done` may then be too low, and `failures` has all that failed here. */
+  /** Set if the call stopped at `maxFailures`. `done` may then be too low, and `failures` has all that failed here. */
   halted?: true;
 }
 
-/** How a batch stands, as counted from its records. An item that nobody has begun has none. */
+/** The state of a batch, as counted from its records. An item that nobody has started has no record. */
 export interface BatchInfo {
   prefix: string;
   firstListLength: number;
@@ -78,17 +78,17 @@ export interface BatchInfo {
   changedAt: Date | null;
 }
 
-/** An item whose last attempt has gone wrong. */
+/** An item whose last attempt was unsuccessful. */
 export interface ItemFailure<T extends Item = Item> {
   /** The item, as it was in the list. */
   item: T;
   /** Its key, with which `store.once(key).forget` lets it run again. */
   key: string;
-  /** How many attempts have gone wrong, also in earlier calls. */
+  /** The number of unsuccessful attempts, including those of earlier calls. */
   attempts: number;
-  /** How the last attempt has ended: the name of its error, or "expired" after a crash. */
+  /** How the last attempt ended: the name of its error, or "expired" after a crash. */
   reason: string;
-  /** What its work has thrown last in this call, if it has run here. */
+  /** The last error that its work threw in this call, if it ran here. */
   error?: unknown;
 }
 
@@ -103,9 +103,9 @@ register("ItemsFailed", ItemsFailedError);
 /** How many failures the message of an `ItemsFailedError` names. Its report has all. */
 const NAMED_FAILURES = 10;
 
-/** A list of items that any number of workers share, so that each item succeeds once. `Store.each` makes it. */
+/** A list of items that any number of workers share, so that each item succeeds once. Created by `Store.each`. */
 export class Each {
-  /** What the keys of the items begin with. A slash and the escaped item follow. */
+  /** The common prefix of the items' keys. A slash and the escaped item follow. */
   readonly prefix: string;
   readonly #store: NativeStore;
   readonly #native: NativeEach;
@@ -120,20 +120,21 @@ export class Each {
   }
 
   /**
-   * Calls `work` for the items that nobody else has begun, in no promised order. Then it waits for the other workers, and
-   * takes over from those that have died. It resolves when every item is done: here, elsewhere or in an earlier call.
+   * Calls `work` for the items that nobody else has started, in no guaranteed order. Then it waits for the other
+   * workers, and takes over from those that have died. It resolves when every item is done: here, elsewhere or in an
+   * earlier call.
    *
    * ```ts
    * await store.each("import/2026-12-29").run(files, (file, { signal }) => load(file, { signal }), { concurrency: 4 });
    * ```
    *
-   * Every worker passes the same items, and those with the same text count once. Each runs by the rules of `Once.run`, so
-   * a crash can repeat it, and work that gives up must throw. But its result is not stored. If the work throws, the other
-   * items go on.
+   * Every worker passes the same items, and those with the same string form count once. Each runs by the rules of
+   * `Once.run`, so a crash can repeat it, and work that gives up must throw. But its result is not stored. If the work
+   * throws, the other items continue.
    *
    * @throws {ItemsFailedError} Some items were given up, or `maxFailures` was reached.
-   * @throws {UnavailableError} The store has failed for too long. Repeat the call to go on.
-   * @throws {UnconfirmedError} The store has not confirmed the success of an item. Repeat the call on the same `Store`.
+   * @throws {UnavailableError} The store kept failing for too long. Repeat the call to continue.
+   * @throws {UnconfirmedError} The store did not confirm an item's success. Repeat the call on the same `Store`.
    * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then. With "Deadlock"
    * if the call comes from work that holds the key of one of the items.
    */
@@ -168,7 +169,7 @@ export class Each {
 
   /**
    * Counts the items that have succeeded, are running or have failed. That takes a read for each key directly below the
-   * prefix. It is null if the batch has never begun.
+   * prefix. It is null if the batch never started.
    */
   async inspect(): Promise<BatchInfo | null> {
     return fromJson(await call(() => this.#native.inspect()));

@@ -19,18 +19,18 @@ export interface Leader {
   id: string;
   /** Who it is. */
   owner: Owner;
-  /** Its option `payload`, such as its address, or null. */
+  /** Its `payload` option, such as its address, or null. */
   payload: unknown;
   /** The time of its election, by its own clock. */
   since: Date;
 }
 
 /**
- * Chooses one leader among several processes. `Store.election` makes it. It is a lock whose holder leads, and
+ * Leader election among several processes. Created by `Store.election`. It is a lock whose holder leads, and
  * `guard.token` is the number of the leader's term.
  *
  * Unlike other locks, it keeps the process alive while it is held, because a leader often just waits. And a candidate
- * without a timeout waits through outages of any length, once the store has answered it.
+ * without a timeout waits through outages of any length, once the store has responded to it.
  */
 export class Election extends Lock {
   readonly #native: NativeElection;
@@ -44,7 +44,7 @@ export class Election extends Lock {
   /**
    * Waits until this process is elected, and runs `work` as the leader. When the work ends, it resigns, and passes the
    * result or the error on. If the leadership is lost instead, it waits for the work to stop, discards its outcome,
-   * campaigns again and calls `work` anew.
+   * campaigns again and restarts `work`.
    *
    * ```ts
    * await store.election("reminders").lead(async ({ signal }) => {
@@ -55,7 +55,7 @@ export class Election extends Lock {
    * To shut down, abort `signal`. A candidate then rejects with its reason. A leader's `guard.signal` aborts, and it
    * keeps the leadership until its work has ended.
    *
-   * @throws {BusyError} The timeout has passed in one of the campaigns.
+   * @throws {BusyError} The timeout elapsed in one of the campaigns.
    * @throws {LostError} The leadership was lost during a shutdown.
    */
   async lead<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
@@ -85,20 +85,21 @@ export class Election extends Lock {
     }
   }
 
-  /** Reads from the store who leads. It is null if nobody does. A leader that has crashed shows until its lease expires. */
+  /** Reads the current leader from the store, or null if none. A crashed leader shows until its lease expires. */
   async leader(): Promise<Leader | null> {
     return fromJson(await call(() => this.#native.leader()));
   }
 
   /**
-   * Yields the current leader, and then each change of term or payload. It polls up to 3 s apart, so it can miss a shorter
-   * term. It ends when the store is shut down, and an abort of `signal` ends it with the signal's reason.
+   * Yields the current leader, and then each change of term or payload. It polls at intervals of up to 3 s, so it can
+   * miss a shorter term. It ends when the store is shut down, and an abort of `signal` ends it with the signal's
+   * reason.
    *
    * ```ts
    * for await (const leader of election.observe({ signal })) console.log(leader?.payload);
    * ```
    *
-   * @throws {UnavailableError} The store has not answered for 30 s, so the leader is unknown. Call it again to go on.
+   * @throws {UnavailableError} The store has not responded for 30 s, so the leader is unknown. Call it again to continue.
    */
   async *observe(options?: Pick<CallOptions, "signal">): AsyncGenerator<Leader | null, void, undefined> {
     const { signal } = checkOptions(options, { signal: checkSignal }, "observe()");

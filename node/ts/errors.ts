@@ -2,7 +2,7 @@
 
 import { fromReport, type HolderInfo, type PastHolder } from "./info.js";
 
-/** What has gone wrong. docs/reference/errors.md says how to react to each. */
+/** What went wrong. docs/reference/errors.md says how to react to each. */
 export type ErrorCode =
   | "InvalidName"
   | "InvalidOptions"
@@ -50,12 +50,12 @@ function setName(errorClass: { prototype: unknown }, value: string): void {
 }
 
 /**
- * Every error of this package. Its `code` says what has gone wrong, and the codes that programs often handle have a
- * subclass. `instanceof` also recognises the errors of another copy of the package.
+ * The base class of all leaselock errors. Its `code` says what went wrong, and the codes that programs often handle
+ * have a subclass. `instanceof` also recognises the errors of another copy of the package.
  */
 export class LeaselockError extends Error {
   readonly code: ErrorCode;
-  /** What the work of a `Once` had returned in this call before the error came. Test for it with `"result" in error`. */
+  /** What the work of a `Once` had returned in this call before the error. Test for it with `"result" in error`. */
   declare readonly result?: unknown;
 
   constructor(message: string, code: ErrorCode = "Internal") {
@@ -87,29 +87,29 @@ register("Busy", BusyError);
 export class LostError extends LeaselockError {
   override readonly code = "Lost";
   /**
-   * Why, in a word that your code can compare. These are the most common, and docs/reference/errors.md lists the others:
+   * Why, as a string that your code can compare. These are the most common, and docs/reference/errors.md lists the others:
    *
    * - "expired": the lease was not renewed in time, for example because the process was frozen.
-   * - "unreachable": the store did not answer a renewal in time.
-   * - "taken_over": another process has taken the lock.
-   * - "broken": an operator has taken the lock away.
-   * - "released": your own program has released the lock, or shut the store down.
+   * - "unreachable": the store did not respond to a renewal in time.
+   * - "taken_over": another process took over the lock.
+   * - "broken": an operator took the lock away.
+   * - "released": your own program released the lock, or shut the store down.
    */
   readonly reason: string = "released";
 }
 register("Lost", LostError);
 
-/** The work of a `Once` has gone wrong as often as `maxAttempts` allows, and was not run again. */
+/** The work of a `Once` used up its `maxAttempts` without success, and was not run again. */
 export class GaveUpError extends LeaselockError {
   override readonly code = "GaveUp";
-  /** How many attempts have gone wrong. */
+  /** The number of unsuccessful attempts. */
   readonly attempts: number = 0;
   /** The last of them. */
   readonly lastFailure: PastHolder | null = null;
 }
 register("GaveUp", GaveUpError);
 
-/** The key of a `Once` has succeeded with another `fingerprint`, so its result is not the answer to this request. */
+/** The key of a `Once` succeeded with another `fingerprint`, so its result does not belong to this request. */
 export class FingerprintMismatchError extends LeaselockError {
   override readonly code = "FingerprintMismatch";
 }
@@ -121,7 +121,7 @@ export class ResultMissingError extends LeaselockError {
 }
 register("ResultMissing", ResultMissingError);
 
-/** The store does not respond. Try again later. */
+/** The store is not responding. Try again later. */
 export class UnavailableError extends LeaselockError {
   override readonly code = "Unavailable";
 }
@@ -144,7 +144,7 @@ export function fromNative(thrown: unknown): LeaselockError {
   const text = String(Object(thrown).message);
   // Anything else is a panic, or a complaint of napi-rs about an argument that we should have checked.
   if (!text.startsWith('{"')) {
-    return Object.assign(new LeaselockError(`a fault in leaselock: ${text}`, "Internal"), { cause: thrown });
+    return Object.assign(new LeaselockError(`internal error in leaselock: ${text}`, "Internal"), { cause: thrown });
   }
 
   const { kind, message, details } = JSON.parse(text) as { kind: string; message: string; details: object };

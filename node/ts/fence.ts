@@ -26,14 +26,14 @@ export interface FenceOptions {
 export interface ObjectsOptions {
   /**
    * On S3, lets a fence with these `objects` write content other than JSON, which gets 64 spaces and tabs at its very
-   * end. Use it only if all readers ignore them. They damage CSV, YAML and many binary formats. Reading needs no option.
+   * end. Use it only if all readers ignore them. They corrupt CSV, YAML and many binary formats. Reading needs no option.
    */
   allowPadding?: boolean | undefined;
 }
 
 /**
- * Your own objects in a store. `Store.objects` makes it. A path is the object's key below the store's URL, exactly as you
- * write it. One that cannot be a key, such as `a//b`, is refused with the code "InvalidName".
+ * Your own objects in a store. Created by `Store.objects`. A path is the object's key below the store's URL, exactly as
+ * you write it. One that cannot be a key, such as `a//b`, is refused with the code "InvalidName".
  */
 export class Objects {
   readonly #native: NativeObjects;
@@ -59,7 +59,7 @@ export class Objects {
   /**
    * Creates an object, without a lock.
    *
-   * @throws {LeaselockError} With the code "AlreadyExists" if there is one.
+   * @throws {LeaselockError} With the code "AlreadyExists" if it exists.
    * @throws {UnconfirmedError} The object may or may not have been written.
    */
   async putNew(path: string, data: Data): Promise<void> {
@@ -68,13 +68,13 @@ export class Objects {
 }
 
 /**
- * Writes objects in a way that is safe against former holders of the lock. `guard.fence()` makes it.
+ * Writes objects in a way that is safe against former holders of the lock. Created by `guard.fence()`.
  *
  * A process can freeze, lose its lock without noticing, and write when it wakes up. A fence therefore marks each object
  * with the guard's token, and the store refuses to replace an object that has a larger one. That protects an object only
  * if every holder writes it through a fence. Any write can reject with an `UnconfirmedError`, if its outcome is unknown.
  *
- * On S3, `claim`, `put` and `putFenced` add white space to the content. So they reject with the code "InvalidOptions"
+ * On S3, `claim`, `put` and `putFenced` add whitespace to the content. So they reject with the code "InvalidOptions"
  * unless that is a JSON object or array, or JSON Lines of them. Write other files under new names with `putNew`, or see
  * `allowPadding` in `ObjectsOptions`.
  */
@@ -98,7 +98,7 @@ export class Fence {
   /**
    * Creates an object, such as a data file under a new name.
    *
-   * @throws {LeaselockError} With the code "AlreadyExists" if there is one.
+   * @throws {LeaselockError} With the code "AlreadyExists" if it exists.
    */
   async putNew(path: string, data: Data): Promise<void> {
     await call(() => this.#native.putNew(checkName(path, "the path of putNew()"), checkData(data, "putNew()")));
@@ -135,7 +135,7 @@ export class Fence {
   }
 }
 
-/** An object that earlier holders of the lock can no longer write. `Fence.claim` makes it. */
+/** An object that earlier holders of the lock can no longer write. Created by `Fence.claim`. */
 export class Claimed {
   /** The path of the object. */
   readonly path: string;
@@ -153,13 +153,13 @@ export class Claimed {
     this.#data = data;
   }
 
-  /** The content at the claim, or of the last `put` that has succeeded. It is null if the object was never written. */
+  /** The content at the claim, or of the last successful `put`. It is null if the object was never written. */
   get data(): Buffer | null {
     return this.#data;
   }
 
   /**
-   * Replaces the content. Calls that overlap take effect in their order.
+   * Replaces the content. Concurrent calls take effect in call order.
    *
    * @throws {FencedError} A later holder has claimed the object, which is unchanged.
    * @throws {LeaselockError} With the code "Conflict" if a writer without a fence has changed or deleted it.
@@ -176,7 +176,7 @@ export class Claimed {
 
 function ownObjects({ stores: [store, ...others] }: Lease): NativeObjects {
   if (store && others.length === 0) return callAddon(() => new native.Objects(store, false));
-  throw new LeaselockError("a quorum has several stores: pass store.objects() as the option objects", "InvalidOptions");
+  throw new LeaselockError("a quorum has several stores: pass store.objects() as the objects option", "InvalidOptions");
 }
 
 function checkData(data: unknown, method: string): Uint8Array {

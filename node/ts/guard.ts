@@ -10,8 +10,8 @@ import type { Lease } from "./lease.js";
  * A lock that is held. Its functions also work when they are destructured, as in `({ token, signal, check }) => …`.
  *
  * The lease is renewed in the background. If that fails, the guard reports the loss before another process can take
- * over. But it cannot stop a process that was paused between a check and its next write. For that, send `token` along
- * and let the receiver refuse smaller ones, or write through a fence.
+ * over. But it cannot stop a process that was paused between a check and its next write. For that, send the fencing
+ * `token` with each write and let the receiver refuse smaller ones, or write through a fence.
  */
 export interface Guard {
   /** The lock's name. For `lockAll`, the names with commas between them. */
@@ -30,8 +30,8 @@ export interface Guard {
    * The hold before this one. Unless it has `ended` as "released", check whether its work is half done. It is null for
    * the first holder, and after a hand-off within this process.
    *
-   * It tells of only one hold, so a reader or the holder of another permit can hide a failure. If you have to know, take
-   * a plain lock inside this one, and ask its guard.
+   * It describes only one hold, so a reader or the holder of another permit can hide a failure. If you have to know, take
+   * a plain lock inside this one, and read its guard's `previous`.
    */
   readonly previous: PastHolder | null;
   /**
@@ -66,18 +66,18 @@ export interface Guard {
  */
 export interface OwnedGuard extends Guard, AsyncDisposable {
   /**
-   * Releases the lock. The guard is invalid at once, and a second call has the outcome of the first.
+   * Releases the lock. The guard is invalid immediately, and a second call has the outcome of the first.
    *
    * Rejects with a `LostError` if the lease had been lost, so that the work may have overlapped with another holder's.
-   * If the store refuses or does not answer, it resolves by the time that the lease expires.
+   * If the store refuses or does not respond, it resolves by the time the lease expires.
    */
   readonly release: () => Promise<void>;
   /**
-   * Lets the release say "failed" with this reason, in the history and in the next holder's `previous`. `Lock.run` does
-   * so when its work throws, but `await using` cannot see an exception.
+   * Makes the release record "failed" with this reason, in the history and in the next holder's `previous`. `Lock.run`
+   * does so when its work throws, but `await using` cannot see an exception.
    */
   readonly markFailed: (reason: string) => void;
-  /** As `markFailed`, for work that was stopped before its end. The release says "interrupted". */
+  /** Like `markFailed`, for work that was stopped before it finished. The release records "interrupted". */
   readonly markInterrupted: (reason: string) => void;
   /**
    * Gives up this guard without releasing the lock, so that another process can continue with `Lock.resume` or
@@ -98,7 +98,7 @@ export interface DetachedLease {
   holder: string;
   /** The fencing token, which stays the same when the lease is resumed. */
   token: number;
-  /** How long the lease lasts from each renewal on. */
+  /** How long the lease lasts after each renewal. */
   ttlMs: number;
   /** When the lease ends, by this host's clock. */
   expiresAt: Date;

@@ -2,11 +2,11 @@
 
 /** Who holds a lock or waits for it. */
 export interface Owner {
-  /** The option `owner`, by default the user and the program. */
+  /** The `owner` option, by default the user and the program. */
   label: string;
   host: string;
   pid: number | null;
-  /** The option `note`. */
+  /** The `note` option. */
   note: string | null;
 }
 
@@ -18,7 +18,7 @@ export interface HolderInfo {
   token: number;
   mode: "exclusive" | "shared";
   permits: number;
-  /** The id of the ticket with which the holder has waited, if that is still renewed in place of the lease. */
+  /** The id of the ticket with which the holder waited, if that is still renewed in place of the lease. */
   ticket: string | null;
   ttlMs: number;
   renewals: number;
@@ -61,7 +61,7 @@ export interface PastHolder {
   reason: string | null;
 }
 
-/** The record of a lock or of a key, at the time of a read. It only informs, because it may already be out of date. */
+/** The record of a lock or of a key, at the time of a read. It is only a snapshot, and may already be stale. */
 export interface LockInfo {
   /** The lock's name, or the work's key. */
   name: string;
@@ -80,11 +80,11 @@ export interface LockInfo {
   limit?: number;
   /** The queue, in its order. A process usually appears once, and a waiter that only polls does not appear. */
   waiters: WaiterInfo[];
-  /** The payload that a holder has set last, or null. */
+  /** The last payload that a holder set, or null. */
   payload: unknown;
   /** The success of work that runs once. */
   done?: Completed;
-  /** How many attempts at work that runs once have gone wrong since its last success, if any have. */
+  /** For work that runs once, the number of unsuccessful attempts since its last success, if any. */
   attempts?: number;
   /** For work with a schedule, the latest period in which it was called. The state and the result are of that period. */
   period?: PeriodInfo;
@@ -116,7 +116,7 @@ export interface Completed {
   result: unknown;
   /** Why the result could not be stored. `result` is null then. */
   resultMissing?: string;
-  /** The SHA-256 digest of the option `fingerprint`, in hexadecimal. */
+  /** The SHA-256 digest of the `fingerprint` option, in hexadecimal. */
   fingerprint?: string;
   /** The time of the success, by the clock of the process that did the work. */
   at: Date;
@@ -136,7 +136,7 @@ export interface PeriodInfo {
   end: Date;
   /** The schedule, followed by its time zone unless that is UTC. */
   schedule: string;
-  /** How many periods in a row have had no success just before this one. */
+  /** How many consecutive periods just before this one had no success. */
   missed: number;
 }
 
@@ -146,7 +146,7 @@ export interface QuorumInfo {
   name: string;
   /** What a majority agrees on. It is null during an acquisition or a release, and may be after a crash. */
   state: "free" | "held" | null;
-  /** Who holds the lock at a majority. */
+  /** Who holds the lock on a majority of the stores. */
   holder: HolderInfo | null;
   /** The highest fencing token that any store shows. */
   token: number | null;

@@ -70,7 +70,7 @@ export function load(): unknown {
   const name = packageName(usesMusl() ? "musl" : "gnu");
   if (isAddon(addon)) {
     throw new Error(
-      `leaselock ${version} has found its native addon in version ${addon.version()}. Install ${name}@${version}.`,
+      `leaselock ${version} found version ${addon.version()} of its native addon. Install ${name}@${version}.`,
     );
   }
   const failure = isMissing(addon) ? requirePlatformPackage(name) : addon;
@@ -84,10 +84,10 @@ function isMissing(failure: unknown): boolean {
 
 /** `failure` is what `require` has thrown or returned, and undefined if no package exists for the platform. */
 function explain(name: string, failure: unknown): string {
-  const ownBuild = "or build the addon from the source, and copy it to leaselock.node in the package's folder.";
+  const ownBuild = "or build the addon from source, and copy it to leaselock.node in the package's directory.";
   const bundlers =
     "If you bundle your program, leave leaselock out of the bundle (esbuild: --external:leaselock, webpack: externals, " +
-    "Next.js: serverExternalPackages) and install it beside that, or use esbuild's --loader:.node=copy.";
+    "Next.js: serverExternalPackages) and install it next to the bundle, or use esbuild's --loader:.node=copy.";
 
   if (failure === undefined) {
     return `there is none for ${process.platform} on ${process.arch}. Use another platform, ${ownBuild}`;
@@ -101,7 +101,7 @@ function explain(name: string, failure: unknown): string {
 
   const { code, message } = Object(failure);
   if (code === "ERR_DLOPEN_DISABLED") {
-    return "Node.js forbids addons in this process. Pass --allow-addons beside --permission, and leave out --no-addons.";
+    return "Node.js forbids addons in this process. Pass --allow-addons with --permission, and leave out --no-addons.";
   }
   if (code === "ERR_UNKNOWN_BUILTIN_MODULE") {
     return "a single executable can load only built-in modules, so leaselock does not support one.";

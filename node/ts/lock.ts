@@ -20,12 +20,12 @@ export interface LockParts {
 }
 
 /**
- * A lock, which a `Store` or a `Quorum` makes. Any number of calls can use it at the same time, and they exclude each
+ * A lock, created by a `Store` or a `Quorum`. Any number of calls can use it concurrently, and they exclude each
  * other just as other processes do.
  *
  * It is not reentrant: if the work of `run` starts a call that waits for its own name without a timeout, that call fails
  * with the code "Deadlock", even if both only read. For a semaphore, it fails if the permits of both exceed the limit.
- * These waits are not noticed: one by the holder of a guard from `acquire`, one in another thread, and one for permits
+ * These deadlocks are not detected: a wait by the holder of a guard from `acquire`, in another thread, or for permits
  * that fit but never come, because their holders wait too or an earlier waiter needs yours.
  */
 export class Lock {
@@ -40,7 +40,7 @@ export class Lock {
   }
 
   /**
-   * Acquires the lock, runs `work`, releases the lock, and returns what the work has returned.
+   * Acquires the lock, runs `work`, releases the lock, and returns the work's result.
    *
    * ```ts
    * await store.lock("etl/nightly").run(async ({ signal, token }) => {
@@ -52,10 +52,10 @@ export class Lock {
    * the next holder's `previous` says "failed" with the error's name, and `run` rejects with that error. If the work returns an
    * array of promises, as `() => files.map(upload)` does, the lock is held until they have settled.
    *
-   * @throws {BusyError} The timeout has passed, and the work has not run.
+   * @throws {BusyError} The timeout elapsed, and the work did not run.
    * @throws {LostError} The lease was lost during the work, which may have overlapped with another holder's.
-   * @throws {LeaselockError} With the code "InvalidOptions" if the work returns something that would go on without the
-   * lock, such as a child process that is still running, or an Observable.
+   * @throws {LeaselockError} With the code "InvalidOptions" if the work returns something that would keep running
+   * without the lock, such as a child process that is still running, or an Observable.
    */
   async run<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
     checkWork(work, "the work of run()");
@@ -72,13 +72,13 @@ export class Lock {
    * await using guard = await store.lock("report").acquire();
    * ```
    *
-   * @throws {BusyError} The timeout has passed.
+   * @throws {BusyError} The timeout elapsed.
    */
   async acquire(options?: CallOptions): Promise<OwnedGuard> {
     return this.#guardOf(await this.acquireLease(checkOptions(options, CALL_OPTIONS, "acquire()")));
   }
 
-  /** As `acquire`, but returns null if the lock is busy. `await using` accepts that. */
+  /** Like `acquire`, but returns null if the lock is busy. `await using` accepts that. */
   async tryAcquire(options?: Pick<CallOptions, "signal">): Promise<OwnedGuard | null> {
     const { signal } = checkOptions(options, { signal: checkSignal }, "tryAcquire()");
     try {
@@ -90,13 +90,13 @@ export class Lock {
   }
 
   /**
-   * Continues a lease that `OwnedGuard.detach` has left, usually in another process. This renews it, and works even after
-   * its end if nobody has taken the lock. The lease keeps its TTL, and gets all other options from this lock. Resume it in
-   * only one process, because two would both hold the lock until one of them notices.
+   * Continues a lease left by `OwnedGuard.detach`, usually in another process. This renews it, and works even after it
+   * expires if nobody has taken the lock. The lease keeps its TTL, and gets all other options from this lock. Resume it
+   * in only one process, because two would both hold the lock until one of them notices.
    *
    * @throws {LostError} The lease was released, broken or taken over.
-   * @throws {UnavailableError} The store has not confirmed the renewal. You can try again.
-   * @throws {LeaselockError} With the code "InvalidOptions" if this is no plain lock, or has another `ttlMs`.
+   * @throws {UnavailableError} The store did not confirm the renewal. You can retry.
+   * @throws {LeaselockError} With the code "InvalidOptions" if this is not a plain lock, or has a different `ttlMs`.
    */
   async resume(holder: string): Promise<OwnedGuard> {
     checkText(holder, "the holder of resume()");
@@ -105,7 +105,7 @@ export class Lock {
   }
 
   /**
-   * Releases a lease that `OwnedGuard.detach` has left, without resuming it. It is safe to repeat the call.
+   * Releases a lease left by `OwnedGuard.detach`, without resuming it. It is safe to repeat the call.
    *
    * @throws {LostError} The lease was broken or taken over.
    */

@@ -23,7 +23,7 @@ import { checkWork } from "./work.js";
 
 /** The options of `Store.once`. */
 export interface OnceOptions extends AttemptOptions {
-  /** How long the calls that name no timeout wait for another caller's attempt. By default they wait forever. */
+  /** How long calls without their own timeout wait for another caller's attempt. By default they wait forever. */
   timeoutMs?: number | undefined;
   /**
    * A value that describes the request, such as the order that is to be paid. If the key has succeeded with another one,
@@ -45,7 +45,7 @@ export interface OncePerOptions extends Omit<OnceOptions, "retentionMs"> {
 }
 
 /**
- * Two further options of `once`, for results that are not plain data.
+ * Two more options of `once`, for results that are not plain data.
  *
  * ```ts
  * store.once(key, { encode: (date: Date) => date.toISOString(), decode: (text) => new Date(text) });
@@ -65,13 +65,13 @@ type PlainWork<T> = WorkReturning<Plain<T>> | WorkReturning<Plain<T> | Json | vo
 type PlainEncoder<T, Stored> = ((result: T) => NoInfer<Plain<Stored>>) | ((result: T) => Json);
 type WorkReturning<T> = (run: Run) => NoInfer<T | PromiseLike<T>>;
 
-/** Work that runs once under a key. `Store.once` makes it. */
+/** Work that runs once under a key. Created by `Store.once`. */
 export interface Once {
   /** The key of the work. */
   readonly key: string;
 
   /**
-   * Runs `work` and records its result, unless the key has succeeded before: then it returns the recorded result. While
+   * Runs `work` and records its result, unless the key has already succeeded: then it returns the recorded result. While
    * another caller is running the work, it waits. If the work throws, `run` rejects with that error, and the next
    * caller runs it again.
    *
@@ -82,24 +82,25 @@ export interface Once {
    * });
    * ```
    *
-   * **A crash can repeat the work**, if it comes before the success is recorded. So pass the key on to a service that
-   * recognises a repeated request. Commit inside the work, because a later rollback leaves the key done.
+   * **A crash can repeat the work** if it happens before the success is recorded, so execution is at-least-once. Pass
+   * the key to the services that you call, as their idempotency key. Commit inside the work, because a later rollback
+   * leaves the key done.
    *
    * After a loss or an abort, `run.signal` tells the work to stop, and the call waits until it has. **Work that returns
    * counts as done even then**, so work that gives up must throw, as `check()` does.
    *
    * The result must be plain data of at most 64 KiB as JSON, unless you pass `encode` and `decode`. A property that is
-   * `undefined` is left out, and any other `undefined` is stored as null. If one of the errors below comes after the work
+   * `undefined` is left out, and any other `undefined` is stored as null. If one of the errors below occurs after the work
    * has returned, the error has that value as its `result`.
    *
-   * The compiler checks the result by the type `Plain`, whose description also shows how to write a generic wrapper.
+   * The compiler checks the result against the `Plain` type, whose description also shows how to write a generic wrapper.
    *
-   * @throws {BusyError} The timeout has passed or the period has ended, and the work has not run in this call.
-   * @throws {FingerprintMismatchError} The key has succeeded with another `fingerprint`.
-   * @throws {GaveUpError} The work has gone wrong `maxAttempts` times.
+   * @throws {BusyError} The timeout elapsed or the period ended, and the work did not run in this call.
+   * @throws {FingerprintMismatchError} The key already succeeded with a different `fingerprint`.
+   * @throws {GaveUpError} `maxAttempts` attempts were unsuccessful.
    * @throws {ResultMissingError} The work is done and will not run again, but its result is not available.
    * @throws {LostError} The lease was lost. Either the work has stopped, or another attempt has taken its place.
-   * @throws {UnconfirmedError} The work is done, but the store has not confirmed that within `recordTimeoutMs`. Call the
+   * @throws {UnconfirmedError} The work is done, but the store did not confirm that within `recordTimeoutMs`. Call the
    * key again on the same `Store`, which records the result without running the work.
    * @throws {LeaselockError} With the code "Deadlock" if the call comes from work that holds this name, as a key or a lock.
    * With "InvalidOptions" if the work returns something that is still in progress, such as a child process or a stream
@@ -111,7 +112,7 @@ export interface Once {
   inspect(): Promise<LockInfo>;
 
   /**
-   * Erases the key's success or its failed attempts, so that the next caller runs the work again, and returns what it has
+   * Erases the key's success or its failed attempts, so that the next caller runs the work again, and returns what it
    * erased. Pass `expect` or `force`.
    *
    * @throws {LeaselockError} With the code "NotHeld" if there is nothing to erase, or the work is running. With
@@ -120,24 +121,24 @@ export interface Once {
   forget(options: ForgetOptions): Promise<Forgotten>;
 }
 
-/** What `Once.forget` has erased. If that was a success, it also has the fields of `Completed`. */
+/** What `Once.forget` erased. If that was a success, it also has the fields of `Completed`. */
 export interface Forgotten extends Partial<Completed> {
   /** The number of failed attempts. It is 0 after a success. */
   attempts: number;
 }
 
-/** A scheduled job, which `Store.oncePer` makes. */
+/** A scheduled job. Created by `Store.oncePer`. */
 export interface OncePer extends Omit<Once, "run"> {
   /**
-   * As `Once.run`, but a result that cannot be stored is no error. Later calls of that period get `undefined`. You get a
-   * warning if that result is a function, or if `encode` has failed.
+   * Like `Once.run`, but a result that cannot be stored is not an error. Later calls of that period get `undefined`.
+   * You get a warning if that result is a function, or if `encode` fails.
    */
   run<T>(work: (run: ScheduledRun) => T | PromiseLike<T>, options?: CallOptions): Promise<VoidAsNull<T> | undefined>;
 }
 
 /** A `Once` or `OncePer` with `encode` and `decode`, whose work returns a `T`. */
 export interface CodedOnce<T, R extends Run = Run> extends Omit<Once, "run"> {
-  /** As `Once.run` or `OncePer.run`, but the result is stored through `encode`. */
+  /** Like `Once.run` or `OncePer.run`, but the result is stored through `encode`. */
   run(work: (run: R) => T | PromiseLike<T>, options?: CallOptions): Promise<R extends ScheduledRun ? T | undefined : T>;
 }
 
@@ -164,7 +165,7 @@ function checkFingerprint(value: unknown, what: string): Uint8Array | string {
     return fingerprintJson(value);
   } catch (error) {
     if (!(error instanceof NotJson)) throw error;
-    throw new LeaselockError(`${what} must be data that JSON can hold, but ${error.message}`, "InvalidOptions");
+    throw new LeaselockError(`${what} must be JSON-serializable, but ${error.message}`, "InvalidOptions");
   }
 }
 
@@ -256,8 +257,8 @@ export class AnyOnce implements CodedOnce<unknown> {
       json = resultJson(this.#encode ? this.#encode(result) : result);
     } catch (cause) {
       // Everybody can read the reason, so it gets no message of the program, which may contain secrets.
-      const fault = cause instanceof NotJson ? cause.message : "its conversion has thrown an exception";
-      const reason = `${fault} (hint: return plain data, or convert it with the options encode and decode)`;
+      const fault = cause instanceof NotJson ? cause.message : "its conversion threw an exception";
+      const reason = `${fault} (hint: return plain data, or convert it with the encode and decode options)`;
       return await current.recordWithoutResult(reason.toWellFormed()).catch((error) => {
         if (this.#isHarmless(error)) this.#warnOfMistake(result, cause);
         throw error instanceof ResultMissingError && !(cause instanceof NotJson)
@@ -274,7 +275,7 @@ export class AnyOnce implements CodedOnce<unknown> {
       warnOfReturnedFunction(this.key);
     } else if (this.#encode) {
       const details = isNativeError(cause) ? `: ${cause.message}` : "";
-      const message = `${this.key}: the job counts as done, but encode has failed, so its result is not stored${details}`;
+      const message = `${this.key}: the job counts as done, but encode failed, so its result is not stored${details}`;
       warn(message, "LEASELOCK_RESULT");
     }
   }
@@ -286,7 +287,7 @@ export class AnyOnce implements CodedOnce<unknown> {
     if (inexact) {
       throw new ResultMissingError(
         `${start} has the integer ${inexact}, which JavaScript would round ` +
-          "(hint: let the work store such integers as text)",
+          "(hint: let the work store such integers as strings)",
       );
     }
     const stored = JSON.parse(json);

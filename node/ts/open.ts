@@ -8,15 +8,15 @@ import { Store } from "./store.js";
 
 /** The options of `open`. */
 export interface OpenOptions {
-  /** Settings of the store, by the same names as in the URL, such as `region`, `endpoint` and `allow_http`. */
+  /** Store options, with the same names as in the URL, such as `region`, `endpoint` and `allow_http`. */
   storageOptions?: Record<string, string | number | boolean | undefined> | undefined;
   /**
-   * Gives credentials for S3, such as `fromIni()` or `client.config.credentials` of the AWS SDK. They are cached until
-   * shortly before they expire. The function cannot run while the event loop is blocked, so a block that outlasts them
-   * loses the leases. Without this option, that cannot happen.
+   * A credential provider for S3, such as the AWS SDK's `fromIni()` or `client.config.credentials`. Credentials are
+   * cached until shortly before they expire. The function cannot run while the event loop is blocked, so the leases are
+   * lost if it stays blocked past their expiry. Without this option, that cannot happen.
    */
   credentials?: (() => AwsCredentials | PromiseLike<AwsCredentials>) | undefined;
-  /** The variables to use in place of `process.env`. */
+  /** The environment variables to use in place of `process.env`. */
   env?: Record<string, string | undefined> | undefined;
   /** A path that is added to the URL. */
   prefix?: string | undefined;
@@ -27,7 +27,7 @@ export interface OpenOptions {
   create?: boolean | undefined;
   /**
    * Whether to test that the store is safe for locks. Default: true. The first locks on a new prefix wait for the test,
-   * which uses up no timeout.
+   * which does not count towards their timeout.
    */
   check?: boolean | undefined;
 }
@@ -45,8 +45,8 @@ const OPEN_OPTIONS = {
  * Opens the store at `url`: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, `file:///directory`,
  * or `memory:///`, which gives a new, empty store each time. This sends no request.
  *
- * It looks for credentials where your cloud's own tools do, such as `~/.aws` and the role of the host. It reads
- * `process.env` now, so set your variables first. Open a store once, and use it for all locks.
+ * It looks for credentials where your cloud's own tools do, such as `~/.aws` and the instance profile. It reads
+ * `process.env` now, so set environment variables first. Open a store once, and use it for all locks.
  *
  * @throws {LeaselockError} With the code "InvalidUrl", "InvalidOptions" or "MissingCredentials". For a directory, also
  *   "StoreNotFound" or "PermissionDenied".

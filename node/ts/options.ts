@@ -20,14 +20,14 @@ import {
 export interface LeaseOptions {
   /**
    * How long the lease lasts without a renewal: 1 s to 24 h, and 30 s by default. If the holder crashes, others wait
-   * about this long. Renewals come from a thread of their own, so a blocked event loop does not lose the lease.
+   * about this long. Renewals run on their own thread, so a blocked event loop does not lose the lease.
    */
   ttlMs?: number | undefined;
   /** How often the lease is renewed. The default is a third of `ttlMs`. */
   renewEveryMs?: number | undefined;
   /** With false, nothing renews the lease in the background, and you must call `guard.renew()` in time. */
   autoRenew?: boolean | undefined;
-  /** The longest hold. The lease is lost then, so that work which hangs does not block others forever. */
+  /** The maximum hold time. The lease is lost after that, so that work which hangs does not block others forever. */
   maxHoldMs?: number | undefined;
   /** Who holds the lock, for people who look at it: at most 128 bytes. The default is the user and the script. */
   owner?: string | undefined;
@@ -36,12 +36,12 @@ export interface LeaseOptions {
   /** A JSON value that others can read with `inspect()`. */
   payload?: unknown;
   /**
-   * Join the lock's queue at once, so that waiters are served in their order of arrival. By default a waiter first only
+   * Join the lock's queue immediately, so that waiters are served in FIFO order. By default a waiter first only
    * polls, and joins when it notices others or has waited for half of `ttlMs`.
    */
   fair?: boolean | undefined;
   /**
-   * By default a waiter takes an expired lease at once, if the store's clock and its own agree on that. With false it
+   * By default a waiter takes an expired lease immediately, if the store's clock and its own agree on that. With false it
    * trusts neither, and first watches the lease for a whole TTL.
    */
   storeClock?: boolean | undefined;
@@ -51,7 +51,7 @@ export interface LeaseOptions {
 
 /** The options of every kind of lock. */
 export interface LockOptions extends LeaseOptions {
-  /** The timeout of the calls that name none. By default they wait forever. */
+  /** The timeout for calls that do not pass their own. By default they wait forever. */
   timeoutMs?: number | undefined;
 }
 

@@ -5,9 +5,9 @@ import type { HolderInfo, LockInfo, PastHolder } from "./info.js";
 
 /** When a job counts as late. */
 export interface StatusOptions {
-  /** How long after its time a job may start or end. The default is an hour, or half a period if that is less. */
+  /** How long after its scheduled time a job may start or end: by default an hour, or half a period if that is less. */
   graceMs?: number | undefined;
-  /** How old the last success of a named job may be. Nothing else then decides. A job without a schedule needs this. */
+  /** How old the last success of a named job may be. Only that age then decides. A job without a schedule needs this. */
   succeededWithinMs?: number | undefined;
 }
 
@@ -22,7 +22,7 @@ export interface Overview {
   jobs: Verdict[];
 }
 
-/** How one job is doing. */
+/** The health of one job. */
 export interface Verdict {
   /** The name of the lock or key. */
   name: string;
@@ -30,9 +30,9 @@ export interface Verdict {
   ok: boolean;
   /** As in the table of `leaselock status`. */
   health: "ok" | "running" | "paused" | "late" | "failing" | "overdue" | "absent" | "unreadable";
-  /** The reason for people, such as "TypeError on web-3". */
+  /** A human-readable reason, such as "TypeError on web-3". */
   why: string | null;
-  /** The kept output of the failure after which it has not succeeded. */
+  /** The stored output of its failure, if it has not succeeded since. */
   output: string | null;
   /** The kind of its record. */
   kind: LockInfo["kind"];
@@ -54,7 +54,7 @@ export interface Verdict {
   lastFailure: PastHolder | null;
   /** Up to 16 past holds, oldest first. */
   history: PastHolder[];
-  /** Who runs it, or has paused it. */
+  /** Who is running it, or has paused it. */
   holders: HolderInfo[];
   /** A sentence about the host of the last success, if its clock was wrong. */
   warning: string | null;

@@ -38,9 +38,9 @@ function lockParts(
 }
 
 /**
- * A place for locks, which `open` returns. The methods that make locks send no request.
+ * A store of locks, returned by `open`. The methods that create locks send no request.
  *
- * A name is a path such as "etl/nightly", and `escape` turns any text into a part of one. The first use of a name
+ * A name is a path such as "etl/nightly", and `escape` turns any string into a part of one. The first use of a name
  * decides whether it is a plain lock, a read-write lock or a semaphore.
  */
 export class Store implements AsyncDisposable {
@@ -51,7 +51,7 @@ export class Store implements AsyncDisposable {
   /** @internal */
   constructor(store: NativeStore) {
     if (typeof store?.url !== "function") {
-      throw new LeaselockError("a Store is made by open(url), not by new Store()", "InvalidOptions");
+      throw new LeaselockError("a Store is created by open(url), not by new Store()", "InvalidOptions");
     }
     this.url = store.url();
     this.#native = store;
@@ -68,7 +68,7 @@ export class Store implements AsyncDisposable {
     return this.#single("plain", name, options, "lock()");
   }
 
-  /** A read-write lock, to be held as a reader. Many readers can hold it together, but not beside a writer. */
+  /** A read-write lock, to be held as a reader. Many readers can hold it concurrently, but not while a writer does. */
   readLock(name: string, options?: LockOptions): Lock {
     return this.#single("reader", name, options, "readLock()");
   }
@@ -87,8 +87,8 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * A lock with `limit` permits in all, of which each acquisition takes `permits`, by default one. So with a limit of
-   * 4, at most four jobs run together. All processes must pass the same limit, or one that the semaphore had before a
+   * A lock with `limit` permits in total, of which each acquisition takes `permits`, by default one. So with a limit of
+   * 4, at most four jobs run concurrently. All processes must pass the same limit, or one that the semaphore had before a
    * `leaselock resize`. Otherwise they get the code "LimitMismatch".
    */
   semaphore(name: string, limit: number, options?: LockOptions & { permits?: number | undefined }): Lock {
@@ -122,11 +122,12 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * Work that runs once for `key`, however many processes try it, and whose result all of them get. The key is your name
-   * for that piece of work, such as "payments/42". A `lock` of that name holds the work back.
+   * Work that runs once for `key`, however many processes try it, and whose result all of them get. The key is an
+   * idempotency key: your name for that piece of work, such as "payments/42". Holding a `lock` of that name blocks the
+   * work.
    */
   once(key: string, options?: OnceOptions & { encode?: undefined; decode?: undefined }): Once;
-  /** As the other form of `once`, for a result that is not plain data. */
+  /** An overload of `once` for a result that is not plain data. */
   once<T, Stored>(key: string, options: OnceOptions & Codec<T, Stored>): CodedOnce<T>;
   once(key: string, options?: unknown): Once | CodedOnce<unknown> {
     checkName(key, "the key of once()");
@@ -138,17 +139,17 @@ export class Store implements AsyncDisposable {
    * nothing: let your scheduler call `run`, on as many hosts as you like. A call that comes up to 30 s early, and within a
    * tenth of the period, waits for the firing time even beyond its timeout.
    *
-   * If your scheduler makes up for missed runs, use `once` with the time of the run in the key, because all those calls
+   * If your scheduler backfills missed runs, use `once` with the time of the run in the key, because all those calls
    * would fall into one period.
    *
-   * @param schedule A cron expression such as "30 1 * * *", a word such as "@daily", or a duration such as "10m".
+   * @param schedule A cron expression such as "30 1 * * *", a shorthand such as "@daily", or a duration such as "10m".
    */
   oncePer(
     key: string,
     schedule: string,
     options?: OncePerOptions & { encode?: undefined; decode?: undefined },
   ): OncePer;
-  /** As the other form of `oncePer`, for a result that is not plain data. */
+  /** An overload of `oncePer` for a result that is not plain data. */
   oncePer<T, Stored>(
     key: string,
     schedule: string,
@@ -167,7 +168,7 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * How all jobs of `oncePer` are doing, as `leaselock status` shows it. It only reads.
+   * The health of all `oncePer` jobs, as `leaselock status` shows it. It only reads.
    *
    * @param names Only these jobs, or those below a prefix such as "etl/".
    */
@@ -179,9 +180,9 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * Takes a scheduled job off the list of `status`, until it runs again.
+   * Removes a scheduled job from `status` until it runs again.
    *
-   * @throws {LeaselockError} With the code "NotHeld" if it is not on that list.
+   * @throws {LeaselockError} With the code "NotHeld" if it is not listed there.
    */
   async retire(name: string): Promise<void> {
     checkName(name, "the name of retire()");
@@ -237,7 +238,7 @@ export class Quorum {
   /**
    * Reads the record of the lock `name` from each store, and says what a majority agrees on.
    *
-   * @throws {UnavailableError} No majority has answered.
+   * @throws {UnavailableError} Fewer than a majority of the stores responded.
    */
   async inspect(name: string): Promise<QuorumInfo> {
     checkName(name, "the name of inspect()");

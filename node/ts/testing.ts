@@ -24,8 +24,8 @@ export interface FakeStoreOptions {
 const fakeOf = new WeakMap<NativeStore, NativeFakeStore>();
 
 /**
- * A new, empty store in memory, with which a test causes what hardly ever happens: a busy lock, a lost lease, an outage.
- * Only the storage and the clock are fake. The fake timers of Jest and Vitest do not affect that clock: use `advance`.
+ * A new, empty in-memory store, with which a test can cause rare situations: a busy lock, a lost lease, an outage.
+ * Only the storage and the clock are fake. Jest and Vitest fake timers do not affect that clock: use `advance`.
  *
  * ```ts
  * await using fake = new FakeStore();
@@ -41,7 +41,7 @@ export class FakeStore implements AsyncDisposable {
   readonly otherProcess: Store;
   readonly #native: NativeFakeStore;
 
-  /** Makes a store that shares nothing with others. */
+  /** Creates a store that shares nothing with others. */
   constructor(options?: FakeStoreOptions) {
     const { skipWaits = true } = checkOptions(options, { skipWaits: checkBoolean }, "FakeStore");
     this.#native = callAddon(() => new native.FakeStore(skipWaits));
@@ -55,7 +55,7 @@ export class FakeStore implements AsyncDisposable {
   /**
    * Lets the other process hold the plain lock or the key `name`, until you release the returned guard.
    *
-   * @throws {BusyError} The lock is held already.
+   * @throws {BusyError} The lock is already held.
    */
   async makeBusy(name: string): Promise<OwnedGuard> {
     const lock = this.otherProcess.lock(name, { owner: "another process" });
@@ -66,8 +66,8 @@ export class FakeStore implements AsyncDisposable {
 
   /**
    * Takes a lock, or the key of a running `once`, away from your code. Afterwards the lock is free, and the guard's signal
-   * has aborted with a `LostError` whose reason is "broken". During an outage your code cannot hear of that, just as in
-   * production, until a renewal gets through or its lease runs out.
+   * has aborted with a `LostError` whose reason is "broken". During an outage your code cannot learn of that, just as in
+   * production, until a renewal gets through or its lease expires.
    *
    * @throws {LeaselockError} With the code "NotHeld" if your code holds no such lock, so that a mistyped name fails.
    */
@@ -78,8 +78,8 @@ export class FakeStore implements AsyncDisposable {
   }
 
   /**
-   * Lets every request of `store` fail, until `endOutage`. This alone ends no lease. As you `advance` the time, a lease is
-   * at risk after half of its TTL, and lost after nine tenths.
+   * Makes every request of `store` fail, until `endOutage`. This alone ends no lease. As you `advance` the time, a
+   * lease is at risk after half of its TTL, and lost after nine tenths.
    */
   startOutage(): void {
     this.#native.startOutage();
@@ -91,7 +91,7 @@ export class FakeStore implements AsyncDisposable {
   }
 
   /**
-   * Lets time pass for the store, without waiting for it. On the way, leases are renewed or run out, waiters poll, and
+   * Lets time pass for the store, without waiting for it. On the way, leases are renewed or expire, waiters poll, and
    * results of `once` reach the end of their retention. `Date.now()` and your timers are not affected.
    *
    * While a lock is held, each skipped second takes a little work, so release your locks before you skip days.

@@ -12,21 +12,21 @@ type Members = Record<string, unknown>;
 export function describeUnfinished(value: object): string | undefined {
   const members = value as Members;
   if (isGeneratorObject(value)) {
-    return "a generator, whose code has not run yet: run it to its end in the work";
+    return "a generator, whose code has not run yet: consume it in the work";
   }
   if (Object.prototype.toString.call(value) === "[object Iterator Helper]") {
     return "an iterator, whose callbacks have not run yet: call its toArray() in the work";
   }
   if (isObservable(value)) {
-    return "an Observable, whose code runs only for a subscriber: await it in the work, as with lastValueFrom() of RxJS";
+    return "an Observable, whose code runs only for a subscriber: await it in the work, as with RxJS's lastValueFrom()";
   }
   // A worker of node:cluster has its child in `process`.
   const child = typeof members.isDead === "function" ? Object(members.process) : members;
   if (isUnfinishedChild(child)) {
-    return "a child process that has not run to its end: await its end in the work, or take no lock and start it through `leaselock run`";
+    return "a child process that has not run to completion: await its exit in the work, or take no lock and start it through `leaselock run`";
   }
   if (typeof members.terminate === "function" && typeof members.threadId === "number" && members.threadId !== -1) {
-    return 'a worker thread that is still running: await its event "exit" in the work';
+    return 'a worker thread that is still running: await its "exit" event in the work';
   }
   if (typeof members.hasRef === "function" && members._destroyed === false) {
     return "a timer that is still set: use node:timers/promises, and await it in the work";
@@ -36,7 +36,7 @@ export function describeUnfinished(value: object): string | undefined {
   }
   // An interface of node:readline has its stream in `input`.
   if (isBusyStream(members) || (typeof members.question === "function" && isBusyStream(Object(members.input)))) {
-    return "a stream that has not ended: await pipeline() or finished() of node:stream/promises in the work";
+    return "a stream that has not ended: await pipeline() or finished() from node:stream/promises in the work";
   }
   return undefined;
 }

@@ -11,7 +11,7 @@ export function warn(message: string, code: string): void {
 
 /** For work whose result nobody gets, so that nothing else would show that the function was never called. */
 export function warnOfReturnedFunction(key: string): void {
-  const message = `${key}: the work counts as done, but it has returned a function: are the parentheses of a call missing?`;
+  const message = `${key}: the work counts as done, but it returned a function: are the parentheses of a call missing?`;
   warn(message, "LEASELOCK_RESULT");
 }
 

@@ -89,7 +89,7 @@ function refuseUnfinished(parts: Iterable<unknown>): void {
   for (const part of parts) {
     if (typeof part !== "object" || part === null) continue;
     const unfinished = ifReadable(() => describeUnfinished(part));
-    if (unfinished) throw new LeaselockError(`the work has returned ${unfinished}`, "InvalidOptions");
+    if (unfinished) throw new LeaselockError(`the work returned ${unfinished}`, "InvalidOptions");
   }
 }
 

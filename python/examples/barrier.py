@@ -1,6 +1,6 @@
 """Jobs wait until all members of a group are done with a step.
 
-Each member finishes a key of `once`, and a waiter counts the keys that are done. A member that is restarted and
+Each member finishes a `once` key, and a waiter counts the keys that are done. A member that is restarted and
 arrives again still counts once. The waiter need not be a member. The keys stay done, so give each step of each run a
 name of its own.
 
@@ -14,7 +14,7 @@ import time
 
 import leaselock
 
-#: Seconds between two counts. Each count costs a listing, and a read for each member that has arrived.
+#: The polling interval in seconds. Each count costs a listing, and a read for each member that has arrived.
 PAUSE = 1
 
 

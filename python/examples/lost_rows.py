@@ -1,4 +1,4 @@
-"""Counts the rows that tables lose if four processes write at once, without a lock and under `store.lock`.
+"""Counts the rows that tables lose if four processes write concurrently, without a lock and under `store.lock`.
 
     python lost_rows.py [--rows N] [--svg FILE]
 
@@ -106,7 +106,7 @@ class Parquet:
     def add(self, path: str, row: int, token: int) -> None:
         new = f"{path}-{row}"
         polars.concat([self.read(path), polars.DataFrame({"row": [row]})]).write_parquet(new)
-        os.replace(new, path)  # at once, as in a bucket
+        os.replace(new, path)  # atomically, as in a bucket
 
 
 class DuckDB:

@@ -12,7 +12,7 @@ Three things work together:
 2. The provider's own idempotency key is made from the *key* of the `once`. If a process dies after the charge, but
    before it has recorded the receipt, the next attempt calls the provider again. No lock can prevent that, but
    the provider recognises the key and does not charge again.
-3. A lock for each user keeps two different payments of one user apart, for example for a check of their limit.
+3. A per-user lock serializes different payments of one user, for example to check their limit.
    It is *outside* the `once`. If it were inside and its lease were lost after the charge, the end of its block
    would raise `Lost`, and the successful charge would count as failed.
 
@@ -112,4 +112,4 @@ async def answer_to_error(request: Request, error: Exception) -> JSONResponse:
     if isinstance(error, (*unknown, httpx.HTTPError)):
         # The charge may have happened. A retry with the same key finds out.
         return refuse(503, "please try again with the same key", retry=True)
-    raise error  # A fault of the set-up, such as missing credentials.
+    raise error  # A configuration error, such as missing credentials.

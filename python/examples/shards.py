@@ -34,7 +34,7 @@ def share_of(store: leaselock.Store, seat: leaselock.Guard) -> range:
 
 
 def run_worker(store: leaselock.Store, work: Callable[[int, leaselock.Guard], None], ttl: float = 30) -> None:
-    """Calls `work` for each of this worker's shards, round after round. The exit of the process releases them."""
+    """Calls `work` for each of this worker's shards, round after round. They are released at process exit."""
     seat = take_seat(store, ttl)
     guards: dict[int, leaselock.Guard] = {}
     while True:
@@ -43,7 +43,7 @@ def run_worker(store: leaselock.Store, work: Callable[[int, leaselock.Guard], No
         for shard in guards.keys() - share:
             guards.pop(shard).release()
         for shard in share - guards.keys():
-            # If its last worker still has the shard, we try again in the next round.
+            # If its previous worker still holds the shard, we retry in the next round.
             if guard := store.lock(f"ingest/shards/{shard}", ttl=ttl).try_acquire():
                 guards[shard] = guard
 

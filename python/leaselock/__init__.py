@@ -12,15 +12,15 @@ unless it has to wait for a `credential_provider`.
 
 If renewal fails, the guard reports the loss *before* another holder can
 take over: `guard.is_held` turns false, `guard.check()` raises `Lost`,
-and callbacks of `guard.on_lost` run.
+and the `guard.on_lost` callbacks run.
 
 A process that is paused cannot notice the loss, and may still write when it
 wakes up. To protect objects in a bucket from such late writes, write them
-through `guard.fence()`. To protect a database, send `guard.token` with each
-write. This number grows with each new holder, so the database can refuse a
-token that is smaller than the largest it has seen.
+through `guard.fence()`. To protect a database, send the fencing token,
+`guard.token`, with each write. It increases with each new holder, so the
+database can refuse a token that is smaller than the largest it has seen.
 
-Times are seconds or `datetime.timedelta`. Each method that waits has a
+Durations are seconds or `datetime.timedelta`. Each method that waits has a
 coroutine with the suffix `_async`. Locks work in `async with`, and
 iterators in `async for`.
 """
@@ -107,16 +107,16 @@ def open(  # noqa: A001 (leaselock.open)
 
     `url` is `s3://bucket/prefix`, `gs://bucket/prefix`,
     `az://container/prefix`, `file:///directory`, or `memory:///` for tests.
-    It can also be a store of the package `obstore`. Keep the locks outside
-    every folder that a tool overwrites, such as that of a table or dataset.
+    It can also be an `obstore` store. Keep the locks outside every prefix or
+    directory that a tool overwrites, such as that of a table or dataset.
 
     leaselock looks for credentials where your cloud's own tools do. On AWS, for
     example, these are environment variables such as `AWS_PROFILE`, the files in
-    `~/.aws`, and the role of the host.
+    `~/.aws`, and the instance profile.
 
     - storage_options: a mapping of settings, such as the region or the
-      endpoint. It takes the names that s3fs, deltalake, polars and PyIceberg
-      have for these and the keys.
+      endpoint. It accepts the option names of s3fs, deltalake, polars and
+      PyIceberg, also for credentials.
     - options: the same settings as keyword arguments, such as
       `region="eu-central-1"`, `profile="prod"` or `allow_http=True`.
     - credential_provider: a function that returns new credentials, for example
@@ -164,7 +164,7 @@ def log_level(level: int) -> None:
 
     Messages below `level` are dropped. The default is `logging.WARNING`. If
     gevent or eventlet has patched `threading`, the library writes its messages
-    to stderr instead of the logger. So it does with warnings if your program
+    to stderr instead of the logger. Warnings also go to stderr if your program
     has not imported `logging`.
     """
     _leaselock.set_log_level(max(0, min(level, 50)))

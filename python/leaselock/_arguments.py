@@ -47,7 +47,7 @@ def to_seconds(value: Any) -> float:
     seconds = float(number)
     # Less than half a microsecond is rounded to zero.
     if not -5e-7 < seconds < MAX_SECONDS:
-        raise ValueError(f"a time of {seconds:g} s is negative, infinite or not a number")
+        raise ValueError(f"a duration of {seconds:g} s is negative, infinite or not a number")
     return seconds
 
 
@@ -98,14 +98,14 @@ def to_name(value: object) -> str:
                 '@store.once("pay/{order}") or @store.lock("etl/nightly")'
             )
         if hasattr(value, "__fspath__"):
-            raise TypeError("a name is text, and not the path of a file: pass leaselock.escape(str(path))")
+            raise TypeError("a name must be a string, not a file path: pass leaselock.escape(str(path))")
     return to_text(value)
 
 
 def to_list(value: Any) -> list[Any]:
     """The items of a sequence."""
     if isinstance(value, str):
-        raise TypeError("expected a list, not one text, whose characters would be its items")
+        raise TypeError("expected a list, not a string, whose characters would be its items")
     if isinstance(value, DICTS) or not hasattr(value, "__getitem__"):
         raise wrong_type(value, "Sequence")
     return list(value)

@@ -37,7 +37,7 @@ class BaseStore:
     __slots__ = ("__weakref__", "_arguments", "_handles", "_is_fake")
 
     def __init__(self, arguments: OpenArguments, fake: StoreHandle | None = None, /) -> None:
-        """Do not call this: `leaselock.open` makes a store."""
+        """Do not call this: `leaselock.open` creates a store."""
         if not isinstance(arguments, tuple):
             raise TypeError("a Store cannot be created directly: call leaselock.open(url)")
         self._arguments = arguments

@@ -216,7 +216,7 @@ class Items(Iterator["T"], AsyncIterator["T"]):
         raise StopAsyncIteration() if outcome is None else exception_for(outcome)
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("an iterator of leaselock cannot be pickled or copied: make a list of its items")
+        raise TypeError("a leaselock iterator cannot be pickled or copied: make a list of its items")
 
 
 def _call_in_loop(loop: asyncio.AbstractEventLoop, function: Callable[..., None], *arguments: Any) -> None:

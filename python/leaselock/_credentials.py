@@ -66,7 +66,7 @@ def _fetch(provider: Any) -> tuple[dict[str, Any], float | None]:
     expiry = _timestamp(values.pop("expires"))
     if expiry is not None and not 0 <= expiry < float("inf"):
         raise ValueError(
-            f"the credential provider returned the expiry {expiry:g}: expected seconds since 1970, or None"
+            f"the credential provider returned the expiry {expiry:g}: expected Unix time (seconds since 1970), or None"
         )
 
     texts = {name: to_text(value) for name, value in values.items()}
@@ -75,7 +75,7 @@ def _fetch(provider: Any) -> tuple[dict[str, Any], float | None]:
     for name in ("sas_token", "account_key", "token"):
         if name in texts:
             return {name: texts[name]}, expiry
-    raise ValueError("the credential provider returned neither keys nor a token")
+    raise ValueError("the credential provider returned neither access keys nor a token")
 
 
 def check_picklable(provider: Any) -> None:

@@ -128,9 +128,9 @@ class Decorated:
 
     def _refusal(self, question: str, advice: str) -> TypeError:
         return TypeError(
-            f"{self._name()} has another decorator below that of leaselock, which may add arguments, so we cannot "
-            f"tell {question}: {advice}, or replace our decorator by a with block around the call (for once, by "
-            "its method run). If the other decorator does add an argument, such as a session, you can also remove "
+            f"{self._name()} has another decorator below leaselock's, which may add arguments, so we cannot "
+            f"tell {question}: {advice}, or replace our decorator with a with block around the call (for once, use "
+            "its run method). If the other decorator does add an argument, such as a session, you can also remove "
             "it and open the session in the function"
         )
 

@@ -34,10 +34,10 @@ NAMED_FAILURES = 10
 
 @without_annotations
 class Each:
-    """A list of items that any number of workers share. `Store.each` makes it.
+    """A list of items that any number of workers share. Created by `Store.each`.
 
     Every worker calls `run` with the same items. It runs those that nobody else
-    has begun, in no promised order. Then it waits for the others, and takes
+    has started, in no guaranteed order. Then it waits for the others, and takes
     over the items of workers that have died.
     """
 
@@ -48,14 +48,14 @@ class Each:
 
     @property
     def prefix(self) -> str:
-        """What the keys of the items begin with."""
+        """The common prefix of the items' keys."""
         return self._prefix
 
     def inspect(self) -> BatchInfo | None:
         """Counts the items of the batch, with a read for each key directly below
         the prefix. Returns a dict with the fields of `leaselock show --json`
         for a batch, such as "succeeded", "running" and "failures", or None if
-        it has never begun.
+        it never started.
         """
         return wait(self._handle().inspect())
 
@@ -66,16 +66,16 @@ class Each:
     def run(
         self, items: Iterable[Any], work: Callable[..., object], *, concurrency: int = 1, wait: bool = True
     ) -> BatchReport:
-        """Call `work(item)` for the items that fall to this worker.
+        """Call `work(item)` for the items that this worker claims.
 
         Returns when every item is done, here, elsewhere or in an earlier call.
-        The result is a dict with the numbers `total`, `done` and `ran_here`.
+        The result is a dict with the counts `total`, `done` and `ran_here`.
 
-        An item is a text that is not empty, an integer, a date, a UUID or a
-        path. Items with the same text count once. If `work` has an argument
-        `guard`, it gets the `Run` there, which tells the `attempt`. The work
-        must not end that run itself, and what it returns is not stored. As with
-        `Once.run`, a crash can repeat the work.
+        An item is a non-empty string, an integer, a date, a UUID or a path.
+        Items with the same string form count once. If `work` has a `guard`
+        parameter, it receives the `Run`, which has the `attempt` number. The
+        work must not end that run itself, and what it returns is not stored. As
+        with `Once.run`, a crash can repeat the work.
 
         With a `concurrency` above 1, that many threads work on an item each.
 
@@ -83,17 +83,17 @@ class Each:
         items, and `open` in the result counts those. At least one call has to
         wait, or nobody takes over from a worker that dies.
 
-        If `work` raises an exception, that is logged, and the other items go
-        on. `KeyboardInterrupt` and `SystemExit` end the call instead, once the
-        items of the other threads have ended.
+        If `work` raises an exception, that is logged, and the other items
+        continue. `KeyboardInterrupt` and `SystemExit` end the call instead,
+        once the items of the other threads have ended.
 
         Raises:
         - `ItemsFailed`: some items were given up, or `max_failures` was
           reached.
         - `InvalidName`: an item is empty or None. Nothing has run.
         - `Deadlock`: the call comes from work that holds one of its items.
-        - `Unavailable`, `Unconfirmed`: the store has failed for too long.
-          Repeat the call to go on.
+        - `Unavailable`, `Unconfirmed`: the store kept failing for too long.
+          Repeat the call to continue.
         """
         import inspect
 
@@ -109,9 +109,9 @@ class Each:
     async def run_async(
         self, items: Iterable[Any], work: Callable[..., Awaitable[object]], *, concurrency: int = 1, wait: bool = True
     ) -> BatchReport:
-        """`run` for a coroutine function, with a task for each of `concurrency`.
+        """`run` for a coroutine function, with `concurrency` tasks.
 
-        If the lease of an item is lost, its work is cancelled, as in
+        If an item's lease is lost, its work is cancelled, as in
         `Once.run_async`.
         """
         import asyncio
@@ -170,7 +170,7 @@ class BatchCall:
         if concurrency < 1:
             raise InvalidOptions(f"the concurrency must be at least 1, not {concurrency}")
         if isinstance(items, (str, bytes)):
-            raise TypeError("expected a list of items, not one text, whose characters would be the items")
+            raise TypeError("expected a list of items, not a string, whose characters would be the items")
         # Each item would fail for this reason, and use up its attempts.
         if not callable(work):
             raise TypeError(f"expected a function as the work, not {type(work).__name__}")
@@ -299,7 +299,7 @@ class BatchCall:
         # The store has failed to record a success. Going on would pile up work that is repeated.
         if once.has_work_returned and not isinstance(error, (Lost, ResultMissing)):
             return False
-        log(WARNING, f"the item {shorten(self._item_of(once.key))!r} has failed", error)
+        log(WARNING, f"the item {shorten(self._item_of(once.key))!r} failed", error)
         # A traceback keeps the variables of the work alive, so we keep only the latest.
         self._last_errors = {once.key: error}
         return True
@@ -314,7 +314,7 @@ class BatchCall:
             reason = printable(failure["reason"])
             lines.append(f"  {shorten(failure['item'])!r}: {reason} (attempts: {failure['attempts']})")
         if len(failures) > NAMED_FAILURES:
-            lines.append(f"  and {len(failures) - NAMED_FAILURES} more, which the attribute `report` names")
+            lines.append(f"  and {len(failures) - NAMED_FAILURES} more, listed in the `report` attribute")
         if report.get("halted"):
             lines.append("no further item was started, because of max_failures")
 
@@ -361,7 +361,7 @@ def text_of(item: Any, number: int) -> str:
     elif has_fixed_form(item):
         text = str(item)
     else:
-        fault = "None" if item is None else f"a {type(item).__name__}, whose text may not identify it"
+        fault = "None" if item is None else f"a {type(item).__name__}, whose string form may not identify it"
         raise InvalidName(f"item {number} is {fault}: list the ids of your items, and look them up in the work")
     try:
         text.encode()

@@ -22,19 +22,19 @@ if TYPE_CHECKING:
 
 @public
 class Election(Lock):
-    """Chooses one leader among several processes, the candidates.
-    `Store.election` makes it. It is a `Lock` whose holder is the leader, so
+    """Leader election among several processes, the candidates. Created by
+    `Store.election`. It is a `Lock` whose holder is the leader, so
     `with election as guard:` waits until this process is the leader.
-    `guard.token` is its term, a number that grows with each new leader.
+    `guard.token` is its term, a number that increases with each new leader.
     """
 
     __slots__ = ()
 
     def leader(self) -> Leader | None:
-        """Reads from the store who the leader is. Returns None if there is none,
+        """Reads the current leader from the store. Returns None if there is none,
         and otherwise a dict with the leader's `term` (its fencing token), `id`,
         `owner` and `payload`. `since` is the time of its election. Owners and
-        times have the same forms as in `inspect`.
+        timestamps have the same format as in `inspect`.
         """
         return wait(self._spec.handle().leader())
 
@@ -45,9 +45,9 @@ class Election(Lock):
     def observe(self) -> Items[Leader | None]:
         """Returns an iterator that reports who the leader is, for use with `for`
         or `async for`. It yields the current leader, and yields again whenever
-        the leader changes. Each item is a dict or None, like the result of the
-        method `leader`. The iterator raises `Unavailable` if the store does not
-        respond for 30 s. If you catch that exception, you can go on using the
+        the leader changes. Each item is a dict or None, like the result of
+        `leader`. The iterator raises `Unavailable` if the store does not
+        respond for 30 s. If you catch that exception, you can keep using the
         same iterator.
         """
         return Items(self._spec.handle().observe())
@@ -63,18 +63,18 @@ class Election(Lock):
         """Become the leader, await `work(guard)`, and return its result.
 
         If this process loses the leadership, `work` is cancelled. The call then
-        waits to be elected again, and starts `work` anew. The wait to be
+        waits to be elected again, and restarts `work`. The wait to be
         elected has no time limit, whatever the election's `timeout` is.
 
         To shut down gracefully, pass an `asyncio.Event` as `stop`, and set it.
         A call that waits to be elected then returns None. A leader's `work` is
-        not cancelled: it should look at the event, finish what it has begun and
+        not cancelled: it should check the event, finish what it has started and
         return. The call then resigns. If the leadership is lost meanwhile, it
         raises `Lost`.
 
         If the store goes down while the call waits to be elected, the call
         keeps waiting. It logs a warning every 30 to 45 s, depending on `ttl`.
-        But if the store has not answered even once, its address may be wrong.
+        But if the store has never responded, its address may be wrong.
         In that case the call raises `Unavailable` instead of the first warning.
         """
         while True:

@@ -33,8 +33,8 @@ class Guard(Leased):
     you.
 
     The lock is held as a lease, which leaselock renews in the background.
-    The lease can still be lost, for example in a long outage of the store.
-    So look at `is_held`, or call `check`, before each step of your work.
+    The lease can still be lost, for example in a long store outage. So read
+    `is_held`, or call `check`, before each step of your work.
     """
 
     __slots__ = ("_block_at", "_given_up_at", "_handle", "_spec")
@@ -63,7 +63,7 @@ class Guard(Leased):
         `tokens`.
         """
         if self._spec.kind == "lock_all":
-            raise AttributeError("the guard of several locks has no token, but tokens")
+            raise AttributeError("a guard for several locks has no single token: use tokens")
         [token] = self.tokens.values()
         return token
 
@@ -83,9 +83,9 @@ class Guard(Leased):
 
     @property
     def is_at_risk(self) -> bool:
-        """Whether renewals are failing, and half of the lease's time to live has
+        """Whether renewals are failing, and half of the lease's TTL has
         passed since the last successful renewal. You still hold the lock, but
-        may lose it soon, so do not begin work that you could not stop.
+        may lose it soon, so do not start work that you could not stop.
         """
         return self._lease.is_at_risk
 
@@ -108,24 +108,24 @@ class Guard(Leased):
             raise exception_for(self._lease.not_held())
 
     def mark_failed(self, reason: str) -> None:
-        """Notes that your work has failed. This sends no request, and the lock
-        stays held. Its release then leaves "failed" and `reason` in the lock's
+        """Marks your work as failed. This sends no request, and the lock
+        stays held. The release then records "failed" and `reason` in the lock's
         history, and in the next holder's `previous`.
 
         A `with` block or a decorated function that raises an exception does
-        this by itself, with the exception's class as the reason, unless you
-        have marked the guard. Of your own marks, the last one counts. After the
-        release or the loss of the lease, a mark has no effect.
+        this automatically, with the exception's class as the reason, unless you
+        have marked the guard. If you mark it several times, the last mark wins.
+        After the release or the loss of the lease, a mark has no effect.
 
-        Everybody who can read the store can read the reason. It is cut after
+        Everybody who can read the store can read the reason. It is truncated to
         1,024 bytes.
         """
         self._handle.mark(True, reason, by_default=False)
 
     def mark_interrupted(self, reason: str) -> None:
-        """As `mark_failed`, for work that was stopped before its end. The history
-        says "interrupted". A `with` block does this by itself after an
-        exception such as `KeyboardInterrupt` or `asyncio.CancelledError`.
+        """Like `mark_failed`, for work that was stopped before it finished. The
+        history says "interrupted". A `with` block does this automatically after
+        an exception such as `KeyboardInterrupt` or `asyncio.CancelledError`.
         """
         self._handle.mark(False, reason, by_default=False)
 
@@ -139,9 +139,9 @@ class Guard(Leased):
         renewing) or "broken" (somebody took the lock away). `reason` says more,
         such as the class of an exception.
 
-        It tells of only one hold, so a reader or the holder of another permit
+        It describes only one hold, so a reader or the holder of another permit
         can hide a failure. If you have to know, take a plain lock inside this
-        one, and ask its guard.
+        one, and read its guard's `previous`.
         """
         previous: dict[str, Any] | None = from_json(self._handle.previous)
         return previous
@@ -179,9 +179,9 @@ class Guard(Leased):
         return wait_async(self._held_handle().confirm())
 
     def confirm_at_each_renewal(self) -> None:
-        """Has leaselock call `confirm` in the background after each renewal, where
-        that is needed to notice that somebody has deleted the lock from the
-        store. That is so for one of many readers or holders of permits. Other
+        """Makes leaselock call `confirm` in the background after each renewal,
+        where that is needed to notice that somebody has deleted the lock from
+        the store. That applies to one of many readers or permit holders. Other
         guards notice it anyway.
         """
         _threads.watch(self._held_handle().confirm_at_each_renewal(), when_over=lambda _: None)
@@ -212,14 +212,14 @@ class Guard(Leased):
         """Releases the lock, with one write to the store. Returns True if the
         store has confirmed that. If it returns False, others may have to wait
         until the lease expires. It is safe to release twice, and the second
-        call gives the same answer.
+        call has the same result.
 
         Raises `Lost` if the lock was no longer yours, which means that part of
         your work may have run without it. That happens if the lease was lost,
         or if `Store.shutdown` was called.
 
         Any thread or task may call this. If the guard is in use by a `with`
-        block of another one, that block raises `Lost` at its end.
+        block in another thread or task, that block raises `Lost` at its end.
         """
         try:
             return wait(self._release())
@@ -242,7 +242,8 @@ class Guard(Leased):
 
         If the lease is lost or the store is shut down in the meantime, this
         cancels `work` and raises `Lost`. If you give up the guard yourself,
-        with `release` or `detach`, `work` is not cancelled and runs to its end.
+        with `release` or `detach`, `work` is not cancelled and runs to
+        completion.
 
         A cancelled upload can publish half a file, so write under a new name.
         """
@@ -266,7 +267,7 @@ class Guard(Leased):
           several locks, each with its own token.
         - headers, metadata: the HTTP headers and the metadata for objects that
           the fence creates, such as `headers={"Content-Type": "text/csv"}`.
-          Objects that exist already keep theirs.
+          Existing objects keep theirs.
         """
         from ._objects import Fence, destination_of_fence
 
@@ -303,9 +304,9 @@ class Guard(Leased):
         the meantime.
 
         Returns a dict. `holder` is the id that you pass to `resume`. `name` is
-        the lock's name, `token` its fencing token, and `ttl_ms` the lease's
-        time to live in milliseconds. `expires_at` is when the lease ends by
-        this host's clock, as text in RFC 3339.
+        the lock's name, `token` its fencing token, and `ttl_ms` the lease's TTL
+        in milliseconds. `expires_at` is when the lease ends by this host's
+        clock, as an RFC 3339 string.
         """
         return wait(self._detach())
 
@@ -344,7 +345,7 @@ class Guard(Leased):
         handle, place = self._single_handle("detach"), Place()
         if self._spec.kind != "lock" or self._spec.options.get("auto_renew") is not False:
             raise TypeError(
-                "only a plain lock from store.lock(name, auto_renew=False) can be detached, and no read lock, "
+                "only a plain lock from store.lock(name, auto_renew=False) can be detached, not a read lock, "
                 "write lock, semaphore, election or quorum"
             )
         call = checked(handle.detach())
@@ -394,7 +395,7 @@ class Guard(Leased):
     def _exit_block(self, raised: bool) -> Call[bool]:
         if not raised and self._is_given_up_elsewhere():
             raise Lost(
-                f"another thread or task has released {quoted(self.name)} while this block was using it: "
+                f"another thread or task released {quoted(self.name)} while this block was using it: "
                 "let the block end first"
             )
         self._remove_from_held()

@@ -65,7 +65,7 @@ class Leased:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lease is still held. The answer is computed from this host's
+        """Whether the lease is still held. This is computed from this host's
         clocks, without a request to the store. Once it is False, it never
         becomes True again.
         """
@@ -73,8 +73,8 @@ class Leased:
 
     @property
     def loss(self) -> str | None:
-        """A text that says why the lease was lost. It is None while the lease is
-        held, and also if you have released it. As for `on_lost`, a shutdown
+        """A string that says why the lease was lost. It is None while the lease is
+        held, and also if you have released it. As with `on_lost`, a shutdown
         counts as a loss.
         """
         return self._lease.loss
@@ -91,7 +91,7 @@ class Leased:
         example to tell your work to stop. It is also called if
         `Store.shutdown` releases the lock under you, but not after your own
         release, or when the interpreter exits. Raises `Lost` if the lease has
-        ended already.
+        already ended.
 
         The callback, and everything that it refers to, stays in memory until
         the lease ends.

@@ -79,16 +79,17 @@ DEAD_IF_TIMEOUT = 30
 
 @public
 class Polling:
-    """How often a process that waits for a busy lock polls it, which means
-    reading it from the store. Pass this as the option `polling` of a lock.
+    """How often a waiter polls a busy lock, that is, reads it from the store. Pass
+    this as a lock's `polling` option.
 
-    - min_interval, max_interval: the limits of the pause between two polls, by
-      default 0.005 and 5 seconds. The pauses are short when a wait begins,
-      and get longer while the lock stays busy.
+    - min_interval, max_interval: the bounds of the polling interval, by default
+      0.005 and 5 seconds. The interval is short when a wait begins, and grows
+      while the lock stays busy.
 
     The first waiter in a lock's queue polls at least twice a second, unless
-    `min_interval` forbids that or `max_interval` is above 5 seconds. Every waiter in
-    the queue polls at least three times per TTL, and every 20 seconds.
+    `min_interval` forbids that or `max_interval` is above 5 seconds. Every
+    waiter in the queue polls at least three times per TTL, and every 20
+    seconds.
     """
 
     __slots__ = ("__weakref__", "_bounds")
@@ -133,7 +134,7 @@ def _to_limit(name: str, value: Any) -> int:
     """A number of attempts."""
     # A bool is a number to Python, so `max_attempts=True` would silently mean one.
     if isinstance(value, bool):
-        raise TypeError(f"{name} is a number, not a bool")
+        raise TypeError(f"{name} must be a number, not a bool")
     limit = int(operator.index(value))
     if not 1 <= limit <= MAX_COUNT:
         raise InvalidOptions(f"{name} must be 1 to {MAX_COUNT}, or None, not {limit}")

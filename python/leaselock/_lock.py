@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 SELF_WAIT_WARNING_DELAY = 1
 
 #: What to do about a wait for a lock that the same thread holds.
-SELF_WAIT_ADVICE = "call release() of the earlier guard, or restart the program (the kernel of a notebook)"
+SELF_WAIT_ADVICE = "call release() of the earlier guard, or restart the program (or the notebook's kernel)"
 #: The same, if another task of the thread holds it. That may also be an earlier cell of a notebook.
 BLOCKED_LOOP_ADVICE = (
     "in a coroutine, write `async with` or `await acquire_async()`, because this call blocks the event loop and "
@@ -100,25 +100,24 @@ class Lock:
         def acquire(self, blocking: bool, timeout: Seconds | None = None) -> Guard | Literal[False]: ...
 
     def acquire(self, blocking: bool = True, timeout: Seconds | None = None) -> Guard | Literal[False]:
-        """Acquires the lock and returns a `Guard`, which counts as true in an
-        `if`. The lock stays held until `release`, as long as you keep this
-        object or the guard. If the lock is busy, the call waits, unless you
-        pass `blocking=False`.
+        """Acquires the lock and returns a `Guard`, which is truthy. The lock stays
+        held until `release`, as long as you keep this object or the guard. If
+        the lock is busy, the call waits, unless you pass `blocking=False`.
 
             if lock.acquire(blocking=False): ...  # False if the lock is busy
             with lock.acquire(timeout=5): ...     # or raises Timeout
 
         `timeout` is in seconds, and -1 waits without a limit. The default is
-        the `timeout` with which you created the lock. A wait that runs out
+        the `timeout` with which you created the lock. A wait that times out
         raises `Timeout`, where `threading.Lock` would return False, so that no
-        program goes on without the lock by mistake.
+        program continues without the lock by mistake.
 
         A wait without a limit raises `Deadlock` inside a block or a function
         that holds this name, even if both only read. For a semaphore, it does
-        so if the permits of both exceed the limit. These waits are not noticed:
-        one after a plain `acquire`, one in another thread or task, and one for
-        permits that fit but never come, because their holders wait too or an
-        earlier waiter needs yours.
+        so if the permits of both exceed the limit. These deadlocks are not
+        detected: a wait after a plain `acquire`, in another thread or task, or
+        for permits that fit but never come, because their holders wait too or
+        an earlier waiter needs yours.
 
         Ctrl-C ends the wait within about 50 ms, and does not leave the lock
         held. The same is true if a framework such as Temporal cancels your
@@ -203,12 +202,12 @@ class Lock:
 
     def inspect(self) -> dict[str, Any]:
         """Reads the lock from the store. Returns a dict with keys such as `state`,
-        `holders`, `waiters` and `history`, the same that the command
-        `leaselock show --json` prints.
+        `holders`, `waiters` and `history`, the same as `leaselock show --json`
+        prints.
 
         A lock from a `Quorum` is kept in several stores, so its dict differs.
         It has `name`, `state`, `token` and `holder` for the lock as a whole,
-        and the answer of each store in `members`.
+        and each store's response in `members`.
         """
         return wait(self._inspect("inspect"))
 
@@ -229,7 +228,7 @@ class Lock:
 
     def resume(self, holder: str) -> Guard:
         """Takes over a held lock from another process, and returns a `Guard` for
-        it. Pass the entry "holder" of the dict that `Guard.detach` returned
+        it. Pass the "holder" entry of the dict that `Guard.detach` returned
         there.
         """
         acquisition = self._resume(holder)
@@ -246,7 +245,7 @@ class Lock:
 
     def release_detached(self, holder: str) -> None:
         """Releases a lock that another process has left held with `Guard.detach`.
-        Pass the entry "holder" of the dict which that returned. You need not
+        Pass the "holder" entry of the dict that `detach` returned. You need not
         call `resume` first, and it is safe to repeat the call.
         """
         wait(self._spec.single_handle("release_detached").release_detached(holder))
@@ -273,13 +272,13 @@ class Lock:
           If a different holder has the lock by now, nothing is changed.
         - force: take the lock from whoever holds it. You must pass either this
           or `expect`.
-        - now: free the lock at once. Use it only if the holder is dead.
+        - now: free the lock immediately. Use it only if the holder is dead.
         - reason, by: why you do this and who you are, for the lock's history.
 
         Returns a dict. `token` is the lock's fencing token, and `holder`
         describes the former holder as `inspect` does. `pending_ms` tells you
-        whether that holder still blocks the lock. If so, it is the time to live
-        of its lease, in milliseconds. Otherwise it is None.
+        whether that holder still blocks the lock. If so, it is the TTL of its
+        lease, in milliseconds. Otherwise it is None.
         """
         request = operator_request("holder", expect, force, reason, by)
         return wait(self._spec.single_handle("break_lease").break_lease(request, now))
@@ -307,15 +306,15 @@ class Lock:
     def __call__(self, work: Callable[..., Any]) -> Callable[..., Any]:
         """Decorate a function or a coroutine function: it runs under the lock.
 
-        `{user}` in the name of the lock is the argument `user` of the call,
-        with the rules of `Once.__call__`. If `work` has an argument `guard`, it
-        gets the `Guard` there, and the decorated function does not have that
-        argument. If the lease is lost, a coroutine is cancelled, and a function
-        raises `Lost` at its end.
+        `{user}` in the lock's name stands for the call's `user` argument, with
+        the rules of `Once.__call__`. If `work` has a `guard` parameter, it
+        receives the `Guard`, and the decorated function does not have that
+        parameter. If the lease is lost, a coroutine is cancelled, and a
+        function raises `Lost` at its end.
 
         The call raises `TypeError` if `work` returns something that would run
         after the release, even inside a collection: a future, task, thread or
-        process that has not ended, a generator, or an iterator of `map`,
+        process that has not ended, a generator, or an iterator from `map`,
         `filter` or `itertools`. To return such a thing on purpose, use a `with`
         block. So that a large result does not delay the release, only the first
         and the last 100 members of each collection are examined, and at most

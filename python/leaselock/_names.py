@@ -25,25 +25,26 @@ MEMORY_ADDRESS = r"<.* at 0x[0-9a-fA-F]+.*>"
 
 @without_annotations
 def escape(text: str | bytes) -> str:
-    """Escape any text into a valid part of a lock's name or a key.
+    """Escape any string into a valid part of a lock's name or a key.
 
     A name is a path whose parts are separated by slashes. Use this for a part
-    that comes from users' data, such as an email address or a URL. Different
-    texts never give the same part. Empty text raises `InvalidName`, because it
-    usually stands for a missing value, which many callers would share.
+    that comes from user input, such as an email address or a URL. Different
+    strings never give the same part. An empty string raises `InvalidName`,
+    because it usually stands for a missing value, which many callers would
+    share.
 
     >>> "pages/" + escape("https://example.com/a b")
     'pages/https=3A=2F=2Fexample.com=2Fa=20b'
 
-    The result has at most 150 bytes, because a long text is replaced by its
-    beginning and its SHA-256 digest. The Rust library and the command
-    `leaselock escape` give the same result.
+    The result has at most 150 bytes, because a long string is replaced by its
+    beginning and its SHA-256 digest. The Rust library and `leaselock escape`
+    give the same result.
 
     If a name has two escaped parts, put a slash between them. Otherwise "ab"
     and "c" would give the same name as "a" and "bc".
 
     If you use a lock as a decorator, write `{url:escape}` in the lock's name to
-    escape the function's argument `url`.
+    escape the function's `url` argument.
     """
     if isinstance(text, str):
         # Python's text can contain lone surrogates, for example in file names.
@@ -157,7 +158,7 @@ class Template:
             # The text of another type may differ for equal values, as with sets and floats, or be
             # equal for different ones. With a conversion, the program has vouched for it.
             advice = f"name its id, as in {{{field}.id}}, or write {{{field}!s}} if its str() is its id"
-            raise self._refusal(field, f"is a {type(value).__name__}, whose text may not identify it", advice)
+            raise self._refusal(field, f"is a {type(value).__name__}, whose string form may not identify it", advice)
 
         text = format(value, "" if spec == "escape" else spec)
         # A missing value may have become text before it reached us.
@@ -207,7 +208,7 @@ def fingerprint_json(request: Any) -> str:
     if isinstance(request, (list, tuple)):
         return "[" + ",".join(map(fingerprint_json, request)) + "]"
     if isinstance(request, (float, decimal.Decimal)) and not math.isfinite(request):
-        raise ValueError(f"a fingerprint cannot contain {request}, which JSON lacks: pass None or a text instead")
+        raise ValueError(f"a fingerprint cannot contain {request}, which is not valid JSON: pass None or a string")
     if isinstance(request, decimal.Decimal):
         return str(request)
     if request is None or isinstance(request, (str, int, float)):
@@ -235,6 +236,6 @@ def _plain(value: Any) -> Any:
     if hasattr(value, "model_dump"):  # A model of pydantic.
         return value.model_dump()
     raise TypeError(
-        f"a fingerprint cannot contain a {type(value).__name__}: use text, numbers, dates, UUIDs, "
+        f"a fingerprint cannot contain a {type(value).__name__}: use strings, numbers, dates, UUIDs, "
         "and lists, dicts or dataclasses of them"
     )

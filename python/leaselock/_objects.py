@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 @public
 class Objects:
-    """Reads and writes your own objects (files) in a store. `Store.objects`
-    makes it. A path is the object's key below the store's URL and prefix,
-    exactly as you write it. One that cannot be a key, such as `a//b`, raises
-    `InvalidName`. To write objects that a lock protects, use `Guard.fence`
-    instead.
+    """Reads and writes your own objects (files) in a store. Created by
+    `Store.objects`. A path is the object's key below the store's URL and
+    prefix, exactly as you write it. One that cannot be a key, such as `a//b`,
+    raises `InvalidName`. To write objects that a lock protects, use
+    `Guard.fence` instead.
     """
 
     __slots__ = ("__weakref__", "_allow_padding", "_store")
@@ -40,9 +40,7 @@ class Objects:
         return wait_async(self._handle().read(path))
 
     def put_new(self, path: str, data: Bytes) -> None:
-        """Creates an object, without a lock. Raises `AlreadyExists` if there is
-        one.
-        """
+        """Creates an object, without a lock. Raises `AlreadyExists` if it exists."""
         wait(self._handle().put_new(path, to_bytes(data)))
 
     def put_new_async(self, path: str, data: Bytes) -> Coroutine[Any, Any, None]:
@@ -50,12 +48,12 @@ class Objects:
         return wait_async(self._handle().put_new(path, to_bytes(data)))
 
     def update(self, path: str, change: Callable[[bytes | None], Bytes | None]) -> bytes | None:
-        """Changes an object safely without a lock. It calls `change` with the
-        content (bytes, or None if there is no object), and writes the bytes
-        that `change` returns. If another process has written in between, it
-        starts again, so `change` may be called several times. If `change`
-        returns None, nothing is written. On S3 the content must be JSON, as for
-        a `Fence`.
+        """Updates an object with optimistic concurrency, without a lock. It calls
+        `change` with the content (bytes, or None if there is no object), and
+        writes the bytes that `change` returns. If another process has written
+        in between, it retries, so `change` may be called several times. If
+        `change` returns None, nothing is written. On S3 the content must be
+        JSON, as for a `Fence`.
 
         Returns what was written. Raises `Conflict` if other processes keep
         changing the object before this call can write it. After `Unconfirmed`
@@ -108,18 +106,18 @@ def destination_of_fence(own_store: BaseStore, objects: object, headers: Any, me
 @public
 class Fence:
     """Writes objects to a store in a way that is safe against former holders
-    of the lock. `Guard.fence` makes it.
+    of the lock. Created by `Guard.fence`.
 
     A process can freeze, lose its lock without noticing, and write when it
     wakes up. A fence therefore marks each object with the guard's fencing
-    token, a number that grows with each new holder. It refuses to replace
+    token, a number that increases with each new holder. It refuses to replace
     an object that is marked with a larger token. An object is protected
     only if every holder writes it through a fence.
 
-    On S3, `claim`, `put` and `put_fenced` add white space to the content. So
+    On S3, `claim`, `put` and `put_fenced` add whitespace to the content. So
     they raise `InvalidOptions` unless that is a JSON object or array, or JSON
     Lines of them. Write other files under new names with `put_new`, or see
-    `allow_padding` at `Store.objects`.
+    `allow_padding` in `Store.objects`.
     """
 
     __slots__ = ("__weakref__", "_handle")
@@ -135,7 +133,7 @@ class Fence:
         return checked(self._handle.token)
 
     def put_new(self, path: str, data: Bytes) -> None:
-        """Creates an object. Raises `AlreadyExists` if there is one."""
+        """Creates an object. Raises `AlreadyExists` if it exists."""
         wait(self._handle.put_new(path, to_bytes(data)))
 
     def put_new_async(self, path: str, data: Bytes) -> Coroutine[Any, Any, None]:

@@ -46,8 +46,8 @@ class EarlierSuccess(dict):  # type: ignore[type-arg]
 
     def __enter__(self, *_: object) -> None:
         raise TypeError(
-            "this work has succeeded before, and a with block cannot be skipped: enter it only if "
-            "start() has returned a leaselock.Run, or pass the work to run()"
+            "this work has already succeeded, and a with block cannot be skipped: enter it only if "
+            "start() returned a leaselock.Run, or pass the work to run()"
         )
 
     __exit__ = __aenter__ = __aexit__ = __enter__
@@ -55,7 +55,7 @@ class EarlierSuccess(dict):  # type: ignore[type-arg]
 
 @without_annotations
 class Once:
-    """Work that runs once per key. `Store.once` and `Store.once_per` make it.
+    """Work that runs once per key. Created by `Store.once` or `Store.once_per`.
 
     Pass your function to `run`, or decorate the function with this object. The
     first call that succeeds records its result in the store. Later calls with
@@ -86,8 +86,8 @@ class Once:
 
     def inspect(self) -> dict[str, Any]:
         """Reads from the store whether the work is running or done, and the
-        history of its runs. Returns a dict with the same fields that the
-        command `leaselock show --json` prints.
+        history of its runs. Returns a dict with the fields of
+        `leaselock show --json`.
         """
         return wait(self._handle().inspect())
 
@@ -128,11 +128,11 @@ class Once:
     ) -> dict[str, Any]:
         """Erases the recorded success, so that the next caller runs the work
         again. As `expect`, pass the fencing token of the run that succeeded,
-        which `inspect` shows. Or pass `force=True` to erase that of any run.
-        `reason` and `by` tell the key's history why you do this and who you
-        are.
+        which `inspect` shows. Or pass `force=True` to erase any run's success.
+        `reason` and `by` record in the key's history why you do this and who
+        you are.
 
-        If the key has failed instead, this resets its count of attempts, and
+        If the key has failed instead, this resets its attempt count, and
         `expect` is the token of its last failure.
 
         Returns what was erased: the fields of `inspect()["done"]` for a
@@ -157,31 +157,31 @@ class Once:
         returns, it counts as done, even if its result cannot be stored. The
         exception is a result that shows that the work may not have finished,
         such as a future, a running process or a generator: it raises
-        `TypeError`. With the option `encode`, a generator or another lazy
-        iterator is run to its end instead, as part of the work.
+        `TypeError`. With the `encode` option, a generator or another lazy
+        iterator is consumed instead, as part of the work.
 
         Commit inside `work`. If it writes into a database transaction that is
         rolled back after this call, its writes are gone, but the key stays done
         and every retry gets the old result.
 
-        The result is stored as JSON of at most 64 KiB, and must survive the
-        conversion to JSON and back unchanged. A `Decimal`, for example, does
-        not survive it. For such a result, pass `encode` and `decode` to
-        `Store.once`. Without them, `work` is refused with `TypeError` before it
-        runs if its annotation shows such a result.
+        The result is stored as JSON of at most 64 KiB, and must survive a JSON
+        round trip unchanged. A `Decimal`, for example, does not survive it. For
+        such a result, pass `encode` and `decode` to `Store.once`. Without them,
+        `work` is refused with `TypeError` before it runs if its annotation
+        shows such a result.
 
         If this process dies after the work but before its success is recorded,
-        the next caller runs the work again. So pass the key to a payment
-        provider, for example, as the idempotency key.
+        the next caller runs the work again, so execution is at-least-once. Pass
+        the key to a payment provider, for example, as the idempotency key.
 
         Raises:
         - `ResultMissing`: the work is done, but its result was not stored,
-          or `decode` has failed on it.
+          or `decode` failed on it.
         - `FingerprintMismatch`: the key has already succeeded with a different
-          value of the option `fingerprint`.
+          `fingerprint`.
         - `Timeout`: another process is running the work, and has not finished
           after you have waited for `timeout` seconds, or when the period ends.
-        - `GaveUp`: the work has gone wrong `max_attempts` times.
+        - `GaveUp`: `max_attempts` attempts were unsuccessful.
         - `Lost`: the lease was lost, and another run has taken its place.
         - `Unconfirmed`: the work is done, but the store has not confirmed its
           success within `record_timeout`. Call this key again through the same
@@ -190,7 +190,7 @@ class Once:
         - `Deadlock`: the call comes from the work of the same key, or would
           wait forever for a lock with that name which is held around it.
 
-        If one of these comes after `work` has returned, its `has_result` is
+        If one of these is raised after `work` has returned, its `has_result` is
         True, and its `result` is the value that `work` returned.
         """
         import functools
@@ -206,12 +206,12 @@ class Once:
 
         If the lease is lost, cancel `work` and raise `Lost`. Work that was
         cancelled does not count as done, even if it catches the cancellation
-        and returns. If `work` returns a future, of asyncio or of
-        `concurrent.futures`, the call waits for that too.
+        and returns. If `work` returns an asyncio or `concurrent.futures`
+        future, the call waits for that too.
 
         A cancellation does not stop a thread that `work` awaits, as with
-        `asyncio.to_thread`, so a retry can run beside that thread. For blocking
-        work, write `await asyncio.to_thread(once.run, work)` instead.
+        `asyncio.to_thread`, so a retry can overlap with that thread. For
+        blocking work, write `await asyncio.to_thread(once.run, work)` instead.
         """
         import functools
 
@@ -220,14 +220,14 @@ class Once:
         return await self._for_call(self.key, arguments, named)._run_async(lambda _: call)
 
     def start(self) -> Run | dict[str, Any]:
-        """Begins an attempt at the work. Use it instead of `run` if your work is
+        """Starts an attempt at the work. Use it instead of `run` if your work is
         not a single function.
 
         If the work is still to be done, this returns a `Run`: do the work, and
         then call `Run.finish`. If the work has already succeeded, this returns
         a dict about the run that succeeded: `result` is what that run returned,
-        `token` is the number that identifies that run (its fencing token), and
-        `at` is the time of the success, as text in RFC 3339.
+        `token` is its fencing token, and `at` is the time of the success, as an
+        RFC 3339 string.
 
         Raises `Timeout`, `FingerprintMismatch`, `GaveUp`, `ResultMissing` and
         `Deadlock` as `run` does.
@@ -260,17 +260,17 @@ class Once:
     def __call__(self, work: Callable[..., T]) -> Callable[..., T]:
         """Decorate a function or a coroutine function: it runs as in `run`.
 
-        `{order}` in the key is the argument `order` of the call. It must be
-        text, an integer, a date, a UUID, a path or a member of an enum. None,
-        empty text and other objects raise `InvalidName` before the work runs,
+        `{order}` in the key stands for the call's `order` argument. It must be
+        a string, an integer, a date, a UUID, a path or an enum member. None, an
+        empty string and other objects raise `InvalidName` before the work runs,
         because different calls could share their key. `{order.id}` takes an
         attribute, `{order!s}` trusts `str(order)`, and `{url:escape}` applies
         `leaselock.escape`.
 
         Arguments that the key does not name are not compared, unless the
-        option `fingerprint` returns them. If the key names none of them and
-        there is no fingerprint, you get a `RuntimeWarning`. If `work` has an
-        argument `guard`, it gets the `Run` there, with its `key`, its `token`,
+        `fingerprint` function returns them. If the key names none of them and
+        there is no fingerprint, you get a `RuntimeWarning`. If `work` has a
+        `guard` parameter, it receives the `Run`, with its `key`, its `token`,
         its `attempt` and `check()`. Put `guard` first, so that type checkers
         keep the types of the other arguments.
 
@@ -280,8 +280,8 @@ class Once:
         wrong ones. So unless it comes from `contextlib` or tenacity, a call
         raises `TypeError` if it passes an argument besides `self` or `cls` by
         position and leaves a positional parameter to its default. To avoid
-        that, pass the fields of the key by name, or all arguments if there is a
-        `fingerprint`.
+        that, pass the key's fields as keyword arguments, or all arguments if
+        there is a `fingerprint`.
         """
         import warnings
 
@@ -294,7 +294,7 @@ class Once:
         # A fixed value would be the same for every call, and so could never tell two apart.
         if fingerprint is not None and not callable(fingerprint):
             raise TypeError(
-                "the fingerprint of a decorator is a function of the arguments, "
+                "a decorator's fingerprint must be a function of the arguments, "
                 "such as fingerprint=lambda order, amount: amount"
             )
         if decorated.has_arguments and not template.fields and fingerprint is None:
@@ -505,7 +505,7 @@ def schedule_as_texts(schedule: object, zone: object) -> tuple[str, str | None]:
     if not isinstance(schedule, str):
         raise TypeError(f'expected a schedule such as "30 1 * * *", "10m" or a timedelta, not {schedule!r}')
     if not (zone is None or isinstance(zone, str)):
-        raise TypeError(f'expected a zone such as "Europe/Berlin" or a ZoneInfo, not {zone!r}')
+        raise TypeError(f'expected a time zone such as "Europe/Berlin" or a ZoneInfo, not {zone!r}')
     return schedule, zone
 
 

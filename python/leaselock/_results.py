@@ -53,7 +53,7 @@ def encode_result(result: Any, options: Options) -> str:
     if encode is None:
         if restored == result:
             return written
-        raise ValueError("it would not come back equal; for example, JSON turns tuples into lists, and keys into text")
+        raise ValueError("it would not come back equal, as when JSON turns tuples into lists and keys into strings")
 
     # `==` alone cannot tell. Many classes, such as Django's responses, compare by identity, and so does a
     # list or a dataclass that contains one. So it is enough that `restored` is encoded as the result was,
@@ -103,9 +103,9 @@ def warn_of_mistake(key: str, result: Any, error: BaseException, options: Option
 
     # Being callable is not enough, since a trained model or a response of Flask is that too.
     if inspect.isroutine(result) or isinstance(result, functools.partial):
-        mistake = "it has returned a function: are the parentheses of a call missing?"
+        mistake = "it returned a function: are the parentheses of a call missing?"
     elif options.get("encode") is not None:
-        mistake = f"encode or decode has failed, so its result is not stored: {describe(error)}"
+        mistake = f"encode or decode failed, so its result is not stored: {describe(error)}"
     else:
         return
     # A filter could turn a `RuntimeWarning` into an error.
@@ -136,8 +136,8 @@ def refuse_unstorable(work: Callable[..., Any]) -> None:
         return
     if culprit is not None:
         raise TypeError(
-            f"{function.__qualname__} is declared to return {culprit}, which does not come back from JSON, so its "
-            "work would be done and its result lost: pass encode and decode, or return plain dicts and lists"
+            f"{function.__qualname__} is declared to return {culprit}, which does not survive a JSON round trip, so "
+            "its work would be done and its result lost: pass encode and decode, or return plain dicts and lists"
         )
 
 
@@ -257,7 +257,7 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
         fields = [field for key, field in _fields_of(cls).items() if key in required]
         return first_of(fields, dict(getattr(sys.modules.get(cls.__module__), "__dict__", {})))
     if not (_may_be_instance_of(cls, JSON_CLASSES) or _is_number_of_numpy(cls)):
-        return f"a value of the type {cls.__name__}"
+        return f"a value of type {cls.__name__}"
 
     # The arguments of another generic class need not be the types of its items.
     if cls.__module__ not in ("builtins", "collections", "collections.abc") or not arguments:
@@ -265,7 +265,7 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
     if issubclass(cls, collections.abc.Mapping):
         key = arguments[0]
         if isinstance(key, type) and not _may_be_instance_of(key, (str,)):
-            return f"a dict with keys of the type {key.__name__}"
+            return f"a dict with keys of type {key.__name__}"
         return first_of(arguments[1:])
     return first_of(arguments[:1])
 

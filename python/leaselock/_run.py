@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 @public
 class Period:
     """The time from one firing of a schedule to the next. You get it from
-    `Run.period`. As text, it is its start in RFC 3339.
+    `Run.period`. Its `str()` is its start, in RFC 3339 format.
     """
 
     __slots__ = ("_end", "_start")
@@ -46,7 +46,7 @@ class Period:
     @property
     def start(self) -> datetime:
         """The firing time with which the period begins, as a `datetime` with the
-        offset that the schedule's zone has then.
+        UTC offset that the schedule's time zone has then.
         """
         from datetime import datetime
 
@@ -91,7 +91,7 @@ class Run(Leased):
 
     @property
     def missed_periods(self) -> int:
-        """How many periods in a row have had no success just before this one.
+        """How many consecutive periods just before this one had no success.
         It is 0 without a schedule.
         """
         return self._handle.missed_periods
@@ -120,14 +120,14 @@ class Run(Leased):
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt: 1, plus the attempts that have gone wrong
-        since the key's last success or `Once.forget`.
+        """The number of this attempt: 1, plus the unsuccessful attempts since the
+        key's last success or `Once.forget`.
         """
         return self._handle.attempt
 
     @property
     def previous(self) -> dict[str, Any] | None:
-        """How the run before this one has ended, as `Guard.previous` tells it.
+        """How the previous run ended, in the format of `Guard.previous`.
         None for the first run.
         """
         previous: dict[str, Any] | None = from_json(self._handle.previous)
@@ -155,11 +155,11 @@ class Run(Leased):
         - `ResultMissing`: the success was recorded, but `result` could not be
           stored with it. A `ScheduledRun` does not raise this.
         - `Lost`: this run lost its lease, and another run has taken its place.
-        - `Unconfirmed`: the store has not confirmed the success within
+        - `Unconfirmed`: the store did not confirm the success within
           `record_timeout`. Call `Once.start` again to record it.
 
-        Each of these exceptions has the value that you passed in its attribute
-        `result`.
+        Each of these exceptions has the value that you passed in its `result`
+        attribute.
         """
         encoding_error = self._record(result)
         self._conclude(outcome_of(self._handle.recorded()), result, encoding_error)
@@ -187,7 +187,7 @@ class Run(Leased):
 
     def abandon(self) -> None:
         """Ends the run without recording a success or a failure. The work can run
-        again at once. If the run has already ended, this does nothing.
+        again immediately. If the run has already ended, this does nothing.
         """
         wait(self._end(failure=None))
 

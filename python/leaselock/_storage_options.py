@@ -131,7 +131,7 @@ def from_obstore(store: Any) -> tuple[str, dict[str, Any], Any]:
     if kind == "LocalStore" and store.prefix:
         return store.prefix.resolve().as_uri(), {}, None
     if location is None:
-        raise TypeError(f"expected a URL, or an S3Store, GCSStore, AzureStore or LocalStore of obstore, not {kind}")
+        raise TypeError(f"expected a URL, or an obstore S3Store, GCSStore, AzureStore or LocalStore, not {kind}")
     scheme, bucket = location
     options = {**(store.client_options or {}), **config}
     return f"{scheme}://{bucket}/{quote(store.prefix or '')}", options, store.credential_provider

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 @public
 class Store(BaseStore):
     """A store of locks: a prefix in a bucket, or a directory. It works in
-    threads, in asyncio and in forked children.
+    threads, in asyncio and in forked child processes.
     """
 
     __slots__ = ()
@@ -47,16 +47,16 @@ class Store(BaseStore):
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
         """The lock `name`, such as "payments/42". This sends no request: use the
-        result in a `with` block, or call its `acquire`. Times are seconds or
-        timedeltas.
+        result in a `with` block, or call its `acquire`. Durations are seconds
+        or timedeltas.
 
         Every other kind of lock takes the same options. If one of them cannot
         work there, such as `payload` for a reader, the acquisition raises
         `InvalidOptions` and says why.
 
-        - ttl: the lease's time to live, which is how long it lasts without a
-          renewal: 1 to 86,400 s, and 30 s by default. If the holder crashes,
-          others must wait about this long.
+        - ttl: the lease's time to live (TTL), which is how long it lasts
+          without a renewal: 1 to 86,400 s, and 30 s by default. If the holder
+          crashes, others must wait about this long.
         - timeout: how long to wait for a busy lock before `Timeout` is raised.
           None or -1 waits forever.
         - renew_every: how often the lease is renewed; by default a third of
@@ -64,28 +64,28 @@ class Store(BaseStore):
         - auto_renew: renew in the background. With False, you must call
           `Guard.renew` in time yourself.
         - owner, note: who holds the lock and why, for people who look at it.
-          The default owner is your user name and that of the program.
+          The default owner is your user name and the program's name.
         - dead_if: a function or coroutine function that is called while you
           wait, to ask whether the lock's holder is dead. Its argument describes
           the holder, like a dict in `Lock.inspect()["holders"]`. If it returns
-          True, that holder's lease ends at once.
-        - max_hold: the longest time for which you can hold the lock. After that
+          True, that holder's lease ends immediately.
+        - max_hold: the maximum time for which you can hold the lock. After that
           time you lose the lease, so a job that hangs does not block others
           forever.
         - payload: a JSON value that others can read with `Lock.inspect`.
         - fair: join the lock's queue as soon as another process is in your way,
-          so that waiters get the lock in the order of their arrival. Otherwise
+          so that waiters get the lock in FIFO order. Otherwise
           you first only poll, and join the queue when you notice other waiters
           or have waited for half of the `ttl`.
         - local_handoff: if another thread or task of this process is waiting, a
           release passes the lock straight to it, without a request to the
           store.
-        - polling: a `Polling`, which says how often a waiter looks at the lock.
+        - polling: a `Polling`, which says how often a waiter polls the lock.
         - store_clock: how a waiter decides that the holder's lease has expired.
-          With True, the default, the waiter takes the lock at once if both the
-          store's clock and its own host's clock say so. With False, the waiter
-          trusts neither clock, and first watches the lock for a whole `ttl` to
-          see that nobody renews the lease.
+          With True, the default, the waiter takes the lock immediately if both
+          the store's clock and its own host's clock say so. With False, the
+          waiter trusts neither clock, and first watches the lock for a whole
+          `ttl` to see that nobody renews the lease.
         """
         return _new_lock(self.lock, "lock", [self], [to_name(name)], Options(options, LOCK_OPTIONS))
 
@@ -111,11 +111,11 @@ class Store(BaseStore):
 
     def semaphore(self, name: str, limit: int, *, permits: int = 1, **options: Unpack[LockOptions]) -> Lock:
         """A lock that several processes can hold at a time. It has `limit` permits
-        in all, and the argument `permits` says how many of them you take. For
-        example, with a limit of 4 and one permit each, at most four jobs run
-        together. All processes that use this name must pass the same limit,
-        or one that it had before a `Lock.resize`.
-        `Store.lock` explains the other options.
+        in total, and `permits` says how many of them you take. For example,
+        with a limit of 4 and one permit each, at most four jobs run
+        concurrently. All processes that use this name must pass the same limit,
+        or one that it had before a `Lock.resize`. `Store.lock` explains the
+        other options.
         """
         parsed = Options({"permits": permits, **options}, SEMAPHORE_OPTIONS)
         return _new_lock(self.semaphore, "semaphore", [self], [to_name(name)], parsed, to_count(limit))
@@ -139,9 +139,10 @@ class Store(BaseStore):
 
     def once(self, key: str, **options: Unpack[OnceOptions]) -> Once:
         """Returns a `Once`, which runs some work only once for `key`, even if many
-        processes on many hosts try to run it. The key is a name that you give
-        to that piece of work. For example, `store.once("pay/42").run(pay)`
-        calls `pay` unless it has already succeeded under that key.
+        processes on many hosts try to run it. The key is an idempotency key:
+        your name for that piece of work. For example,
+        `store.once("pay/42").run(pay)` calls `pay` unless it has already
+        succeeded under that key.
 
         You can also use it as a decorator. With `@store.once("pay/{order}")`, a
         call with `order=42` has the key "pay/42".
@@ -153,9 +154,9 @@ class Store(BaseStore):
           fingerprint, the call raises `FingerprintMismatch`. You can also pass
           a function that computes the value from the work's arguments. Values
           that are equal as JSON match, also between languages.
-        - encode, decode: two functions for results that JSON cannot hold.
-          `encode` turns the result into a JSON value, and `decode` turns that
-          back into a value of the result's class.
+        - encode, decode: two functions for results that are not
+          JSON-serializable. `encode` turns the result into a JSON value, and
+          `decode` turns that back into a value of the result's class.
         - trust_key: accept a key with a word such as "None", "null" or
           "undefined". By default it raises `InvalidName`, because it was
           probably made from a missing value, so that unrelated calls share it.
@@ -167,11 +168,12 @@ class Store(BaseStore):
           stopped, a call raises `GaveUp` instead of running the work, until
           `Once.forget`. With None, the default, there is no limit. Only the
           count is stored, so a higher limit lets the work run again.
-        - retry_after: the least seconds between the end of a failed attempt and
-          the next one. Until then a call waits, or raises `Timeout`.
-        - record_timeout: if the store fails when the work has returned, its
-          success is tried again for one `ttl` and this many seconds more.
-          The default is 300.
+        - retry_after: the minimum delay in seconds between the end of a failed
+          attempt and the next one. Until then a call waits, or raises
+          `Timeout`.
+        - record_timeout: if the store fails after the work returns, recording
+          the success is retried for one `ttl` plus this many seconds. The
+          default is 300.
         - keep_output: if the work raises an exception, store its message, which
           `leaselock show` then prints on any host. By default only its class is
           stored, because a message can contain secrets.
@@ -193,21 +195,21 @@ class Store(BaseStore):
         A period lasts from one firing time to the next. leaselock starts
         nothing: let your scheduler call `run`, on as many hosts as you like.
         Runs never overlap, and each finds its period in `ScheduledRun.period`.
-        If your scheduler makes up for missed runs, use `once` with the time of
+        If your scheduler backfills missed runs, use `once` with the time of
         the run in the key, because all those calls would fall into one period.
 
         A call up to 30 seconds before a firing time, and within a tenth of the
         period, waits for that time beyond its `timeout`. A call that is still
         waiting when its period ends raises `Timeout`. If the clocks of the host
-        and the store are far apart and name different periods, the call raises
-        `UnfitStore`.
+        and the store are so skewed that they disagree about the period, the
+        call raises `UnfitStore`.
 
-        A result that cannot be stored is no error here, whatever the work's
+        A result that cannot be stored is not an error here, whatever the work's
         annotation says. Its caller gets it, and later calls of that period get
         None, which the types of `Once` do not show. A warning is logged if that
-        result is a function, or if `encode` has failed.
+        result is a function, or if `encode` fails.
 
-        - schedule: a cron expression such as "30 1 * * *", a word such as
+        - schedule: a cron expression such as "30 1 * * *", a shorthand such as
           "@daily", or a duration such as "10m" or a `timedelta`.
         - timezone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
           `ZoneInfo`. Every schedule needs one, unless it has even intervals of
@@ -226,16 +228,15 @@ class Store(BaseStore):
         items: `store.each("import/2026-12-29").run(files, load)`. Each item
         runs as a `Once`, whose key is `prefix`, a slash and the escaped item.
 
-        - max_attempts: give an item up after this many attempts of all workers
-          together, crashes included. Later calls leave it alone too, unless
-          they have a higher limit or you `forget` its key. A worker whose
-          attempts fail leaves the last one to others. Without a limit, a failed
-          item is tried by each call whose items succeed, and then waits for a
-          later call.
-        - max_failures: begin no further item once this many attempts of one
-          call have gone wrong. The call then raises `ItemsFailed`.
+        - max_attempts: give up on an item after this many attempts across all
+          workers, crashes included. Later calls skip it too, unless they have a
+          higher limit or you `forget` its key. A worker whose attempts fail
+          leaves the last one to others. Without a limit, a failed item is tried
+          by each call whose items succeed, and then waits for a later call.
+        - max_failures: start no more items after this many unsuccessful
+          attempts in one call. The call then raises `ItemsFailed`.
         - `Store.once` and `Store.lock` explain the other options. `trust_key`
-          concerns only the prefix, because items may have any words.
+          applies only to the prefix, because items may contain any words.
         """
         from ._each import Each
 
@@ -265,14 +266,14 @@ class Store(BaseStore):
         return Items(self._handle().list(prefix, to_optional_seconds(since), only_keys=False))
 
     def list_once(self, prefix: str = "", *, since: Seconds | None = None) -> Items[dict[str, Any]]:
-        """As `list`, but leaves out all that is not a key of `Store.once`. Each
+        """Like `list`, but yields only the keys of `Store.once`. Each
         lock still costs a request, because only its record tells what it is.
         """
         return Items(self._handle().list(prefix, to_optional_seconds(since), only_keys=True))
 
     def status(self, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None) -> Overview:
-        """How all jobs of `Store.once_per` are doing, or only those in `names`,
-        which may be prefixes such as "etl/". The result is false if one of them
+        """The health of all `Store.once_per` jobs, or only of those in `names`,
+        which may be prefixes such as "etl/". The result is falsy if one of them
         needs attention, or if there are none:
 
             overview = store.status()
@@ -283,9 +284,10 @@ class Store(BaseStore):
         `leaselock status --json`, such as "health" and "why". Their types are
         in `leaselock.status`.
 
-        `grace` is how long after its time a job may start or end: by default an
-        hour, or half a period. With `succeeded_within`, only the age of a named
-        job's last success decides. A job without a schedule needs it.
+        `grace` is how long after its scheduled time a job may start or end: by
+        default an hour, or half a period. With `succeeded_within`, only the age
+        of a named job's last success decides. A job without a schedule needs
+        it.
         """
         from ._overview import Overview
 
@@ -300,8 +302,8 @@ class Store(BaseStore):
         return Overview(await wait_async(self._status(names, grace, succeeded_within)))
 
     def retire(self, name: str) -> None:
-        """Takes a scheduled job off the list of `Store.status`, until
-        it runs again. Raises `NotHeld` if it is not on that list.
+        """Removes a scheduled job from `Store.status` until it runs again. Raises
+        `NotHeld` if it is not listed there.
         """
         wait(self._handle().retire(name))
 
@@ -314,7 +316,7 @@ class Store(BaseStore):
         a `timedelta`, under all locks and keys that start with `prefix`.
 
         Returns a dict with the fields of `leaselock history --since --json`:
-        the lists "ended" and "current" have the holds. A lock remembers 16,
+        the lists "ended" and "current" contain the holds. A lock keeps 16,
         among them its last failure and its last success, and "incomplete"
         names the locks for which that does not reach back far enough. The
         successes of a batch are folded into one entry of "batches".
@@ -329,7 +331,7 @@ class Store(BaseStore):
         """The locks that start with `prefix` and have waiters in their queues, as
         a list of dicts like that of `Lock.inspect`, sorted by name.
 
-        A waiter that only polls is not seen. That goes for the callers of a
+        A waiter that only polls is not seen. That applies to the callers of a
         key, the candidates of an election, a quorum, and a plain lock for up to
         half of its `ttl`. A waiter that was killed may still appear for about a
         minute.
@@ -347,8 +349,8 @@ class Store(BaseStore):
         - allow_padding: on S3, a `Fence` and `Objects.update` have to add 64
           spaces and tabs to an object, so they refuse everything but JSON
           objects and arrays. With True, other content gets this padding at its
-          very end. Use it only if all readers ignore that, as those of a pickle
-          do. It damages CSV, YAML and many binary formats. Pass the result to
+          very end. Use it only if all readers ignore that, as pickle does. It
+          corrupts CSV, YAML and many binary formats. Pass the result to
           `Guard.fence`. Reading needs no option.
         """
         from ._objects import Objects
@@ -370,8 +372,8 @@ class Store(BaseStore):
 
         You can call it while the locks are in use, because an object is only
         deleted if it has not changed since it was read. A deleted name can be
-        used again, and its fencing tokens go on rising. The result of a key
-        stays until its `retention` is over, and forever if it has none.
+        used again, and its fencing tokens keep increasing. The result of a key
+        stays until its `retention` expires, and forever if it has none.
 
         - older_than: for how long a name must have been unused, in seconds or
           as a timedelta: at least an hour, and 30 days by default.
@@ -385,7 +387,7 @@ class Store(BaseStore):
 
         Returns a dict with the fields of `leaselock prune --json`. "deleted"
         counts the objects by kind, and "kept" by the reason why they stay.
-        "unknown" counts those about which the store gave no clear answer.
+        "unknown" counts those for which the store gave no clear response.
 
         Ctrl-C or a cancellation ends the call without harm. Call it again to
         delete the rest.
@@ -393,9 +395,9 @@ class Store(BaseStore):
         Each call begins with a test of the store, which takes up to 15 s. If
         the store cannot delete safely, as MinIO cannot, the call deletes no
         lock and no key, and raises `UnfitStore`. It raises that at its end too
-        if the store's dates did not show how old some object is. It passes over
-        objects that it may not read or delete, and raises `PermissionDenied`
-        at its end.
+        if the store's timestamps did not show how old some object is. It skips
+        objects that it may not read or delete, and raises `PermissionDenied` at
+        its end.
         """
         return wait(self._prune(prefix, older_than, also, dry_run, progress))
 
@@ -413,7 +415,7 @@ class Store(BaseStore):
 
     def diagnose(self) -> dict[str, Any]:
         """Tests whether the store is safe for locks. Returns the report as a dict,
-        with the same fields that the command `leaselock doctor --json` prints.
+        with the fields of `leaselock doctor --json`.
         """
         return wait(self._handle().diagnose())
 
@@ -441,7 +443,7 @@ class Store(BaseStore):
         # The copy would open a new, empty store, whose locks exclude nobody in this one.
         if url.lower().startswith("memory:"):
             raise TypeError(
-                "a store in memory cannot be pickled or copied, because the copy would have locks of its own: "
+                "an in-memory store cannot be pickled or copied, because the copy would have locks of its own: "
                 "open a directory or a bucket instead"
             )
         if provider is not None:
@@ -480,8 +482,8 @@ class Store(BaseStore):
 
 @public
 class PruneProgress:
-    """Shows how far a call of `Store.prune` has come. Pass it as the argument
-    `progress`.
+    """The progress of a `Store.prune` call. Pass it to that call as the
+    `progress` argument.
     """
 
     __slots__ = ("__weakref__", "_handle")
@@ -493,7 +495,7 @@ class PruneProgress:
         """The counts so far, as a dict like the one that `Store.prune` returns.
         Another thread or task can ask for them while the call runs. They stay
         after the call has raised an exception or was cancelled, but then lack
-        the deletions that were under way.
+        the deletions that were in flight.
         """
         report: PruneReport = from_json(checked(self._handle.report()))
         return report

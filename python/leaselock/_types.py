@@ -11,7 +11,7 @@ Bytes = bytes | bytearray | memoryview
 
 
 class ObjectStore(Protocol):
-    """A store of the package `obstore`."""
+    """An `obstore` store."""
 
     @property
     def prefix(self) -> Any: ...
@@ -64,14 +64,14 @@ class PastHolder(_Interval):
 
 
 class PeriodVerdict(TypedDict):
-    """What has become of one period of a scheduled job."""
+    """The outcome of one period of a scheduled job."""
 
     start: str
     outcome: Literal["succeeded", "failed", "running", "missed"]
 
 
 class Verdict(TypedDict):
-    """How one job is doing."""
+    """The health of one job."""
 
     name: str
     ok: bool
@@ -113,7 +113,7 @@ class BreakOutcome(TypedDict):
 
 
 class PruneReport(TypedDict):
-    """What `Store.prune` has deleted, by kind, and what it has kept, by reason."""
+    """What `Store.prune` deleted, by kind, and what it kept, by reason."""
 
     dry_run: bool
     deleted: dict[str, int]
@@ -123,7 +123,7 @@ class PruneReport(TypedDict):
 
 
 class ItemFailure(TypedDict):
-    """An item of a batch whose last attempt has gone wrong."""
+    """A batch item whose last attempt was unsuccessful."""
 
     item: Any
     key: str
@@ -132,7 +132,7 @@ class ItemFailure(TypedDict):
 
 
 class BatchReport(TypedDict):
-    """What has become of the items of a batch. `ran_here` counts those that this worker has done."""
+    """The outcome of a batch. `ran_here` counts the items that this worker completed."""
 
     total: int
     done: int
@@ -150,7 +150,7 @@ class RunningItem(TypedDict):
 
 
 class BatchInfo(TypedDict):
-    """How a batch stands, as counted from its records."""
+    """The state of a batch, as counted from its records."""
 
     prefix: str
     first_list_length: int

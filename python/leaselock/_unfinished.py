@@ -54,7 +54,7 @@ def refuse_unfinished(result: T) -> T:
         result.close()  # Otherwise Python also warns that it was never awaited.
         raise TypeError(
             "the work returned a coroutine, which would run after the lease: "
-            "decorate the async function directly, or use the asyncio form"
+            "decorate the async function directly, or use the async API"
         )
     return result
 
@@ -92,7 +92,7 @@ def refuse_pending(result: T) -> T:
     for part in _parts_of(result):
         if _is_pending(part):
             raise TypeError(
-                f"the work returned a {type(part).__name__} that has not run to its end, so it does not count as "
+                f"the work returned a {type(part).__name__} that has not run to completion, so it does not count as "
                 "done, and the next call will run it again: inside the work, wait for futures, coroutines, "
                 "threads and processes, and turn generators into lists"
             )

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 
 class LeaselockError(Exception):
-    """The base of all errors of leaselock."""
+    """The base class of all leaselock errors."""
 
-    #: Whether the work of a `Once` had returned in this call before the error came. It is then safe to use `result`.
+    #: Whether the work of a `Once` had returned in this call before the error. It is then safe to use `result`.
     has_result: bool = False
     #: What that work returned, such as the receipt of a payment.
     result: object = None
@@ -27,7 +27,7 @@ class LeaselockError(Exception):
 class Timeout(LeaselockError, TimeoutError):
     """The lock stayed busy until the timeout, or until the end of the period.
 
-    The attribute `holder` says who had the lock, as a dict like those in
+    The `holder` attribute says who had the lock, as a dict like those in
     `Lock.inspect()["holders"]`. If there were several holders, it describes the
     holder that acquired the lock first.
 
@@ -41,13 +41,14 @@ class Timeout(LeaselockError, TimeoutError):
 class Lost(LeaselockError):
     """You no longer hold the lock, because its lease has ended.
 
-    The attribute `reason` says why, in a word that your code can compare. These
-    are the most common ones, and docs/reference/errors.md lists the others:
+    The `reason` attribute says why, as a string that your code can compare.
+    These are the most common ones, and docs/reference/errors.md lists the
+    others:
 
     - "expired": the lease was not renewed in time, for example because the
       process was frozen.
-    - "unreachable": the store did not answer a renewal in time.
-    - "taken_over": another process has taken the lock.
+    - "unreachable": the store did not respond to a renewal in time.
+    - "taken_over": another process took over the lock.
     - "broken": somebody took the lock away, as `Lock.break_lease` does.
     - "released": your own program released the lock, or shut the store down.
     """
@@ -59,20 +60,20 @@ class ResultMissing(LeaselockError):
     """The work of a `Once` is done, but its result could not be stored or decoded.
 
     The work will not run again. In the call that ran the work, this exception
-    has the work's return value in its attribute `result`.
+    has the work's return value in its `result` attribute.
     """
 
 
 class FingerprintMismatch(LeaselockError, ValueError):
     """The key of a `Once` was already used for a different request.
 
-    The key has succeeded with one value of the option `fingerprint`, such as
-    the amount of a payment, and this call has passed another.
+    The key succeeded with one `fingerprint`, such as the amount of a payment,
+    and this call passed another.
     """
 
 
 class GaveUp(LeaselockError):
-    """The work of a `Once` has gone wrong as often as `max_attempts` allows.
+    """The work of a `Once` used up its `max_attempts` without success.
 
     It was not run again. `attempts` is the number of those attempts, and
     `last_failure` describes the last one, as a dict like those in
@@ -87,28 +88,28 @@ class GaveUp(LeaselockError):
 class ItemsFailed(LeaselockError):
     """Some items of an `Each` were given up.
 
-    The attribute `report` is the dict that `Each.run` would have returned. Its
-    list `failures` has a dict for each such item, with the `item`, its `key`,
+    The `report` attribute is the dict that `Each.run` would have returned. Its
+    `failures` list has a dict for each such item, with the `item`, its `key`,
     the number of `attempts`, and the `reason` for which the last one ended.
 
-    With `wait=False`, other items may still be `open`. If the call has stopped
-    at `max_failures`, the report has `halted`, and some may not have begun.
+    With `wait=False`, other items may still be `open`. If the call stopped at
+    `max_failures`, the report has `halted`, and some may not have started.
     """
 
     report: BatchReport
 
 
 class Deadlock(LeaselockError, RuntimeError):
-    """Code that holds a lock or a key has asked for the same name again.
+    """Code that holds a lock or a key asked for the same name again.
 
     The inner call would wait forever for the outer one to finish.
     """
 
 
 class Forked(LeaselockError, RuntimeError):
-    """A forked child has tried to use a lock that belongs to its parent.
+    """A forked child tried to use a lock that belongs to its parent.
 
-    A guard works only in the process that has acquired it. The lock stays with
+    A guard works only in the process that acquired it. The lock stays with
     the parent, and the child has to acquire it for itself.
     """
 
@@ -116,7 +117,7 @@ class Forked(LeaselockError, RuntimeError):
 class InvalidName(LeaselockError, ValueError):
     """The name of a lock, or a key, is not valid.
 
-    It must be a path such as `etl/nightly`. `leaselock.escape` turns any text
+    It must be a path such as `etl/nightly`. `leaselock.escape` turns any string
     into a valid part of such a path.
     """
 
@@ -126,7 +127,7 @@ class InvalidOptions(LeaselockError, ValueError):
 
 
 class InvalidUrl(LeaselockError, ValueError):
-    """A URL, or an option of a store, is invalid."""
+    """The URL or a store option is invalid."""
 
 
 class MissingCredentials(LeaselockError, PermissionError):
@@ -134,7 +135,7 @@ class MissingCredentials(LeaselockError, PermissionError):
 
 
 class PermissionDenied(LeaselockError, PermissionError):
-    """The store denies access."""
+    """The store denied access."""
 
 
 class StoreNotFound(LeaselockError, FileNotFoundError):
@@ -142,7 +143,7 @@ class StoreNotFound(LeaselockError, FileNotFoundError):
 
 
 class Unavailable(LeaselockError, ConnectionError):
-    """The store does not respond. Try again later."""
+    """The store is not responding. Try again later."""
 
 
 class Unconfirmed(LeaselockError):
@@ -152,12 +153,12 @@ class Unconfirmed(LeaselockError):
 class UnfitStore(LeaselockError):
     """The store is not safe for locks, so leaselock refuses to use it.
 
-    When two processes write the same object at once, the store does not
+    When two processes write the same object concurrently, the store does not
     reliably refuse one of them, so a lock could have two holders. Run
     `leaselock doctor` for the details.
 
     From `Store.prune`, it only means that the store cannot delete safely.
-    Locks may work on it all the same. From `Store.once_per`, it can also mean
+    Locks may still work on it. From `Store.once_per`, it can also mean
     that the clocks of the store and the host disagree about the period, or that
     two hosts do, because they have different rules for the time zone.
     """
@@ -184,14 +185,14 @@ class WrongKind(LeaselockError, TypeError):
 class LimitMismatch(LeaselockError, ValueError):
     """You passed a different limit than the other users of this semaphore did.
 
-    All processes must agree on the argument `limit`. `Lock.resize` changes it.
+    All processes must agree on `limit`. `Lock.resize` changes it.
     """
 
 
 class TokenMismatch(LeaselockError):
     """The fencing token that you passed as `expect` is not the current one.
 
-    `break_lease` and `Once.forget` raise this, and have changed nothing.
+    `break_lease` and `Once.forget` raise this without changing anything.
     """
 
 
@@ -216,11 +217,11 @@ class Conflict(LeaselockError):
 
 
 class AlreadyExists(LeaselockError, FileExistsError):
-    """The object exists already."""
+    """The object already exists."""
 
 
 class OutsideRoot(LeaselockError):
-    """A symbolic link or a mount in a directory store leads out of that directory."""
+    """A symlink or mount point in a directory store leads outside that directory."""
 
 
 class ShutDown(LeaselockError):

@@ -1,7 +1,7 @@
-"""The fixture `fake_store`.
+"""The `fake_store` fixture.
 
-pytest finds this module by itself once the package is installed. If you have
-turned that off, pass `-p leaselock.pytest_plugin`.
+pytest loads this plugin automatically once the package is installed. If you
+have turned that off, pass `-p leaselock.pytest_plugin`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The types in the result of `Store.status`, for your annotations.
 
-The fields are those of `leaselock status --json`. A time is a text in RFC 3339.
+The fields are those of `leaselock status --json`. Timestamps are RFC 3339 strings.
 """
 
 from ._overview import Overview

@@ -2,8 +2,8 @@
 
 Code that takes a lock has paths that hardly ever run: the lock is busy,
 the lease is lost in the middle of the work, the store is down. With a
-`FakeStore`, a test can cause each of these situations, and can set the clock
-forward.
+`FakeStore`, a test can cause each of these situations, and can advance the
+clock.
 
 >>> from leaselock.testing import FakeStore
 >>> with FakeStore() as fake:
@@ -12,7 +12,7 @@ forward.
 ...     guard.is_held
 False
 
-Under pytest, ask for the fixture `fake_store`, which comes with the
+Under pytest, use the `fake_store` fixture, which comes with the
 package. This module itself does not need pytest.
 """
 
@@ -30,7 +30,7 @@ __all__ = ["FakeStore"]
 
 
 class FakeStore:
-    """A new, empty store in memory, with the controls that a test needs.
+    """A new, empty in-memory store, with the controls that a test needs.
 
     Give `store` to the code under test. It is an ordinary `Store` with the
     library's real logic: only the storage and the clock are fake. It works
@@ -39,17 +39,17 @@ class FakeStore:
     The methods of `FakeStore` need no `await`, even in async tests, because
     they do not wait for real time. As soon as such a method returns, your
     guards and the store show its effect. Only callbacks such as `on_lost` may
-    come a moment later, because they run in threads of their own.
+    run a moment later, because they have their own threads.
 
-    The clock runs at its normal speed, and `advance` sets it forward. So that
+    The clock runs at its normal speed, and `advance` moves it forward. So that
     your test does not sit through a hopeless wait, the clock also jumps ahead
-    by itself in two cases:
+    automatically in two cases:
 
     - Your code waits, with a timeout, for a lock that you have made busy with
       `make_busy` or `other_process`. With `timeout=60`, for example, it gets
-      `Timeout` almost at once.
+      `Timeout` almost immediately.
     - Your code tries to acquire, renew or release a lock after `start_outage`.
-      The clock skips the pauses between leaselock's retries.
+      The clock skips the backoff between leaselock's retries.
 
     Skipping a timeout of many hours still takes a few real seconds, because
     your waiting code polls the lock as often as it would have in those hours.
@@ -73,7 +73,7 @@ class FakeStore:
 
     @property
     def other_process(self) -> Store:
-        """A second `Store` on the same locks, which plays another process.
+        """A second `Store` on the same locks, which simulates another process.
 
         Use it to hold a lock of any kind so that your code finds it busy, or to
         take a lock over after your code has lost it. `start_outage` does not
@@ -92,7 +92,7 @@ class FakeStore:
         To make anything else busy, such as a semaphore, acquire it through
         `other_process`.
 
-        Raises `Timeout` if the lock is held already.
+        Raises `Timeout` if the lock is already held.
         """
         # A guard that your code has just dropped is released in the background.
         self.advance(0)
@@ -108,9 +108,9 @@ class FakeStore:
         When this returns, the lock is free, `guard.is_held` is false, and
         `guard.check()` raises `Lost` with the reason "broken".
 
-        During an outage (`start_outage`), your code cannot hear of the loss,
+        During an outage (`start_outage`), your code cannot learn of the loss,
         just as in production. Its guard then reports the lock as held until a
-        renewal gets through or the lease runs out.
+        renewal gets through or the lease expires.
 
         Raises `NotHeld` if your code holds no such lock, so that a test with
         a mistyped name fails.
@@ -123,11 +123,11 @@ class FakeStore:
         An acquisition then raises `Unavailable`, and `release` returns False
         because the store has not confirmed it.
 
-        A lease that is held does not end at once, but only as you `advance`
-        time. After half of its time to live (`ttl`) without a renewal,
-        `guard.is_at_risk` turns true. After nine tenths of the `ttl`, the lease
-        is lost. The last tenth is a safety margin, so that your code learns of
-        the loss before another process can take the lock.
+        A lease that is held does not end immediately, but only as you `advance`
+        time. After half of its `ttl` without a renewal, `guard.is_at_risk`
+        turns true. After nine tenths of the `ttl`, the lease is lost. The last
+        tenth is a safety margin, so that your code learns of the loss before
+        another process can take the lock.
         """
         checked(self._handle.start_outage())
 
@@ -144,7 +144,7 @@ class FakeStore:
         """Let time pass for the store and its leases, without waiting for it.
 
         Everything that would have happened in the skipped time happens, in
-        order. Leases are renewed or run out, waiters poll, and results of
+        order. Leases are renewed or expire, waiters poll, and results of
         `once` expire when their `retention` is over. `time.time()` and
         `asyncio.sleep` are not affected.
 
@@ -154,7 +154,7 @@ class FakeStore:
         wait(self._handle.advance(to_seconds(seconds)))
 
     def close(self) -> None:
-        """Release all locks and end all waits. The store is unusable then."""
+        """Release all locks and end all waits. The store is unusable afterwards."""
         self.end_outage()
         self.store.shutdown()
         self.other_process.shutdown()

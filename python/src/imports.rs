@@ -39,7 +39,7 @@ pub(crate) fn ensure_one_interpreter() -> PyResult<()> {
     let first = *FIRST_INTERPRETER.get_or_init(|| current);
     if first != current {
         return Err(PyImportError::new_err(
-            "leaselock cannot be used by several interpreters of one process (sub-interpreters)",
+            "leaselock cannot be used by several interpreters in one process (sub-interpreters)",
         ));
     }
     Ok(())

@@ -701,7 +701,7 @@ def test_function_serves_each_cloud(url, given, sent, serve):
         ("gs://lake", {"access_key_id": "id", "secret_access_key": "HUSH"}, "needs a bearer token"),
         ("gs://lake", {"token": "HUSH HUSH"}, "whitespace"),
         ("gs://lake", {"token": "HUSH", "expires_at": -1}, "seconds since 1970"),
-        ("gs://lake", {}, "neither keys nor a token"),
+        ("gs://lake", {}, "neither access keys nor a token"),
         (AZURE, {"account_key": "HUSH!"}, "Base64"),
         (AZURE, {"sas_token": "HUSH"}, "shared access signature"),
     ],

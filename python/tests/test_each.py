@@ -115,7 +115,7 @@ def test_bad_input_is_refused_before_any_work(store, run):
     for bad in ["", None, 1.5, {"id": 1}, "\udcff"]:
         with pytest.raises(leaselock.InvalidName, match="item 2"):
             run(store.each("job"), ["a", bad], ran.append)
-    with pytest.raises(TypeError, match="one text"):
+    with pytest.raises(TypeError, match="not a string"):
         run(store.each("job"), "abc", ran.append)
     for prefix in ["import/None", "import/{day}", ""]:
         with pytest.raises(leaselock.InvalidName):

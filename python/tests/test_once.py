@@ -137,7 +137,7 @@ def test_only_work_without_a_schedule_warns_of_a_missing_result(store, caplog):
 def test_scheduled_job_warns_if_it_returns_a_function(function, caplog):
     assert scheduled_job().run(lambda: function) is function
     assert asyncio.run(scheduled_job().run_async(asyncio.sleep, 0, function)) is function
-    assert caplog.text.count("report: the job counts as done, but it has returned a function") == 2
+    assert caplog.text.count("report: the job counts as done, but it returned a function") == 2
 
 
 def test_scheduled_job_warns_if_its_encoder_fails(caplog):
@@ -721,9 +721,9 @@ def test_block_around_start_says_what_it_has_not_done(store):
         async with await once.start_async():
             raise AssertionError
 
-    with pytest.raises(TypeError, match="has succeeded before"), once.start():
+    with pytest.raises(TypeError, match="has already succeeded"), once.start():
         raise AssertionError
-    with pytest.raises(TypeError, match="has succeeded before"):
+    with pytest.raises(TypeError, match="has already succeeded"):
         asyncio.run(enter())
     assert once.start()["result"] == 7
 

@@ -576,9 +576,9 @@ def test_program_without_logging_gets_warnings_but_no_import_after_the_hook_of_a
     assert (done.returncode, done.stdout.split()) == (0, []), done
     for warning in [
         '"dropped" is released',
-        "has returned a function",
+        "it returned a function",
         "cannot be decoded",
-        "item 2 has failed",
+        "item 2 failed",
         "AttributeError",
     ]:
         assert warning in done.stderr

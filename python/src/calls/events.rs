@@ -43,7 +43,7 @@ impl Listener {
         let (reply_to, reply) = oneshot::channel();
         let reply_to = ForkLocal::new("the question", Mutex::new(Some(reply_to)));
         EVENTS.push(Some(Event::ForListener(self.0, Some(Question { subject, reply_to }))));
-        async move { reply.await.unwrap_or_else(|_| Err("Python has not answered".to_owned())) }
+        async move { reply.await.unwrap_or_else(|_| Err("Python did not respond".to_owned())) }
     }
 }
 

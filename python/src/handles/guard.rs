@@ -176,7 +176,7 @@ impl GuardHandle {
             watch?;
             if lease.has_ended_early() {
                 return Err(Failure::released(format!(
-                    "{} has ended while it was in use, by a shutdown of the store: finish the work \
+                    "{} has ended while it was in use, because of a store shutdown: finish the work \
                      first",
                     lease.description
                 )));
@@ -243,7 +243,7 @@ impl Drop for Hold {
 #[pyfunction]
 pub(crate) fn drop_warning(name: &str) -> String {
     format!(
-        "{name:?} is released, because the program has dropped it while it was held: keep the lock \
+        "{name:?} is released, because the program dropped it while it was held: keep the lock \
          or the guard, or use a with block"
     )
 }
