@@ -142,7 +142,6 @@ function adviceOnOption(name: string, accepted: Checks, method: string): string 
   const isForLock = Object.hasOwn(accepted, "ttlMs");
   const isForCall = Object.hasOwn(accepted, "signal");
   if (isForLock && name === "signal") return "pass it to the call that waits, as in run(work, { signal })";
-  if (isForCall)
-    return `${expected} (hint: options such as ttlMs go to the store's method, such as lock() or once())`;
+  if (isForCall) return `${expected} (hint: options such as ttlMs go to the store's method, such as lock() or once())`;
   return expected;
 }

@@ -211,9 +211,9 @@ class Store(BaseStore):
 
         - schedule: a cron expression such as "30 1 * * *", a shorthand such as
           "@daily", or a duration such as "10m" or a `timedelta`.
-        - timezone: your scheduler's time zone, such as "Europe/Berlin", "UTC" or a
-          `ZoneInfo`. Every schedule needs one, unless it has even intervals of
-          at most an hour, as "10m" has.
+        - timezone: your scheduler's time zone, such as "Europe/Berlin", "UTC"
+          or a `ZoneInfo`. Every schedule needs one, unless it has even
+          intervals of at most an hour, as "10m" has.
         - `Store.once` explains the other options. Attempts count within a
           period, and there is no `retention`.
         """

@@ -27,7 +27,7 @@ pub(crate) struct OptionsHandle {
     fair: Option<bool>,
     store_clock: Option<bool>,
     local_handoff: Option<bool>,
-    /// The shortest and the longest pause.
+    /// The minimum and maximum polling interval.
     polling: Option<(Seconds, Seconds)>,
 
     // The library takes these in other ways than by `LockOptions`.
@@ -75,7 +75,7 @@ impl OptionsHandle {
     }
 }
 
-/// The shortest and the longest pause of the library's default polling, or of its fast one, in seconds.
+/// The minimum and maximum interval of the library's default polling, or of its fast one, in seconds.
 #[pyfunction]
 pub(crate) fn polling_bounds(is_fast: bool) -> (f64, f64) {
     let (shortest, longest) = if is_fast { PollPolicy::fast() } else { PollPolicy::new() }.bounds();
