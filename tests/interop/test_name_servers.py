@@ -37,9 +37,17 @@ class NameServer(socketserver.BaseRequestHandler):
         asks_for_ipv4 = question[-4:-2] == b"\0\1"
         answer = query[:2] + struct.pack("!5H", 0x8180, 1, asks_for_ipv4, 0, 0) + question
         if asks_for_ipv4:
-            self.server.lookups += 1
             answer += struct.pack("!3HIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton("127.0.0.1")
         connection.sendto(answer, self.client_address)
+
+
+class SilentNameServer(socketserver.BaseRequestHandler):
+    """Counts the lookups as they begin. Each asks once for IPv4."""
+
+    def handle(self):
+        query, _ = self.request
+        if query[query.index(b"\0", 12) + 1 :].startswith(b"\0\1"):
+            self.server.lookups += 1
 
 
 @contextlib.contextmanager
@@ -71,20 +79,19 @@ def web_server(address, answer):
 
 @pytest.fixture(scope="module", autouse=True)
 def name_servers():
-    """Yields the one that responds, which counts its `lookups`."""
+    """Yields the silent one, which counts its `lookups`."""
     # In any other network, these tests could reach the real metadata service of the host.
     with socket.create_server(METADATA_SERVICE):
         pass
     with (
-        socket.socket(type=socket.SOCK_DGRAM) as silent,
-        serving(socketserver.UDPServer(("127.0.0.3", 53), NameServer)) as working,
+        serving(socketserver.UDPServer(("127.0.0.2", 53), SilentNameServer)) as silent,
+        serving(socketserver.UDPServer(("127.0.0.3", 53), NameServer)),
     ):
-        working.lookups = 0
-        silent.bind(("127.0.0.2", 53))
+        silent.lookups = 0
         began = time.monotonic()
         assert socket.gethostbyname("store.test") == "127.0.0.1"
         assert time.monotonic() - began > 4.9, "look-ups are quick, so these tests would prove nothing"
-        yield working
+        yield silent
 
 
 def test_job_starts_keeps_its_lease_and_is_recorded(host):
