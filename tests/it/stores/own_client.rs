@@ -12,7 +12,7 @@ use leaselock::prune::PruneOptions;
 use leaselock::testing::FakeStore;
 use leaselock::{ErrorKind, Store};
 use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Request, Verb};
-use leaselock_test_support::clock::{HookedClock, ManualClock};
+use leaselock_test_support::clock::{HookedClock, ManualClock, VirtualClock};
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::world::World;
@@ -319,7 +319,7 @@ async fn removal_of_leftovers_and_pruning_spare_the_pass() {
     assert!(!has_to_race(&world).await);
 }
 
-/// Nobody moves these clocks, so any delay of the library would last for ever.
+/// Nobody moves the manual clock, so any delay of the library would last forever.
 #[tokio::test(start_paused = true)]
 async fn test_of_a_user_on_a_manual_clock_does_not_wait() {
     for fault in [Fate::Plain, Fate::THROTTLED, Fate::Fails(FailKind::BeforeGeneric)] {
@@ -330,7 +330,7 @@ async fn test_of_a_user_on_a_manual_clock_does_not_wait() {
             let builder = ManualClock::new().process(client.as_store()).check_preconditions(true);
             let store = builder.open().await.expect("opens");
 
-            let result = tokio::time::timeout(DAY, commit(&store)).await.expect("does not wait");
+            let result = VirtualClock::new().within(DAY, commit(&store)).await;
 
             assert_eq!(result.is_err(), is_racy, "{fault:?}: {result:?}");
         }
