@@ -1,4 +1,4 @@
-"""Runs the recipes of "Long lists" in docs/tools/each.md.
+"""Runs the recipes of "Split long lists into chunks" in docs/tools/each.md.
 
 Python must be able to import leaselock.
 """

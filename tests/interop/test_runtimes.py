@@ -393,7 +393,7 @@ ACQUIRE_ANEW = """
 
 
 class TestDurable(Runtime):
-    title, lock = "Steps that are retried", "deploy/production"
+    title, lock = "Retried steps in Step Functions and durable functions", "deploy/production"
 
     def prepare(self):
         super().prepare()
@@ -631,7 +631,7 @@ if __name__ == "__main__":
 
 
 class TestDaskEach(Batch):
-    title = "As tasks of Dask"
+    title = "Dask tasks"
     days = [f"day-{number}" for number in range(300)]
     driver = TestDask.driver
 
