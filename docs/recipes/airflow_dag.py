@@ -5,7 +5,7 @@ from datetime import datetime
 from airflow.providers.standard.operators.bash import BashOperator
 from airflow.sdk import DAG
 
-# A run that makes up for an earlier day has that day as its logical date. One that is triggered by hand may have none.
+# A run that backfills an earlier day has that day as its logical date. One that is triggered by hand may have none.
 DAY = "{{ (dag_run.logical_date or dag_run.run_after) | ds }}"
 
 with DAG(dag_id="nightly", schedule="@daily", start_date=datetime(2026, 1, 1), catchup=False) as nightly:

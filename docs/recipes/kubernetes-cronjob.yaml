@@ -5,7 +5,7 @@ metadata:
 spec:
   schedule: "0 3 * * *"
   timeZone: Europe/Berlin
-  # Forbid is no lock, even in one cluster. A job started by hand, or a pod on a silent node, can run beside the next.
+  # Forbid is no lock, even in one cluster. A job started by hand, or a pod on an unreachable node, can overlap with the next.
   # The lock covers these cases, and other clusters and hosts.
   concurrencyPolicy: Forbid
   startingDeadlineSeconds: 600

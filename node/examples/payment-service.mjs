@@ -78,7 +78,7 @@ async function callProvider(path, request) {
 /** The charge may or may not have happened. A retry with the same key is safe, and finds out. */
 const TRY_AGAIN = { status: 503, message: "please try again with the same key", retry: true };
 
-const ANSWERS_BY_CODE = {
+const REFUSALS_BY_CODE = {
   InvalidName: { status: 400, message: "the user or the key looks like a missing value" },
   // The client can try another card under a new key, because the provider may repeat its refusal for this one.
   Declined: { status: 402, message: "the provider has declined the payment" },
@@ -105,10 +105,10 @@ app.post("/payments", express.json(), async (request, response) => {
   try {
     response.json(await pay(key, { user, cents }));
   } catch (error) {
-    const answer = ANSWERS_BY_CODE[error.code];
-    if (!answer) throw error; // A configuration error, such as missing credentials. It belongs in the log.
-    if (answer.retry) response.set("Retry-After", "1");
-    response.status(answer.status).json({ message: answer.message });
+    const refusal = REFUSALS_BY_CODE[error.code];
+    if (!refusal) throw error; // A configuration error, such as missing credentials. It belongs in the log.
+    if (refusal.retry) response.set("Retry-After", "1");
+    response.status(refusal.status).json({ message: refusal.message });
   }
 });
 

@@ -34,7 +34,7 @@ class Provider {
   charges = {};
   #chargesByKey = new Map();
   #interceptions = new Map();
-  #server = createServer((request, response) => this.#answer(request, response));
+  #server = createServer((request, response) => this.#respond(request, response));
 
   async start(t) {
     t.after(() => this.#server.close().closeAllConnections());
@@ -43,14 +43,14 @@ class Provider {
   }
 
   /**
-   * Carries out the user's next request for this path, but keeps its answer back. Resolves when that has happened,
-   * with a function that sends the answer.
+   * Carries out the user's next request for this path, but keeps its response back. Resolves when that has happened,
+   * with a function that sends the response.
    */
   intercept(user, path) {
     return new Promise((resolve) => this.#interceptions.set(`${user} ${path}`, resolve));
   }
 
-  async #answer(request, response) {
+  async #respond(request, response) {
     const { pathname, searchParams } = new URL(request.url, "http://provider");
     const isCharge = pathname === "/charges";
     const user = isCharge ? (await json(request)).customer : searchParams.get("user");
@@ -108,10 +108,10 @@ class Service {
 
   /** Tries again for as long as the service asks for that, and returns the receipt. */
   async pay(user) {
-    let answer = await this.post(user);
-    while (answer.retry) answer = await this.post(user);
-    assert.equal(answer.status, 200, answer.body.message);
-    return answer.body;
+    let response = await this.post(user);
+    while (response.retry) response = await this.post(user);
+    assert.equal(response.status, 200, response.body.message);
+    return response.body;
   }
 
   /** Tries again only after a 503, because a stall can make a request to the store time out. */
@@ -170,7 +170,7 @@ test("four healthy processes", OPTIONS, async (t) => {
     await Promise.all(users.map(payTwiceEverywhere));
   });
 
-  await t.test("the answer says whether to try again", async () => {
+  await t.test("the response says whether to try again", async () => {
     const [service] = services;
 
     for (const [path, fromProvider, expected] of [
@@ -178,9 +178,9 @@ test("four healthy processes", OPTIONS, async (t) => {
       ["/charges", 409, { status: 503, retry: true }],
     ]) {
       const intercepted = provider.intercept("ana", path);
-      const answer = service.post("ana");
+      const response = service.post("ana");
       (await intercepted)(fromProvider);
-      const { status, retry } = await answer;
+      const { status, retry } = await response;
       assert.deepEqual({ status, retry }, expected);
     }
     const receipt = await service.pay("ana");
@@ -213,16 +213,16 @@ test("a kill, a blocked event loop and a freeze do not charge twice", OPTIONS, a
 
   /**
    * Begins two payments in one process, and lets the fault strike while they wait for the provider: one has not been
-   * charged yet, and the other has. The provider answers after that. Returns the promises of the service's answers.
+   * charged yet, and the other has. The provider responds after that. Returns the promises of the service's responses.
    */
   async function strike(service, name, fault) {
     const users = [`${name}-before`, `${name}-after`];
     const intercepted = [provider.intercept(users[0], "/customers"), provider.intercept(users[1], "/charges")];
-    const answers = users.map((user) => service.post(user).catch((error) => ({ status: error.code })));
+    const responses = users.map((user) => service.post(user).catch((error) => ({ status: error.code })));
     const keptBack = await Promise.all(intercepted);
     await fault();
     for (const send of keptBack) send();
-    return answers;
+    return responses;
   }
 
   // The block comes first. When the leases of the other two have run out, it has therefore lasted longer than a TTL.
@@ -245,7 +245,7 @@ test("a kill, a blocked event loop and a freeze do not charge twice", OPTIONS, a
 
   blocked.unblock();
   frozen.process.kill("SIGCONT");
-  const statuses = async (answers) => (await Promise.all(answers)).map((answer) => answer.status);
+  const statuses = async (responses) => (await Promise.all(responses)).map((response) => response.status);
   assert.deepEqual(await statuses(fromBlocked), [200, 200]);
   assert.deepEqual(await statuses(fromFrozen), [503, 503]);
   assert.deepEqual(await statuses(fromKilled), ["ECONNRESET", "ECONNRESET"]);

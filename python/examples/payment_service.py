@@ -66,7 +66,7 @@ class Receipt(BaseModel):
     timeout=10,
 )
 async def charge(guard: leaselock.Run, key: str, payment: Payment) -> Receipt:
-    answer = await provider.post(
+    response = await provider.post(
         "/charges",
         json=payment.model_dump(mode="json"),
         # The key is the same in every attempt, and `guard.token` is not.
@@ -75,11 +75,11 @@ async def charge(guard: leaselock.Run, key: str, payment: Payment) -> Receipt:
     )
     # Only 402 says that nothing was charged. After a 401 or a 409, an earlier attempt
     # may have paid, and a client that heard of a refusal would pay under a new key.
-    if answer.status_code == 402:
+    if response.status_code == 402:
         # An exception records no success. The client can try another card under a new
         # key, because the provider may repeat its refusal for this one.
-        raise HTTPException(402, f"the provider refused the payment: {answer.text}")
-    return Receipt.model_validate(answer.raise_for_status().json())
+        raise HTTPException(402, f"the provider refused the payment: {response.text}")
+    return Receipt.model_validate(response.raise_for_status().json())
 
 
 @app.post("/payments")
@@ -99,7 +99,7 @@ def refuse(status: int, detail: str, *, retry: bool = False) -> JSONResponse:
 
 @app.exception_handler(leaselock.LeaselockError)
 @app.exception_handler(httpx.HTTPError)
-async def answer_to_error(request: Request, error: Exception) -> JSONResponse:
+async def handle_error(request: Request, error: Exception) -> JSONResponse:
     if isinstance(error, leaselock.InvalidName):
         return refuse(400, "the user or the key looks like a missing value")
     if isinstance(error, leaselock.FingerprintMismatch):

@@ -95,9 +95,9 @@ class Service:
     def pay(self, user):
         """Tries again for as long as the service asks for that, and returns the receipt."""
         end = time.monotonic() + 2 * PATIENCE
-        while "Retry-After" in (answer := self.post(user)).headers and time.monotonic() < end:
+        while "Retry-After" in (response := self.post(user)).headers and time.monotonic() < end:
             pass
-        return answer.raise_for_status().json()
+        return response.raise_for_status().json()
 
 
 def key_of(user):
@@ -218,14 +218,14 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
 def test_only_a_declined_payment_is_reported_as_refused(start, provider):
     [service] = start(1, ttl=30)
 
-    def answer_after(status):
+    def status_after(status):
         provider.accident = lambda: status
         return service.post(f"user-{status}").status_code
 
-    # An earlier attempt may have paid, and these answers say nothing about that.
+    # An earlier attempt may have paid, and these responses say nothing about that.
     for status in 400, 401, 403, 404, 408, 429, 500:
-        assert answer_after(status) == 503
-    assert answer_after(402) == 402
+        assert status_after(status) == 503
+    assert status_after(402) == 402
 
 
 def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider, network):
@@ -236,7 +236,7 @@ def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider
         old.process.terminate()
 
     provider.accident = cut_off_and_deploy
-    # The user's lock is lost in the outage, so the answer may be "try again". The receipt is recorded all the same.
+    # The user's lock is lost in the outage, so the response may be "try again". The receipt is recorded all the same.
     assert old.post("ana").status_code in (200, 503)
     old.process.wait(PATIENCE)
 

@@ -594,9 +594,9 @@ class Scenes:
             with files as opened:
                 return sorted(json.loads(line)["id"] for file in opened for line in file)
 
-        # Each worker creates its pipeline at its first job, and keeps it with its folder.
-        naive = changed(elsewhere(code, "raw"), r", TemporaryDirectory\(\) as folder", "")
-        naive = changed(naive, r"(?=pipeline = )", 'if "pipeline" not in globals(): folder = mkdtemp(dir=share); ')
+        # Each worker creates its pipeline at its first job, and keeps it with its directory.
+        naive = changed(elsewhere(code, "raw"), r", TemporaryDirectory\(\) as directory", "")
+        naive = changed(naive, r"(?=pipeline = )", 'if "pipeline" not in globals(): directory = mkdtemp(dir=share); ')
         naive = f"from tempfile import mkdtemp\nshare = {self.share!r}\n{naive}"
         expect(ids_after(naive, "naive-raw"), [1, 2, 2, 3], "kept pipelines")
         expect(ids_after(code, "raw"), [1, 2, 3], "new pipelines")

@@ -183,7 +183,7 @@ class Function:
 
 
 class TestLambda(Runtime):
-    title, lock = "A handler for AWS Lambda", "orders/load"
+    title, lock = "An AWS Lambda handler", "orders/load"
 
     def test_failed_work_is_an_error_and_leaves_the_lock_free(self):
         (self.folder / "broken-monday").touch()
@@ -688,7 +688,7 @@ with SparkSession.builder.master("local[2]").config(map=settings).getOrCreate() 
 
 
 class TestTemporal(Batch):
-    title = "An activity of Temporal"
+    title = "A Temporal activity"
     driver = """
 import asyncio, os
 from concurrent.futures import ThreadPoolExecutor
