@@ -1,6 +1,6 @@
-# Alerts on the metrics of the library and the command, for Prometheus. What to do at each: docs/operate/monitoring.md.
+# Alerts on the metrics of the library and the CLI, for Prometheus. Runbook: docs/operate/monitoring.md.
 #
-# A counter that a process shows for the first time is there at 1, and `increase` sees no increase in
+# A counter that a process exports for the first time starts at 1, and `increase` sees no increase in
 # that: `… unless … offset` finds those, and has to come first.
 groups:
   - name: leaselock
@@ -16,7 +16,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: a lease was lost because its record was changed from outside ({{ $labels.reason }})"
-          description: Exclusion was open. Find out who deletes or writes below the prefix, and protect it.
+          description: Mutual exclusion was not guaranteed. Find out who deletes or writes below the prefix, and protect it.
 
       - alert: LeaselockLeaseLost
         expr: |
@@ -29,14 +29,14 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: a lease was lost ({{ $labels.reason }})"
-          description: The work that it protected was stopped, or goes on without the lock where nobody looks at the guard.
+          description: The work that it protected was stopped, or continues without the lock if it does not check the guard.
 
       - alert: LeaselockLeasesAtRisk
         expr: sum by (job) (increase(leaselock_at_risk_total[15m])) > 2
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: leases came near their end before they were renewed"
+          summary: "{{ $labels.job }}: leases almost expired before they were renewed"
           description: The store is slow, or the process is paused. A longer TTL survives longer outages.
 
       - alert: LeaselockWritesFail
@@ -48,7 +48,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: one write of records in ten fails, renewals among them"
+          summary: "{{ $labels.job }}: over 10% of record writes fail, including renewals"
           description: Outage, throttling, or denied access.
 
       - alert: LeaselockOutcomesUnknown
@@ -61,15 +61,15 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: of a write nobody could find out whether it was applied"
-          description: No harm by itself. It means that the store did not answer reads either.
+          summary: "{{ $labels.job }}: the outcome of a write is unknown"
+          description: Harmless by itself. The store did not respond to reads either.
 
       - alert: LeaselockHoldersDie
         expr: sum by (job) (increase(leaselock_takeovers_total[1h])) > 3
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: leases were taken over from holders that did not give them back"
+          summary: "{{ $labels.job }}: leases were taken over from holders that did not release them"
           description: Processes crash or are killed while they hold locks.
 
       - alert: LeaselockWaitsLong
@@ -78,8 +78,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: one acquisition in ten waits for more than five minutes"
-          description: The lock is held for longer than it used to be, or more want it.
+          summary: "{{ $labels.job }}: the p90 lock wait time is over five minutes"
+          description: The lock is held for longer than it used to be, or contention has increased.
 
       - alert: LeaselockWritersFenced
         expr: |
@@ -91,8 +91,8 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "{{ $labels.job }}: a late write was refused by the store"
-          description: The fence has done its work. A writer was paused for longer than its lease.
+          summary: "{{ $labels.job }}: the store refused a stale write"
+          description: The fence worked. A writer was paused for longer than its lease.
 
   # Delete this group if you do not run `leaselock status --prometheus`.
   - name: leaselock-status
@@ -124,5 +124,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A check watches no job
+          summary: A status check finds no jobs
           description: Its store or its prefix is wrong, or its file is not published.

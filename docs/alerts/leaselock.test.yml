@@ -39,7 +39,7 @@ tests:
           - exp_labels: { severity: critical, job: etl, reason: record_deleted }
             exp_annotations:
               summary: "etl: a lease was lost because its record was changed from outside (record_deleted)"
-              description: Exclusion was open. Find out who deletes or writes below the prefix, and protect it.
+              description: Mutual exclusion was not guaranteed. Find out who deletes or writes below the prefix, and protect it.
       - alertname: LeaselockRecordTampered
         eval_time: 55m
         exp_alerts: []
@@ -49,49 +49,49 @@ tests:
           - exp_labels: { severity: warning, job: etl, reason: unreachable }
             exp_annotations:
               summary: "etl: a lease was lost (unreachable)"
-              description: The work that it protected was stopped, or goes on without the lock where nobody looks at the guard.
+              description: The work that it protected was stopped, or continues without the lock if it does not check the guard.
       - alertname: LeaselockLeasesAtRisk
         eval_time: 30m
         exp_alerts:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
-              summary: "etl: leases came near their end before they were renewed"
+              summary: "etl: leases almost expired before they were renewed"
               description: The store is slow, or the process is paused. A longer TTL survives longer outages.
       - alertname: LeaselockWritesFail
         eval_time: 30m
         exp_alerts:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
-              summary: "etl: one write of records in ten fails, renewals among them"
+              summary: "etl: over 10% of record writes fail, including renewals"
               description: Outage, throttling, or denied access.
       - alertname: LeaselockOutcomesUnknown
         eval_time: 33m
         exp_alerts:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
-              summary: "etl: of a write nobody could find out whether it was applied"
-              description: No harm by itself. It means that the store did not answer reads either.
+              summary: "etl: the outcome of a write is unknown"
+              description: Harmless by itself. The store did not respond to reads either.
       - alertname: LeaselockHoldersDie
         eval_time: 30m
         exp_alerts:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
-              summary: "etl: leases were taken over from holders that did not give them back"
+              summary: "etl: leases were taken over from holders that did not release them"
               description: Processes crash or are killed while they hold locks.
       - alertname: LeaselockWaitsLong
         eval_time: 45m
         exp_alerts:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
-              summary: "etl: one acquisition in ten waits for more than five minutes"
-              description: The lock is held for longer than it used to be, or more want it.
+              summary: "etl: the p90 lock wait time is over five minutes"
+              description: The lock is held for longer than it used to be, or contention has increased.
       - alertname: LeaselockWritersFenced
         eval_time: 33m
         exp_alerts:
           - exp_labels: { severity: info, job: etl }
             exp_annotations:
-              summary: "etl: a late write was refused by the store"
-              description: The fence has done its work. A writer was paused for longer than its lease.
+              summary: "etl: the store refused a stale write"
+              description: The fence worked. A writer was paused for longer than its lease.
 
   - interval: 1m
     input_series:
@@ -134,14 +134,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: A check watches no job
+              summary: A status check finds no jobs
               description: Its store or its prefix is wrong, or its file is not published.
       - alertname: LeaselockNoJobs
         eval_time: 18m
         exp_alerts:
           - exp_labels: { severity: warning, store: "s3://locks" }
             exp_annotations:
-              summary: A check watches no job
+              summary: A status check finds no jobs
               description: Its store or its prefix is wrong, or its file is not published.
       - alertname: LeaselockNoJobs
         eval_time: 28m
