@@ -10,16 +10,16 @@ use crate::test_store::TestStore;
 /// the table.
 pub fn all(summary: &Summary<'_>) -> Vec<String> {
     let sections = [
-        ("leaselock beside lock servers", COMPETITORS, competitors(summary)),
-        ("What leaselock adds to its requests", RAW_REQUESTS, raw_requests(summary)),
-        ("A store that is further away (`latency`)", LATENCY, latency(summary)),
+        ("leaselock compared with lock servers", COMPETITORS, competitors(summary)),
+        ("Overhead over raw requests", RAW_REQUESTS, raw_requests(summary)),
+        ("Network latency (`latency`)", LATENCY, latency(summary)),
         (
-            "A busy lock on a distant store (`contention`, `throttled`)",
+            "Lock contention on a distant store (`contention`, `throttled`)",
             CONTENTION,
             contention(summary),
         ),
         ("Many holders of one lock (`shared`)", SHARED, shared(summary)),
-        ("The library's own speed (`in_memory`)", IN_MEMORY, in_memory(summary)),
+        ("In-memory throughput (`in_memory`)", IN_MEMORY, in_memory(summary)),
         ("Holding many locks (`held`)", HELD, held(summary)),
     ];
     let mut texts = Vec::new();
@@ -39,7 +39,7 @@ const COMPETITORS: &[&str] = &[
      *processes* each hold the lock for 5 ms at a time. *Fairness* is 1 if all get the lock \
      equally often, and 1/8 if one gets it every time.",
     "*Hand-off* is the time from a release, after a hold of about 200 ms, until a waiting \
-     process has the lock. It depends on how often the waiter asks, which Redis's client does \
+     process has the lock. It depends on how often the waiter polls, which Redis's client does \
      every 100 ms here, and Redlock's after up to 300 ms.",
     "*Takeover* is the time from killing the holder until the next process has the lock. Leases \
      last 3 s here, or 4 s in ZooKeeper. PostgreSQL sees the holder's connection close, which \
@@ -139,11 +139,11 @@ fn latency(summary: &Summary<'_>) -> Table {
 }
 
 const CONTENTION: &[&str] = &[
-    "Here 8 processes want one lock all the time, and release it at once. In the rows marked \
+    "Here 8 processes want one lock all the time, and release it immediately. In the rows marked \
      *50 ms*, a proxy only delays each request. For *S3*, it delays by 60 ms, and accepts 15 \
      writes a second to one object. On *strict S3*, refused writes count towards that limit \
      too. For *GCS*, it delays by 500 ms, and accepts one write a second.",
-    "The *baton* is no lock, and shows what the store allows: the processes take turns in a \
+    "The *baton* is not a lock, and shows what the store allows: the processes take turns in a \
      fixed order, and each ends its turn with one write.",
 ];
 
