@@ -19,7 +19,7 @@ use crate::storage::transport::{FetchedObject, Transport};
 
 const CONSEQUENCE: &str = "two holders with the same token, if other hosts use the original. To \
      survive the loss of a region, use a quorum of independent buckets. After a failover, follow \
-     docs/operate/incidents.md#the-bucket-was-restored";
+     docs/operate/incidents.md#disaster-recovery-backup-restore-and-failover";
 
 /// How many objects a diagnosis lists at most. The prefix may also have millions of the user's own.
 const MAX_LISTED: usize = 1000;

@@ -253,7 +253,7 @@ fn text_names_what_does_not_work_and_mentions_versioning() {
     for expected in [
         "the bucket has versioning",
         "slower queues",
-        "docs/operate/cleaning-up.md#old-versions",
+        "docs/operate/cleaning-up.md#bucket-versioning-and-noncurrent-versions",
         "\n✓ plain locks: yes\n✗ queues (",
         "what to do: allow listing",
         "\nVerdict: ONLY PARTLY USABLE.",

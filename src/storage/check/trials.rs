@@ -110,7 +110,7 @@ impl RecordStore {
             let consequence = "higher bills and slower queues. Each write leaves a copy, 8,640 a day for \
                                a lock that is always held, and each waiter leaves a delete marker that \
                                listings may have to pass. Let a lifecycle rule expire both: see \
-                               docs/operate/cleaning-up.md#old-versions";
+                               docs/operate/cleaning-up.md#bucket-versioning-and-noncurrent-versions";
             let seen = "the bucket has versioning";
             steps.add_warning("keep only the current version", seen, consequence, Duration::ZERO);
         }
