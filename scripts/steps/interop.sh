@@ -208,7 +208,7 @@ languages() (
     run_interop test_languages.py
 )
 
-step redlock "Runs the programs of 'Move from Redlock' on Redis and MinIO: blocked, frozen and cut off" \
+step redlock "Runs the programs of 'Migrate from Redlock' on Redis and MinIO: blocked, frozen and cut off" \
     suite=interop emulators=minio
 redlock() {
     await_emulators

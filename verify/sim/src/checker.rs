@@ -192,7 +192,7 @@ impl Checker {
     }
 
     /// Whether this create is older than the record's last deletion by a person. It may carry a token
-    /// that is too small, which is the documented limit of promise 2.
+    /// that is too small, which is the documented limit of guarantee 2.
     pub(crate) fn is_from_before_a_deletion(&self, operation: &Operation, sent: Time) -> bool {
         let Operation::Put { key, mode, .. } = operation else { return false };
         let tracked = self.locks.iter().find(|tracked| tracked.key == key.as_ref());

@@ -29,7 +29,7 @@ use crate::trace::Kind;
 
 /// The store's client fails a listing after this time. The library sets no limit of its own.
 const LISTING: Duration = Duration::from_secs(30);
-/// The check of a store waits 30 s for a request without an answer, by a clock that may be slow. Promise 4 does not
+/// The check of a store waits 30 s for a request without an answer, by a clock that may be slow. Guarantee 4 does not
 /// apply meanwhile, because its condition is that "the store answers".
 const UNANSWERED_CHECK: Duration = Duration::from_secs(35);
 
@@ -373,7 +373,7 @@ impl World {
             return None;
         }
         // After a timeout the sender reads the record back, and if that has changed again, it cannot tell
-        // its write from one that has lost the race: see "Unequal distances" in docs/reference/bounds.md.
+        // its write from one that has lost the race: see "Unequal latencies" in docs/reference/bounds.md.
         if request.applied && request.route.plain && !sender.is_closed() {
             self.checker.write_won(process, request.operation.key());
         }

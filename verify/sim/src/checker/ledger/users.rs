@@ -156,7 +156,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Whether it may remove this entry while its holder trusts it. Promise 1 in `docs/concepts/guarantees.md` makes
+    /// Whether it may remove this entry while its holder trusts it. Guarantee 1 in `docs/concepts/guarantees.md` makes
     /// an exception where "the lock is free at once", as with `--now` or "a lease that nothing renews".
     pub(crate) fn may_free(self, lease: &HolderEntry) -> bool {
         // The write by which a waiter leaves its ticket comes before its hold.
