@@ -28,6 +28,7 @@ const MANIFEST: &str = "orders/manifest.json";
 const DATA: &str = "orders/data";
 
 #[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)] // or a commit would erase what another job has added
 struct Manifest {
     /// The data files of each input that has been loaded.
     inputs: BTreeMap<String, Vec<String>>,
@@ -37,7 +38,7 @@ struct Table {
     locks: Store,
     /// Your own client, for the data files.
     lake: Arc<dyn ObjectStore>,
-    /// The same client as leaselock uses it, for the manifest.
+    /// `lake`, wrapped for fenced writes of the manifest.
     objects: Objects,
 }
 

@@ -284,6 +284,23 @@ def test_a_failed_input_is_reported_and_loaded_later(site):
     assert lake.read_rows() == lake.rows
 
 
+def test_a_manifest_with_the_fields_of_another_job_is_left_alone(site):
+    lake = Lake(site, "MINIO")
+    lake.add_input("a.csv")
+    assert lake.start_loader().code() == 0
+    [file] = lake.committed()
+    compacted = json.dumps({"inputs": {"in/a.csv": []}, "compacted": ["orders/compacted/7.csv"], "replaced": [file]})
+    lake.files.pipe_file(f"{lake.bucket}/orders/manifest.json", compacted.encode())
+    lake.add_input("b.csv")
+
+    for job in lake.start_loader(), lake.host.start(LOADER, "clean-up"):
+        assert job.code() == 1
+        assert "unknown field `compacted`" in job.output()
+
+    assert json.loads(lake.files.cat_file(f"{lake.bucket}/orders/manifest.json")) == json.loads(compacted)
+    assert file in lake.stored()
+
+
 def test_the_commands_and_the_reader_of_the_page(site, monkeypatch):
     lake = Lake(site, "MINIO")
     for name in "a.csv", "b.csv":
