@@ -713,8 +713,9 @@ impl StoreBuilder {
     /// - After 30 days, the next processes wait for the races again. If their clocks are more than five
     ///   minutes off, all do.
     /// - A pass also covers another server or a new wrapper if the name stays the same, as it does inside
-    ///   a `PrefixStore`. After such a change, call [`Store::diagnose`] on that client and prefix, which
-    ///   revokes the pass if it fails. `leaselock doctor` does not.
+    ///   a `PrefixStore`. After such a change, open a `Store` on that client with the same prefix, or with
+    ///   none for [`Store::objects_on`], and call [`Store::diagnose`], which revokes the pass if it fails.
+    ///   `leaselock doctor` does not.
     /// - Once two writers have won, all clients of that name run the races and log a warning, until you
     ///   delete the object that it names.
     pub fn check_preconditions(mut self, on: bool) -> Self {

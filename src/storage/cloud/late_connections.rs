@@ -122,7 +122,8 @@ impl LateConnections {
         tokio::select! {
             biased;
             () = reply_to.closed() => {}
-            // `reply_to` stays open, so that the pool can still get a late connection and grow.
+            // We keep `reply_to`. Dropping it would end the HTTP client's wait for a late connection,
+            // and its pool could not grow.
             Some(_) = request_ended => {}
             result = &mut attempt => {
                 let _ = reply_to.send(result);
