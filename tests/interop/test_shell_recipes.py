@@ -327,7 +327,9 @@ def test_systemd_timer(site):
     (host.folder / "nightly.timer").write_text(text("nightly.timer"))
     command = exec_start(service)
     expect(
-        "'0 3 * * *' --timezone Europe/Berlin" in command, "03:00:00 Europe/Berlin" in text("nightly.timer"), "the schedule"
+        "'0 3 * * *' --timezone Europe/Berlin" in command,
+        "03:00:00 Europe/Berlin" in text("nightly.timer"),
+        "the schedule",
     )
     expect(host.exit_code(shlex.split(in_one_period(command))), 0, "ExecStart")
     expect(host.exit_code(shlex.split(in_one_period(command))), 0, "ExecStart on a second host")
