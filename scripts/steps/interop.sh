@@ -76,6 +76,17 @@ moving() {
     )
 }
 
+step changing-files "Runs the recipe for files that change beside rsync, and its advice for buckets on MinIO" \
+    suite=interop emulators=minio
+changing-files() {
+    build
+    await_emulators
+    (
+        from_conda copying-programs jq==1.8.2 rclone==1.73.3 rsync==3.4.4
+        run_interop test_changing_files.py -n 4
+    )
+}
+
 step data-tools "Runs the recipes for Airflow, dlt, five table formats and files, and reads fenced objects in other tools" \
     suite=interop emulators="$all_emulators" prepare=prepare_data_tools
 data_tools=(Airflow Delta Iceberg Icechunk Lance Zarr dlt)

@@ -27,7 +27,6 @@ ODD_NAMES = [
         b"~",
         b"a;b",
         b"-n",
-        b".hidden",
         b"Zo\xc3\xab",
         b"latin-\xe9",
     ),
@@ -88,6 +87,16 @@ class InTheShell(Workers):
         self.assertEqual(self.load(), (True, []))
         (self.folder / "in").rmdir()
         self.assertEqual(self.load(), (False, []))
+
+    def test_unfinished_file_of_a_delivery_is_left_out(self):
+        self.create([b"a.csv", b".b.csv.SpjKbj"])
+        self.assertEqual(self.load(), (True, [b"a.csv"]))
+
+    def test_directory_may_be_a_symbolic_link(self):
+        (self.folder / "in").rename(self.folder / "mounted")
+        (self.folder / "in").symlink_to("mounted")
+        self.create([b"a.csv"])
+        self.assertEqual(self.load(), (True, [b"a.csv"]))
 
     def test_bad_file_fails_only_its_chunk(self):
         self.create(self.files)

@@ -16,7 +16,9 @@ from checks import ROOT
 from shifted_clock import ShiftedClock
 
 NIGHTLY, LATE_REPAIR, PRUNE = (block.code.strip() for block in blocks_tested_by(__file__, "tools/each.md"))
-(FIND_PREFIX,) = re.findall(r"`(leaselock history --since .*?)`", (ROOT / "docs/tools/each.md").read_text())
+PAGE = (ROOT / "docs/tools/each.md").read_text()
+(FIND_PREFIX,) = re.findall(r"`(leaselock history --since .*?)`", PAGE)
+(FORGET_JOB,) = re.findall(r"`(leaselock forget nightly)`", PAGE)
 #: The night that the page repairs.
 PAGE_NIGHT = "2027-01-04T00:00:00+00:00"
 
@@ -81,6 +83,17 @@ class Nights(unittest.TestCase):
         (host / "bad-list").touch()
         self.expect(host, NIGHTLY, 1)
         self.assertIn("failing", self.expect(host, "leaselock status", 1))
+
+    def test_night_with_a_short_list_is_completed_once_its_job_is_forgotten(self):
+        host = self.host("a")
+        (host / "make-list").write_text("#!/bin/sh\nseq 2\n")
+        self.expect(host, NIGHTLY, 0, "12")
+
+        (host / "make-list").write_text("#!/bin/sh\nseq 3\n")
+        self.expect(host, NIGHTLY, 0)
+        # Without a terminal, nobody could confirm.
+        self.expect(host, f"{FORGET_JOB} --force", 0)
+        self.expect(host, NIGHTLY, 0, "3")
 
     def test_hosts_with_job_names_of_their_own_work_at_once(self):
         work = "touch began; until [ -e ../a/began ] && [ -e ../b/began ]; do sleep 0.1; done"

@@ -269,7 +269,7 @@ def test_script_that_locks_itself(site):
     expect(host.lines(), ["two words held=report", "nested held=report"], "runs of the script")
 
 
-DAYS_IN_ORDER, CHANGING_FILES = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
+[DAYS_IN_ORDER] = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
 
 
 def test_days_keep_their_order_after_a_failure(site):
@@ -285,19 +285,31 @@ def test_days_keep_their_order_after_a_failure(site):
         expect(host.lines() == days, keeps_order, f"whether {script} keeps the order")
 
 
-def test_only_a_file_that_has_changed_is_loaded_again(site):
-    control = "find in -type f | leaselock each arrivals -- ./load.sh"
-    for script, expected in [(CHANGING_FILES, ["in/a b.csv"]), (control, [])]:
-        host = HostWithStubs(site)
-        host.script("load.sh", 'ls "$1" >>ledger')
-        host.run("sh", "-c", "mkdir in && touch -d yesterday 'in/a b.csv' in/c.csv")
-        host.run("bash", "-c", script)
-        expect(sorted(host.lines()), ["in/a b.csv", "in/c.csv"], "the first files")
+def test_one_token_breaks_a_quorum_lock_and_spares_its_successor(site):
+    """The runbook of tools/quorums.md. The holder stops, and another takes over, before the operator reaches the last store."""
+    host = HostWithStubs(site)
+    stores = [f"--store={host.store}/{name}" for name in "abc"]
+    for store in stores:
+        host.run("leaselock", store, "init")
 
-        host.clear()
-        (host.folder / "in/a b.csv").write_text("corrected")
-        host.run("bash", "-c", script)
-        expect(host.lines(), expected, f"the files that {script} loads again")
+    def tokens_in(store):
+        shown = json.loads(host.run("leaselock", store, "show", "db", "--json"))
+        return [holder["token"] for holder in shown["holders"]]
+
+    def start_holder():
+        job = host.start("leaselock", "run", *stores, "db", "--", "sh", "-c", "echo $LEASELOCK_TOKEN; exec sleep 600")
+        token = int(job.runs_until("the lock", job.printed).printed())
+        wait_for("its entry in every store", lambda: all(tokens_in(store) == [token] for store in stores))
+        return job, token
+
+    hung, token = start_holder()
+    break_it = ["leaselock", "break", "db", f"--expect-token={token}"]
+    for store in stores[:2]:
+        host.run(*break_it, store)
+    expect(hung.code(), 120, "the exit code of the broken holder")
+
+    start_holder()
+    expect(host.exit_code([*break_it, stores[2]]), 1, "the exit code of the late break")
 
 
 def exec_start(service):

@@ -1,0 +1,153 @@
+"""Plays deliveries to "Reprocess files that change" in docs/tools/each.md.
+
+A control runs the recipe without one of its precautions, to show that the scene needs it.
+`./test changing-files` installs rsync, and starts MinIO.
+"""
+
+import os
+import signal
+from xml.etree import ElementTree
+
+import pytest
+from markdown_blocks import blocks_tested_by
+
+from checks import changed, expect, wait_for
+from two_hosts import TwoHosts
+
+[RECIPE] = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
+
+#: Replaces the rows of one file. Between reading and writing, it waits for as long as a file `stall-ROWS` exists.
+LOAD_SH = """#!/bin/sh
+rows=$(head -c 4 "$1") || exit
+touch "read-$rows"
+while [ -e "stall-$rows" ]; do sleep 0.1; done
+mkdir -p "table/${1%/*}" && echo "$rows" >"table/$1"
+"""
+
+
+def recipe_and_control(pattern, replacement):
+    recipes = {"recipe": RECIPE, "control": changed(RECIPE, pattern, replacement)}
+    return pytest.mark.parametrize("recipe", recipes.values(), ids=recipes)
+
+
+class TestDeliveries(TwoHosts):
+    def prepare(self):
+        self.home = self.first.folder
+        (self.home / "in").mkdir()
+        (self.home / "load.sh").write_text(LOAD_SH)
+        (self.home / "load.sh").chmod(0o755)
+
+    def start(self, recipe):
+        return self.first.start("bash", "-c", recipe)
+
+    def rerun(self, recipe):
+        self.first.run("bash", "-c", recipe)
+
+    def deliver(self, rows, name="a.csv"):
+        """The same rows always come with the same modification time, as from the sender's archive."""
+        source = self.home / f"sent-{rows}"
+        if not source.exists():
+            source.write_text(rows)
+            sent = len(list(self.home.glob("sent-*")))
+            os.utime(source, (sent, sent))
+        self.first.run("rsync", "--archive", "--mkpath", source, f"in/{name}")
+
+    def table(self):
+        folder = self.home / "table/in"
+        return {str(file.relative_to(folder)): file.read_text().strip() for file in folder.rglob("*") if file.is_file()}
+
+    def start_stalled_load(self, recipe, rows):
+        (self.home / f"stall-{rows}").touch()
+        self.deliver(rows)
+        return self.start(recipe).runs_until("its read", (self.home / f"read-{rows}").exists)
+
+    @recipe_and_control("%C@", "1")
+    def test_only_a_file_that_has_changed_is_loaded_again(self, recipe):
+        name = "day 1/it's $HOME.csv"
+        self.deliver("old", name)
+        self.deliver("same", "b.csv")
+        self.rerun(recipe)
+        (self.home / "read-same").unlink()
+
+        self.deliver("new", name)
+        self.rerun(recipe)
+        expect(self.table()[name], "new" if recipe == RECIPE else "old", "the rows")
+        assert not (self.home / "read-same").exists()
+
+    @recipe_and_control(r"leaselock run \S+ escape \S+ -- ", "")
+    def test_slow_load_of_the_old_version_does_not_finish_last(self, recipe):
+        slow = self.start_stalled_load(recipe, "old")
+        self.deliver("new")
+        later = self.start(recipe)
+        wait_for("the later call", lambda: "waiting" in later.output() or later.poll() is not None)
+
+        (self.home / "stall-old").unlink()
+        expect((slow.code(), later.code()), (0, 0), "the exit codes")
+        self.rerun(recipe)
+        expect(self.table(), {"a.csv": "new" if recipe == RECIPE else "old"}, "the table")
+
+    def test_killed_load_is_repeated(self):
+        self.start_stalled_load(RECIPE, "rows")
+        self.first.die()
+        (self.home / "stall-rows").unlink()
+        self.rerun(RECIPE)
+        expect(self.table(), {"a.csv": "rows"}, "the table")
+
+    @recipe_and_control("%C@", "%T@")
+    def test_last_good_file_is_delivered_again(self, recipe):
+        for rows in ["good", "bad", "good"]:
+            self.deliver(rows)
+            self.rerun(recipe)
+        expect(self.table(), {"a.csv": "good" if recipe == RECIPE else "bad"}, "the table")
+
+    def test_old_folder_that_is_moved_back_is_skipped_as_the_page_warns(self):
+        self.deliver("good", "day/a.csv")
+        self.rerun(RECIPE)
+        (self.home / "in/day").rename(self.home / "good")
+        self.deliver("bad", "day/a.csv")
+        self.rerun(RECIPE)
+
+        self.first.run("sh", "-c", "rm -r in/day && mv good in/day")
+        self.rerun(RECIPE)
+        expect(self.table(), {"day/a.csv": "bad"}, "the table")
+
+    @recipe_and_control(r"-name '\.\*' -prune -o -type f -name '\*\.csv'", "-type f")
+    def test_unfinished_files_of_rsync_are_left_out(self, recipe):
+        (self.home / "a.csv").write_bytes(b"rows" * 10**6)
+        rsync = ["rsync", "--partial-dir=.partial", "a.csv", "in/"]
+        slow = self.first.start(*rsync, "--bwlimit=10")
+        slow.runs_until("its first bytes", lambda: any(file.stat().st_size for file in self.home.glob("in/.a.csv.*")))
+        self.rerun(recipe)
+
+        slow.send_signal(signal.SIGTERM)
+        wait_for("the partial file", (self.home / "in/.partial/a.csv").exists)
+        self.rerun(recipe)
+
+        self.first.run(*rsync)
+        self.rerun(recipe)
+        expect(self.table()["a.csv"], "rows", "the rows")
+        expect(len(self.table()), 1 if recipe == RECIPE else 3, "the files in the table")
+
+    @recipe_and_control("find in/", "find in")
+    def test_directory_may_be_a_symbolic_link(self, recipe):
+        (self.home / "in").rename(self.home / "mounted")
+        (self.home / "in").symlink_to("mounted")
+        self.deliver("rows")
+        self.rerun(recipe)
+        expect(self.table(), {"a.csv": "rows"} if recipe == RECIPE else {}, "the table")
+
+    def test_missing_directory_is_a_failure(self):
+        (self.home / "in").rmdir()
+        expect(self.start(RECIPE).code(), 1, "the exit code")
+
+    @pytest.mark.parametrize(("fields", "expected"), [(["ETag", "LastModified"], "good"), (["ETag"], "bad")])
+    def test_last_good_object_is_uploaded_again(self, fields, expected):
+        """The page's pipeline, with the bucket's listing in place of `find`."""
+        recipe = changed(RECIPE, r"find in/ .* \|", r'printf "%s in/a.csv\\0" "$VERSION" |')
+        for rows in ["good", "bad", "good"]:
+            self.request("PUT", "in/a.csv", rows.encode())
+            objects = ElementTree.fromstring(self.request("GET", "")).iterfind("{*}Contents")
+            [listed] = (entry for entry in objects if entry.findtext("{*}Key") == "in/a.csv")
+            (self.home / "in/a.csv").write_bytes(self.request("GET", "in/a.csv"))
+            self.first.run("bash", "-c", recipe, VERSION="/".join(listed.findtext("{*}" + field) for field in fields))
+        expect(self.table(), {"a.csv": expected}, "the table")
