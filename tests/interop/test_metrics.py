@@ -9,6 +9,7 @@ from urllib.parse import quote
 from urllib.request import ProxyHandler, build_opener
 
 import psutil
+import pytest
 from markdown_blocks import blocks_tested_by
 
 from checks import PATIENCE, ROOT, wait_for
@@ -48,6 +49,16 @@ def start_prometheus(host):
     }
     (host.folder / "prometheus.yml").write_text(json.dumps(configuration))
     return serve(host, "prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data")
+
+
+@pytest.mark.parametrize(("renamed", "codes"), [("jobs", (0, 0)), ("jobs.prom", (1, 0))])
+def test_second_line_needs_its_own_temporary_file(host, renamed, codes):
+    """The second line runs while the first is between its `status` and its `mv`."""
+    slow = CRON_LINE.replace("&& mv", "&& touch written && until [ -e go ]; do sleep 0.1; done && mv")
+    first = host.start("sh", "-c", slow).runs_until("its status", (host.folder / "written").exists)
+    second_code = host.start("sh", "-c", CRON_LINE.replace(renamed, f"other-{renamed}")).code()
+    (host.folder / "go").touch()
+    assert (first.code(), second_code) == codes
 
 
 def test_status_reaches_the_alerts(host):
