@@ -337,7 +337,7 @@ has_package() { # package
         procps) program='ps' ;;
         qemu-user-static) program=qemu-aarch64-static ;;
         slurm-client) program=squeue ;;
-        slurmctld | slurmd) program=/usr/sbin/$1 ;;
+        slurmctld | slurmd | slurmdbd) program=/usr/sbin/$1 ;;
         systemd) program=systemd-analyze ;;
         util-linux) program=setpriv ;;
         xz-utils) program=xz ;;

@@ -205,7 +205,7 @@ node-neighbours() {
 }
 
 step clusters "Runs the recipes for dead holders and clusters with gh, kubectl and Slurm" \
-    suite=interop packages="openssl slurmctld slurmd slurm-client"
+    suite=interop packages="mariadb-server-core openssl slurmctld slurmd slurmdbd slurm-client"
 clusters() (
     build
     from_conda platform-programs etcd==3.4.16 gh==2.102.0 jq==1.8.2 kubernetes-client==1.34.3 kubernetes-server==1.34.3

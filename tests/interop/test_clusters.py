@@ -137,42 +137,74 @@ def test_kubernetes(site):
         uid = host.shell(f"{kubectl} run {name} --image=none --overrides='{on_node}' -o jsonpath={{.metadata.uid}}")
         return host.hold(POD_NAMESPACE="shop", POD_NAME=name, POD_UID=uid)
 
-    deleted = start("web-0")
-    host.shell(f"{kubectl} delete pod web-0 --force")
-    host.expect("busy", deleted, "a waiter that may not list pods")
-    host.shell(f"{kubectl} create role waiter --verb=list --resource=pods")
+    def enters(phase, name):
+        patch = json.dumps({"status": {"phase": phase}})
+        host.shell(f"{kubectl} patch pod {name} --subresource=status --patch='{patch}'")
+
+    failed = start("job-0")
+    enters("Failed", "job-0")
+    host.expect("busy", failed, "a waiter that may not get pods")
+    host.shell(f"{kubectl} create role waiter --verb=get --resource=pods")
     host.shell(f"{kubectl} create rolebinding waiter --role=waiter --user=waiter")
-    wait_for("the role", lambda: host.attempt("kubectl --namespace=shop get pods").returncode == 0, every=0.5)
-    host.expect("freed", deleted, "a deleted pod")
+    wait_for("the role", lambda: host.attempt("kubectl --namespace=shop get pod job-0").returncode == 0, every=0.5)
     for phase in ("Pending", "Running", "Unknown", "Succeeded", "Failed"):
-        lock, patch = start(phase.lower()), json.dumps({"status": {"phase": phase}})
-        host.shell(f"{kubectl} patch pod {phase.lower()} --subresource=status --patch='{patch}'")
+        lock = start(phase.lower())
+        enters(phase, phase.lower())
         host.expect("freed" if phase in ("Succeeded", "Failed") else "busy", lock, f"the phase {phase}")
-    replaced = start("web-0")
+
+    # These holders run in another cluster, with the same manifests, so this one has never seen their uids.
+    for name, case in [("web-1", "is not found"), ("job-0", "has the name of a failed one")]:
+        elsewhere = host.hold(POD_NAMESPACE="shop", POD_NAME=name, POD_UID=str(uuid.uuid4()))
+        host.expect("busy", elsewhere, f"a pod of another cluster that {case}")
+
+    deleted = start("web-0")
     host.shell(f"{kubectl} delete pod web-0 --wait=false")
-    host.expect("busy", replaced, "a terminating pod")
+    host.expect("busy", deleted, "a terminating pod")
     host.shell(f"{kubectl} delete pod web-0 --force")
-    successor = start("web-0")
-    host.expect("freed", replaced, "a pod whose name has a successor")
-    host.expect("busy", successor, "that successor")
-    host.expect_only_the_label(f"k8s:CLUSTER:shop:web-1:{uuid.uuid4()}", f"k8s:other:shop:web-1:{uuid.uuid4()}")
-    host.shell(f"{kubectl} delete pod web-0 --force")
+    host.expect("busy", deleted, "a pod that was deleted by force")
+
+    uid = host.shell(f"{kubectl} get pod job-0 -o jsonpath={{.metadata.uid}}")
+    host.expect_only_the_label(f"k8s:shop:job-0:{uid}", f"k8s:other:job-0:{uid}")
     stop(server)
-    host.expect("busy", successor, "an outage")
+    host.expect("busy", failed, "an outage")
 
 
-def test_slurm(site):
-    host = Platform(site, "slurm")
+def start_accounting(host):
+    """Starts slurmdbd, through which one cluster reaches another. Returns the settings that a cluster needs for it."""
+    (database, port), folder, user = free_ports(2), host.folder, getpass.getuser()
+    (folder / "database").mkdir()
+    server = host.serve(
+        f"""mariadbd --no-defaults --skip-grant-tables --user={user} --bind-address=127.0.0.1 --port={database}
+        --datadir={folder}/database --tmpdir={folder} --socket={folder}/database/socket"""
+    )
+    server.runs_until("its start", lambda: "ready for connections" in server.output())
+    (folder / "slurmdbd.conf").touch(0o600)
+    (folder / "slurmdbd.conf").write_text(
+        f"""DbdHost=localhost
+        DbdAddr=127.0.0.1
+        DbdPort={port}
+        CommunicationParameters=NoInAddrAny
+        SlurmUser={user}
+        AuthInfo=socket={folder}/munge
+        PidFile={folder}/slurmdbd.pid
+        StorageType=accounting_storage/mysql
+        StorageHost=127.0.0.1
+        StoragePort={database}
+        """
+    )
+    daemon = host.serve("slurmdbd -D")
+    daemon.runs_until("its start", lambda: re.search("slurmdbd version .* started", daemon.output()))
+    return f"""AccountingStorageType=accounting_storage/slurmdbd
+        AccountingStorageHost=127.0.0.1
+        AccountingStoragePort={port}
+        AccountingStoragePass={folder}/munge"""
+
+
+def start_controller(host, cluster, accounting):
+    """Starts the slurmctld of a cluster with one node, whose settings are in the file CLUSTER.conf."""
     (control, node), folder, user = free_ports(2), host.folder, getpass.getuser()
-    host.env["SLURM_CONF"] = f"{folder}/slurm.conf"
-    # munged wants a socket that all users can reach.
-    site.folder.chmod(0o755)
-    folder.chmod(0o755)
-    host.shell("mungekey --keyfile=munge.key")
-    host.serve(f"munged -F --key-file=munge.key --socket={folder}/munge --pid-file=munge.pid --seed-file=munge.seed")
-    wait_for("munged", (folder / "munge").exists)
-    (folder / "slurm.conf").write_text(
-        f"""ClusterName=shop
+    (folder / f"{cluster}.conf").write_text(
+        f"""ClusterName={cluster}
         SlurmctldHost=localhost(127.0.0.1)
         SlurmctldPort={control}
         SlurmdPort={node}
@@ -180,9 +212,10 @@ def test_slurm(site):
         SlurmUser={user}
         SlurmdUser={user}
         AuthInfo=socket={folder}/munge
-        StateSaveLocation={folder}/state
+        {accounting}
+        StateSaveLocation={folder}/{cluster}.state
         SlurmdSpoolDir={folder}/spool
-        SlurmctldPidFile={folder}/slurmctld.pid
+        SlurmctldPidFile={folder}/{cluster}.pid
         SlurmdPidFile={folder}/slurmd.pid
         ProctrackType=proctrack/linuxproc
         SelectType=select/cons_tres
@@ -192,7 +225,24 @@ def test_slurm(site):
         PartitionName=all Nodes=node Default=YES
         """
     )
-    controller = host.serve("slurmctld -D")
+    controller = host.serve(f"slurmctld -D -f {folder}/{cluster}.conf")
+    wait_for(f"the cluster {cluster}", lambda: host.attempt(f"squeue --clusters={cluster}").returncode == 0, every=0.5)
+    return controller
+
+
+def test_slurm(site):
+    host = Platform(site, "slurm")
+    folder = host.folder
+    host.env["SLURM_CONF"] = f"{folder}/shop.conf"
+    # munged wants a socket that all users can reach.
+    site.folder.chmod(0o755)
+    folder.chmod(0o755)
+    host.shell("mungekey --keyfile=munge.key")
+    host.serve(f"munged -F --key-file=munge.key --socket={folder}/munge --pid-file=munge.pid --seed-file=munge.seed")
+    wait_for("munged", (folder / "munge").exists)
+    accounting = start_accounting(host)
+    controller = start_controller(host, "shop", accounting)
+    start_controller(host, "other", accounting)
     host.serve("slurmd -D -N node")
     wait_for("the node", lambda: host.attempt("sinfo --noheader --format=%T").printed().strip() == "idle", every=0.5)
 
@@ -208,8 +258,11 @@ def test_slurm(site):
         wait_for("the job's lock", (folder / lock).exists)
         return job
 
+    # A login node of the other cluster, on which this one is selected.
+    from_afar = {"SLURM_CONF": f"{folder}/other.conf", "SLURM_CLUSTERS": "shop"}
     job = start("first")
     host.expect("busy", "first", "a running job")
+    host.expect("busy", "first", "a running job, seen from another cluster", **from_afar)
     host.expect("busy", "first", "a job that a variable hides", SQUEUE_NAMES="other")
     host.shell(f"scontrol suspend {job}")
     host.expect("busy", "first", "a suspended job")
@@ -219,18 +272,11 @@ def test_slurm(site):
     job = start("second")
     (folder / "second").unlink()
     reaches(host, job, "COMPLETED")
-    host.expect("freed", "second", "a completed job")
-    host.expect_only_the_label("slurm:shop:999", "slurm:other:999")
-    forgotten = host.hold("--owner slurm:shop:999")
-    host.shell("echo PrivateData=jobs >>slurm.conf && scontrol reconfigure")
-    wait_for(
-        "private jobs",
-        lambda: re.search("PrivateData *= jobs", host.attempt("scontrol show config").printed()),
-        every=0.5,
-    )
-    host.expect("busy", forgotten, "a cluster that hides jobs")
+    host.expect("freed", "second", "a completed job, seen from another cluster", **from_afar)
+    host.expect_only_the_label(f"slurm:shop:{job}", f"slurm:other:{job}", "slurm:shop:999")
+    ended = host.hold(f"--owner slurm:shop:{job}")
     stop(controller)
-    host.expect("busy", forgotten, "an outage")
+    host.expect("busy", ended, "an outage")
 
 
 def reaches(host, job, state):
@@ -253,7 +299,12 @@ def slurm_page(host):
         echo $1 $LEASELOCK_ATTEMPT >>finished
         """
     )
-    array = host.shell("chmod +x simulate && sbatch --parsable workers")
+    host.shell("chmod +x simulate")
+
+    # Without the store, the workers on different nodes would each run the whole list.
+    reaches(host, host.shell("env -u LEASELOCK_STORE sbatch --parsable --array=1 workers"), "FAILED")
+
+    array = host.shell("sbatch --parsable workers")
     wait_for("an item for each worker", lambda: len(list(host.folder.glob("item.*"))) == 3)
 
     # An idle worker leaves without a failure, and the first one stays.
