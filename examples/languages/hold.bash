@@ -4,7 +4,7 @@
 # Needs Bash 4 and jq. A loss ends the script between two steps. Only `leaselock run` can stop a step.
 set -euo pipefail
 
-coproc HOLD { exec leaselock hold -- "$1"; }
+coproc HOLD { exec leaselock hold --require-store -- "$1"; }
 # Bash closes the originals when leaselock exits, with its last event unread.
 exec {events}<&"${HOLD[0]}" {requests}>&"${HOLD[1]}"
 

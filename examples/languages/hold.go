@@ -14,7 +14,7 @@ import (
 
 // withLock runs work under the lock. The work must stop when its context ends.
 func withLock(name string, work func(ctx context.Context, token uint64) error) error {
-	hold := exec.Command("leaselock", "hold", "--", name)
+	hold := exec.Command("leaselock", "hold", "--require-store", "--", name)
 	hold.Stderr = os.Stderr
 	input, inputErr := hold.StdinPipe()
 	output, outputErr := hold.StdoutPipe()

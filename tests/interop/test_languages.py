@@ -68,6 +68,10 @@ class Cases:
         self.fails(waiter)
         self.assertNotIn("working with token", waiter.output())
 
+    def test_host_without_the_store(self):
+        del self.env["LEASELOCK_STORE"]
+        self.fails(self.start(0))
+
     def test_lost_lease(self):
         holder = self.start(FOREVER, until="working")
         self.leaselock("break", "--force", "a")
