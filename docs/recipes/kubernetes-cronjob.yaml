@@ -23,7 +23,9 @@ spec:
           containers:
             - name: nightly
               image: IMAGE-WITH-LEASELOCK
-              command: [leaselock, run, --require-store, --once-per, "0 3 * * *", --timezone, Europe/Berlin, etl/nightly, --, nightly]
+              # Without --max-hold, one run that hangs would block all later ones.
+              command: [leaselock, run, --require-store, --max-hold, 8h,
+                        --once-per, "0 3 * * *", --timezone, Europe/Berlin, etl/nightly, --, nightly]
               env:
                 - name: LEASELOCK_STORE
                   value: s3://BUCKET/PREFIX

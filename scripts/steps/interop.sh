@@ -2,11 +2,12 @@
 # The suite `interop`: the recipes and examples of the documents, in other people's programs.
 
 step shell-recipes "Runs the recipes for schedulers and shells, with stand-ins for the schedulers" \
-    suite=interop packages="git make systemd"
-shell-recipes() {
+    suite=interop packages="git systemd"
+shell-recipes() (
     build
+    from_conda jq jq==1.8.2
     run_interop test_shell_recipes.py -n 2
-}
+)
 
 # Only root can mount directories.
 step directories "Tests locks in a directory on a network share, and after a power failure" \
@@ -38,13 +39,13 @@ refused-servers() {
     tests/interop/unfit.sh "$leaselock"
 }
 
-step programs "Runs the recipes for Terraform, restic, Litestream, rclone and migrations in these programs" \
+step programs "Runs the recipes for restic, rclone and migrations in these programs" \
     suite=interop emulators="ministack minio"
 programs() {
     build
     await_emulators
     (
-        from_conda recipe-programs litestream==0.5.10 opentofu==1.11.5 rclone==1.73.3 restic==0.18.1 terraform==1.15.5
+        from_conda recipe-programs rclone==1.73.3 restic==0.18.1
         from_conda postgres postgresql==18.6
         from_npm migration-tools dbmate@2.36.0 knex@3.3.0 pg@8.23.1
         run_interop test_programs.py -n 10 --dist worksteal
@@ -162,7 +163,7 @@ schemas() (
     install_shellcheck
     actionlint .github/workflows/*.yml
     cd docs/recipes
-    actionlint github-actions*.yml
+    actionlint github-actions.yml
     check-jsonschema --builtin-schema vendor.gitlab-ci gitlab-ci.yml
     kubernetes-validate --strict kubernetes-cronjob.yaml
 )

@@ -9,9 +9,6 @@ import json
 import os
 import re
 import signal
-import sqlite3
-import sys
-import threading
 import time
 import uuid
 from datetime import datetime
@@ -19,13 +16,15 @@ from datetime import datetime
 import psutil
 from markdown_blocks import blocks_tested_by
 
-from checks import ROOT, expect, lines, wait_for
+from checks import ROOT, changed, expect, wait_for
 from host import Job, lives
 from two_hosts import ENDPOINT, Postgres, TwoHosts
 
 RECIPES = ROOT / "docs/recipes"
 PAGE = (ROOT / "docs/tasks/programs.md").read_text()
-DELETE_WORKSPACE, PRUNE, MIGRATE = (block.code.split() for block in blocks_tested_by(__file__, "tasks/programs.md"))
+BACKUP, RESYNC, MIGRATE = (
+    block.code.replace("\\\n", "").split() for block in blocks_tested_by(__file__, "tasks/programs.md")
+)
 
 
 def contents(folder):
@@ -40,9 +39,6 @@ class Program(TwoHosts):
     follow()                  starts the recipe on the second host
     verify(job, is_orderly)   checks the data after that job; is_orderly: the first host could clean up
     """
-
-    def leave_an_expired_lease(self):
-        self.first.run("leaselock", "acquire", "--ttl", "10s", self.lock)
 
     def change_hosts(self, interrupt, ended, wrapper=(), is_orderly=True):
         """Interrupts the first host while the second one waits. Their programs must never run together."""
@@ -96,197 +92,8 @@ class Program(TwoHosts):
         assert job.code() != 0, "the recipe exits with 0 in the middle of its work"
 
 
-CONFIGURATION = """
-terraform {
-  backend "s3" {
-    key                         = "state"
-    use_lockfile                = true
-    use_path_style              = true
-    skip_credentials_validation = true
-    skip_requesting_account_id  = true
-    skip_metadata_api_check     = true
-  }
-}
-resource "terraform_data" "server" {
-  provisioner "local-exec" { command = "basename $HOME >>../servers" }
-}
-resource "terraform_data" "slow" {
-  depends_on = [terraform_data.server]
-  provisioner "local-exec" { command = "touch busy; while [ -e slow ]; do sleep 1; done" }
-}
-"""
-
-
-class SlowDeletion:
-    """Holds the deletion of a state back until `may_pass` is set."""
-
-    def __init__(self):
-        self.has_arrived, self.may_pass = threading.Event(), threading.Event()
-
-    def hold_up(self, data):
-        if re.match(rb"DELETE \S*/state[? ]", data):
-            self.has_arrived.set()
-            self.may_pass.wait()
-
-
-class TestTerraform(Program):
-    program, lock, recipe = "terraform", "terraform/default", RECIPES / "terraform-apply"
-
-    def prepare(self):
-        self.export(TERRAFORM=self.program, AWS_ENDPOINT_URL_S3=ENDPOINT, CHECKPOINT_DISABLE="1")
-        for host in self.hosts:
-            (host.folder / "main.tf").write_text(CONFIGURATION)
-            host.run(self.program, "init", f"-backend-config=bucket={self.bucket}")
-            host.run(self.program, "plan", "-out=plan")
-        (self.first.folder / "slow").touch()
-
-    def begin(self, *wrapper):
-        return self.apply_slowly(*wrapper, self.recipe)
-
-    def apply_slowly(self, *command):
-        return self.first.start(*command, "plan").runs_until("the slow resource", (self.first.folder / "busy").exists)
-
-    def follow(self):
-        return self.second.start(self.recipe, "-lock-timeout=1s", "plan")
-
-    def verify(self, job, is_orderly):
-        code = job.code()
-        expect(lines(self.folder / "servers"), ["first"], "the hosts that created the server")
-        assert not any("Two interrupts" in earlier.output() for earlier in self.first.jobs), "two interrupts"
-        refusal = "Saved plan is stale" if is_orderly else "Error acquiring the state lock"
-        expect((code, refusal in job.output()), (1, True), refusal)
-        if is_orderly:
-            self.second.run(self.program, "plan", "-out=plan")
-            self.second.run(self.recipe, "plan")
-            expect(lines(self.folder / "servers"), ["first"], "the hosts that created the server, after a new plan")
-            expect(len(self.second.run(self.program, "state", "list").split()), 2, "resources in the state")
-
-    def test_state_is_saved_if_nothing_renews_the_lease(self):
-        self.begin().send_signal(signal.SIGSTOP)
-        self.verify(self.follow(), is_orderly=True)
-
-    def test_apply_by_hand_keeps_its_lock(self):
-        self.leave_an_expired_lease()
-        by_hand = self.apply_slowly(self.program, "apply")
-        job = self.second.start(self.recipe, "plan")
-        job.runs_until("its wait for the state", lambda: "Acquiring state lock" in job.output())
-        (self.first.folder / "slow").unlink()
-        expect(by_hand.code(), 0, "the apply by hand")
-        self.verify(job, is_orderly=True)
-
-    def resources_after_an_apply_beside(self, deletion):
-        self.second.run(self.program, "workspace", "new", "staging")
-        relay = SlowDeletion()
-        endpoint = self.link_to_minio(relay.hold_up)
-        # Only Terraform goes through the relay.
-        at, relayed = deletion.index("terraform"), ["env", f"AWS_ENDPOINT_URL_S3={endpoint}", self.program]
-        delete = self.first.start(*deletion[:at], *relayed, *deletion[at + 1 :])
-        delete.runs_until("the deletion of the state", relay.has_arrived.is_set)
-        apply = self.second.start(self.recipe, "-auto-approve")
-        wait_for("the wait or the end of the apply", lambda: "held by" in apply.output() or apply.poll() is not None)
-        relay.may_pass.set()
-        expect([delete.code(), apply.code()], [0, 0], "exit codes")
-        expect(lines(self.folder / "servers"), ["second"], "the hosts that created the server")
-        listing = self.second.start(self.program, "state", "list")
-        listing.code()
-        return listing.output().count("terraform_data.")
-
-    def test_workspace_delete_erases_no_apply(self):
-        expect(self.resources_after_an_apply_beside(DELETE_WORKSPACE), 2, "resources in the state")
-
-    def test_control_workspace_delete_without_leaselock(self):
-        deletion = DELETE_WORKSPACE[DELETE_WORKSPACE.index("--") + 1 :]
-        expect(self.resources_after_an_apply_beside(deletion), 0, "resources in the state")
-
-
-class TestOpenTofu(TestTerraform):
-    program = "tofu"
-
-
-# Lists each row in the file `committed`, after its commit.
-APPLICATION = """
-import sqlite3, time, uuid
-database = sqlite3.connect("app.db", timeout=60, isolation_level=None)
-database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS rows (id TEXT PRIMARY KEY)")
-with open("committed", "a", buffering=1) as committed:
-    while True:
-        row = uuid.uuid4().hex
-        database.execute("INSERT INTO rows VALUES (?)", [row])
-        committed.write(row + "\\n")
-        time.sleep(0.05)
-"""
-
-
-class TestLitestream(Program):
-    program, lock, recipe = "litestream", "sqlite/app.db", RECIPES / "litestream-serve"
-
-    def prepare(self):
-        (self.folder / "app.py").write_text(APPLICATION)
-        self.replica = f"s3://{self.bucket}/app?endpoint={ENDPOINT}&region=us-east-1"
-
-    def serve(self, host, *wrapper, **variables):
-        return host.start(*wrapper, self.recipe, "app.db", self.replica, f"{sys.executable} ../app.py", **variables)
-
-    def committed(self, host):
-        return set(lines(host.folder / "committed"))
-
-    def replicated(self):
-        copy = self.folder / f"{uuid.uuid4().hex}.db"
-        self.second.run("litestream", "restore", "-if-replica-exists", "-o", copy, self.replica)
-        with contextlib.closing(sqlite3.connect(copy)) as database:
-            expect(database.execute("PRAGMA integrity_check").fetchall(), [("ok",)], "the integrity of the replica")
-            database.execute("CREATE TABLE IF NOT EXISTS rows (id)")
-            return {row for (row,) in database.execute("SELECT id FROM rows")}
-
-    def add_rows(self, host, job):
-        enough = len(self.committed(host)) + 100
-        return job.runs_until("100 more rows", lambda: len(self.committed(host)) >= enough)
-
-    def add_rows_and_stop(self, host, job):
-        self.add_rows(host, job).terminate()
-        expect(job.code(), 0, "the exit code after TERM")
-
-    def begin(self, *wrapper):
-        job = self.add_rows(self.first, self.serve(self.first, *wrapper))
-        self.safe = self.committed(self.first)
-        wait_for("the replica", lambda: self.safe <= self.replicated(), every=1)
-        return job
-
-    def follow(self):
-        return self.serve(self.second)
-
-    def verify(self, job, is_orderly):
-        at_risk = set() if is_orderly else self.committed(self.first) - self.safe
-        self.add_rows_and_stop(self.second, job)
-        # The first host returns, with its old files.
-        self.add_rows_and_stop(self.first, self.serve(self.first))
-        lost = (self.committed(self.first) | self.committed(self.second)) - at_risk - self.replicated()
-        expect(len(lost), 0, "lost rows")
-
-    def test_unfinished_work_is_no_success(self):
-        """A service has no work to finish, so a stop may end with 0. A service that fails must not."""
-        (self.folder / "app.py").write_text("open('started', 'w').close(); raise SystemExit(3)")
-        job = self.serve(self.first).runs_until("the service", (self.first.folder / "started").exists)
-        assert job.code() != 0, "the recipe hides the failure of the service"
-
-    def test_failed_restore_serves_nothing(self):
-        self.add_rows_and_stop(self.first, self.serve(self.first))
-        # Only Litestream gets the wrong key.
-        store = os.environ["LEASELOCK_TEST_MINIO"].replace("s3://locks", f"s3://{self.bucket}/locks")
-        job = self.serve(self.second, LEASELOCK_STORE=store, AWS_SECRET_ACCESS_KEY="wrong")
-        wait_for("the end of the recipe", lambda: job.poll() is not None or self.committed(self.second))
-        expect((job.poll(), self.committed(self.second)), (1, set()), "the exit code, and rows in an empty database")
-        self.verify(self.follow(), is_orderly=True)
-
-    def test_database_without_a_replica_stays(self):
-        self.add_rows(self.first, self.first.start(sys.executable, "../app.py"))
-        self.first.die()
-        self.add_rows_and_stop(self.first, self.serve(self.first))
-        self.verify(self.follow(), is_orderly=True)
-
-
 class TestRestic(Program):
-    program, lock, recipe = "restic", "restic/repository", RECIPES / "restic-backup"
+    program, lock = "restic", "restic/repository"
 
     def prepare(self):
         self.export(RESTIC_REPOSITORY=f"s3:{ENDPOINT}/{self.bucket}/restic", RESTIC_PASSWORD="test")
@@ -299,67 +106,45 @@ class TestRestic(Program):
         return self.second.run("restic", "list", "locks", "--no-lock", "--quiet").split()
 
     def begin(self, *wrapper):
-        job = self.first.start(*wrapper, self.recipe, "--verbose", "--limit-upload=10", "data")
+        job = self.first.start(*wrapper, *BACKUP, "--verbose", "--limit-upload=10")
         return job.runs_until("the backup", lambda: "start backup" in job.output())
 
     def follow(self):
-        return self.second.start(self.recipe, "data")
+        return self.second.start(*BACKUP)
 
     def verify(self, job, is_orderly):
         expect(job.code(), 0, "the backup of the second host")
         expect(len(self.locks()), 0 if is_orderly else 1, "locks of restic")
         self.second.run("restic", "unlock")
-        assert self.lock in PRUNE, "the page prunes under another lock"
-        self.second.run(*PRUNE)
+        self.second.run(*BACKUP[: BACKUP.index("backup")], "prune")
         self.second.run("restic", "check", "--read-data")
         self.second.run("restic", "restore", "latest", "--target", "restored")
         assert contents(self.second.folder / "restored/data") == contents(self.second.folder / "data"), "wrong files"
 
-    def prune_slowly(self):
-        """Starts a prune by hand, which is about to delete the data of the second host."""
-        self.first.run("restic", "backup", "data", self.second.folder / "data")
-        self.first.run("restic", "backup", "data")
-        self.first.run("restic", "forget", "--keep-last=1", "--group-by=")
-        job = self.first.start("restic", "prune", "--max-unused=0", "--limit-upload=40")
-        return job.runs_until("the prune", lambda: "repacking packs" in job.output())
-
-    def impatient_recipe(self):
-        copy = self.folder / "restic-backup"
-        copy.write_text(self.recipe.read_text().replace("--retry-lock 31m", "--retry-lock 1s"))
-        return self.second.start("sh", copy, "data")
-
-    def test_prune_by_hand_keeps_its_lock(self):
-        self.leave_an_expired_lease()
-        prune = self.prune_slowly()
-        expect(self.impatient_recipe().code(), 11, "a backup beside a prune that outlasts its wait")
-        job = self.follow()
-        job.runs_until("its wait for the prune", lambda: "already locked" in job.output())
-        expect(prune.code(), 0, "the prune")
-        self.verify(job, is_orderly=True)
-
-    def test_dead_prune_loses_its_lock(self):
-        self.prune_slowly()
-        self.first.die()
-        expect(len(self.locks()), 1, "locks of the dead prune")
-        self.verify(self.impatient_recipe(), is_orderly=True)
+    def test_backup_that_hangs_blocks_no_other(self):
+        impatient = changed(" ".join(BACKUP), "--max-hold 5h", "--max-hold 90s").split()
+        hung = self.first.start(*impatient, "--verbose", "--limit-upload=1")
+        hung.runs_until("the backup", lambda: "start backup" in hung.output())
+        self.verify(self.follow(), is_orderly=True)
+        expect(hung.code(), 120, "the exit code of the backup that hung")
 
 
 class TestRclone(Program):
-    program, lock, recipe = "rclone", "rclone/bisync", RECIPES / "rclone-bisync"
+    program, lock = "rclone", "rclone/bisync"
 
     def prepare(self):
         self.export(RCLONE_S3_PROVIDER="Minio", RCLONE_S3_ENDPOINT=ENDPOINT, RCLONE_S3_ENV_AUTH="true")
         self.export(RCLONE_CONFIG_REMOTE_TYPE="s3")
-        self.sync, self.files = (self.recipe, "data", f"remote:{self.bucket}/data"), {}
+        self.export(PATH=f"{RECIPES}:{self.first.env['PATH']}")
+        self.resync = [word.replace("bucket", self.bucket) for word in RESYNC]
+        self.sync, self.files = self.resync[:3], {}
         for host in self.hosts:
             (host.folder / "data").mkdir()
             self.add_files(host, 1)
-            host.run(*self.sync, "--resync")
+            host.run(*self.resync)
             # --recover needs the listings of an earlier run with changes.
             self.add_files(host, 1)
             host.run(*self.sync)
-        self.add_files(self.first, 200)
-        self.add_files(self.second, 5)
 
     def add_files(self, host, count):
         for name in (uuid.uuid4().hex for _ in range(count)):
@@ -367,21 +152,68 @@ class TestRclone(Program):
             (host.folder / "data" / name).write_bytes(self.files[name])
 
     def begin(self, *wrapper):
+        self.add_files(self.first, 200)
+        self.add_files(self.second, 5)
         job = self.first.start(*wrapper, *self.sync, "--verbose", "--bwlimit=10k")
         return job.runs_until("the uploads", lambda: job.output().count("Copied (new)") > 3)
 
     def follow(self):
         return self.second.start(*self.sync)
 
+    def wait_for_locks_of_rclone(self):
+        """Waits until those that the first host has left have expired, and returns their number."""
+        locks = list(self.first.folder.glob(".cache/rclone/bisync/*.lck"))
+        wait_for("the end of --max-lock", lambda: all(time.time() > lock.stat().st_mtime + 121 for lock in locks))
+        return len(locks)
+
     def verify(self, job, is_orderly):
         expect(job.code(), 0, "the run of the second host")
-        locks = list(self.first.folder.glob(".cache/rclone/bisync/*.lck"))
-        expect(len(locks), 0 if is_orderly else 1, "locks of rclone")
-        wait_for("the end of --max-lock", lambda: all(time.time() > lock.stat().st_mtime + 121 for lock in locks))
+        expect(self.wait_for_locks_of_rclone(), 0 if is_orderly else 1, "locks of rclone")
         for host in self.hosts:
             host.run(*self.sync)
             found = contents(host.folder / "data")
             assert found == self.files, f"wrong files on {host.folder.name}: {found.keys() ^ self.files.keys()}"
+
+    def publish(self, content):
+        """Writes the file `plan` on the second host, and uploads it."""
+        self.files["plan"] = content
+        (self.second.folder / "data/plan").write_bytes(content)
+        self.second.run(*self.sync)
+
+    def files_after_a_restore(self, command):
+        """The first host gets an older copy of its directory back, and runs `command`."""
+        self.publish(b"old")
+        self.first.run(*self.sync)
+        self.first.run("cp", "-a", "data", "backup")
+        self.add_files(self.second, 1)
+        self.publish(b"newer")
+        self.first.run(*self.sync)
+        self.first.run("sh", "-c", "rm -r data && mv backup data")
+        self.first.run(*command)
+        self.second.run(*self.sync)
+        return contents(self.second.folder / "data")
+
+    def test_resync_of_an_older_copy_keeps_newer_files(self):
+        assert self.files_after_a_restore(self.resync) == self.files, "wrong files"
+
+    def test_control_with_a_plain_resync(self):
+        expect(self.files_after_a_restore([*self.sync, "--resync"])["plan"], b"old", "the plan")
+
+    def test_control_without_a_resync(self):
+        expect(self.files_after_a_restore(self.sync)["plan"], b"old", "the plan")
+
+    def test_killed_download_does_not_spread(self):
+        self.first.run(*self.sync)
+        self.publish(os.urandom(3_000_000))
+        job = self.first.start(*self.sync, "--bwlimit=10k")
+        job.runs_until("the download", lambda: list(self.first.folder.glob("data/plan.*.partial")))
+        self.first.die()
+        # With the same content, the next download would use the same temporary name again.
+        self.publish(b"newer")
+        self.wait_for_locks_of_rclone()
+        for host in self.hosts:
+            host.run(*self.sync)
+        expect(contents(self.second.folder / "data").keys(), self.files.keys(), "the files of the second host")
 
 
 #: Waits while the gate is closed. A second run would multiply the price again.
@@ -453,6 +285,14 @@ class TestDbmate(Migration):
         self.follow(command)
         first.code()
         self.expect_price(50000)
+
+    def test_old_replica_that_restarts_changes_nothing(self):
+        self.write("migrations/1_start.sql", "-- migrate:up\nselect 1;\n-- migrate:down\n")
+        (self.second.folder / "migrations/7_cents.sql").unlink()
+        first = self.begin(self.recipe)
+        expect([self.follow(self.recipe), first.code()], [0, 0], "exit codes")
+        self.first.run(*self.recipe)
+        self.expect_price(500)
 
     def test_replica_that_waits_in_vain_fails(self):
         self.begin(self.recipe)

@@ -6,6 +6,7 @@ tests/interop/test_programs.py tests the recipes that wrap other programs with t
 """
 
 import contextlib
+import http.server
 import itertools
 import json
 import os
@@ -19,15 +20,17 @@ import sys
 import types
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 import yaml
-from markdown_blocks import blocks_tested_by
+from markdown_blocks import blocks_of, blocks_tested_by
+from transcripts import commands_of
 
 from checks import LEASELOCK, ROOT, expect, lines, wait_for
 from host import Host
 
 RECIPES = ROOT / "docs/recipes"
 BUCKET = "s3://BUCKET/PREFIX"
-UNAVAILABLE, GAVE_UP = 69, 123
+UNAVAILABLE, DENIED, WRONG_SETTING, STOPPED, GAVE_UP = 69, 77, 78, 120, 123
 
 
 class HostWithStubs(Host):
@@ -38,6 +41,7 @@ class HostWithStubs(Host):
         self.bin = self.folder / "bin"
         self.bin.mkdir()
         (self.bin / "leaselock").symlink_to(LEASELOCK)
+        (self.bin / "jq").symlink_to(shutil.which("jq"))
         self.ledger = self.folder / "ledger"
         self.store = self.env["LEASELOCK_STORE"]
         self.env |= {"PATH": f"{self.bin}:/usr/bin:/bin", "LANG": "C.UTF-8"}
@@ -105,30 +109,30 @@ POLITE = """trap 'exit 0' TERM INT; touch started; for _ in $(seq 600); do sleep
 
 
 def fails_and_stops(
-    site, command, job, lock, *, is_once=False, is_retried=True, stops_group=False, prelude="", new_host=HostWithStubs
+    site, command, job, lock, *, is_once=False, is_retried=True, stops_group=False, new_host=HostWithStubs
 ):
     """Runs `command` with a program `job` that fails, and then with one that is stopped.
 
     A failure must reach the caller. The history of `lock` must tell of both, and the next call must do the work, unless
     its attempts are used up, and then it must not report a success. The stop goes to the process of `command`, or to
-    its whole group. `prelude` is the beginning of each job's script.
+    its whole group.
     """
 
     def check_what_follows(host, ended):
         # If the stop has ended a shell around leaselock, the release comes a moment later.
         wait_for(f"the end of the hold of {lock}", lambda: host.last_end(lock) is not None)
         expect(host.last_end(lock), ended, f"the history of {lock}")
-        host.script(job, f"{prelude}\ntouch repeated")
+        host.script(job, "touch repeated")
         expect(host.exit_code(command), 0 if is_retried else GAVE_UP, f"the call of {job} after one that {ended}")
         expect((host.folder / "repeated").exists(), is_retried, f"whether {job} runs again after it {ended}")
 
     host = new_host(site)
-    host.script(job, f"{prelude}\nexit 3")
+    host.script(job, "exit 3")
     expect(host.exit_code(command) != 0, True, f"whether the failure of {job} reaches the caller")
     check_what_follows(host, "failed")
 
     host = new_host(site)
-    host.script(job, f"{prelude}\n{POLITE}")
+    host.script(job, POLITE)
     running = host.start(*command)
     wait_for(f"{job} to start", (host.folder / "started").exists)
     (os.killpg if stops_group else os.kill)(running.pid, signal.SIGTERM)
@@ -150,6 +154,22 @@ def is_repeated_after_a_kill_and_an_outage(site, command, job, new_host=HostWith
     keys = {"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REGION": "us-east-1"}
     expect(host.exit_code(command, **absent, **keys), UNAVAILABLE, f"the exit code of {job} in an outage")
     expect((host.exit_code(command), len(host.lines())), (0, 1), f"the exit code and the runs of {job} after both")
+
+
+def recovers_from_a_hang(site, command, job):
+    """The first run of `job` never ends by itself. The next call must get its turn."""
+    host = HostWithStubs(site)
+    command = [word.replace("8h", "10s") for word in command]
+    host.script(job, "touch started; sleep 600")
+    hung = host.start(*command).runs_until(job, (host.folder / "started").exists)
+    # The running shell keeps the old file.
+    (host.bin / job).unlink()
+    host.stub(job)
+    expect(host.exit_code(command, LEASELOCK_WAIT="90s"), 0, f"the call of {job} after one that hangs")
+    expect((hung.code(), len(host.lines())), (STOPPED, 1), "the exit code of the run that hung, and the later runs")
+
+
+COMMON_LOCK, TWO_PROGRAMS = (block.code.strip() for block in blocks_tested_by(__file__, "tasks/cron.md"))
 
 
 def test_cron(site):
@@ -204,11 +224,12 @@ def test_cron(site):
 
     # Here it is leaselock that searches PATH for the inner call, and not the shell.
     host.stub("dump")
-    nested = line_of("tasks/cron.md").replace("leaselock", "leaselock -q")
+    nested = COMMON_LOCK.replace("leaselock", "leaselock -q")
     expect(run(in_one_period(nested.replace("@daily", "1d"))), 0, "a job under a common lock")
 
     fails_and_stops(site, ["bash", "-c", close], "close-the-day", "close", is_once=True)
     is_repeated_after_a_kill_and_an_outage(site, ["bash", "-c", close], "close-the-day")
+    recovers_from_a_hang(site, ["bash", "-c", close], "close-the-day")
     fails_and_stops(site, ["bash", "-c", nightly], "nightly", "etl/nightly", is_once=True, is_retried=False)
     fails_and_stops(site, ["bash", "-c", sync], "sync-orders", "sync/orders", is_once=True)
 
@@ -231,11 +252,45 @@ def test_jobs_that_share_a_lock(site):
     expect(host.lines(), ["dump"], "runs of two jobs with one name")
 
     host.clear()
-    line = in_one_period(line_of("tasks/cron.md").replace("@daily", "1d"))
+    line = in_one_period(COMMON_LOCK.replace("@daily", "1d"))
     for job in ("dump", "vacuum", "dump"):
         expect(host.exit_code(shlex.split(line.replace("dump", job))), 0, job)
     expect(host.lines(), ["dump", "vacuum"], "runs of two jobs with their own names")
     fails_and_stops(site, shlex.split(line), "dump", "dump", is_once=True)
+
+
+def test_report_is_made_from_the_data_of_its_period(site):
+    call = TWO_PROGRAMS.partition(" sales ")[0]
+    two_calls = f"{call} load -- ./load && {call} report -- ./report"
+    for line, is_consistent in [(TWO_PROGRAMS, True), (two_calls, False)]:
+        host = HostWithStubs(site)
+        # The load lasts into the next period.
+        host.script(
+            "load",
+            """until [ "$(date +%s)" -gt "$(date -d "$LEASELOCK_PERIOD_END" +%s)" ]; do sleep 0.1; done
+            echo "$LEASELOCK_PERIOD" >data""",
+        )
+        host.script("report", 'echo "$LEASELOCK_PERIOD" >reported')
+        host.run("sh", "-c", line.replace("@daily", "20s"))
+        found = lines(host.folder / "reported") == lines(host.folder / "data")
+        expect(found, is_consistent, f"whether {line} reports on its own period")
+
+    host = HostWithStubs(site)
+    host.stub("load", code=3)
+    host.stub("report")
+    code = host.exit_code(["sh", "-c", TWO_PROGRAMS.replace("@daily", "3650d")])
+    expect((code, host.lines()), (3, ["load  held=sales"]), "the exit code and the work if the load fails")
+
+
+def test_staging_needs_a_prefix_of_its_own(site):
+    [line] = [line.split(maxsplit=5)[5] for line in text("crontab").splitlines() if line.endswith("close-the-day")]
+    for prefixes, runs in [(["staging", "production"], 2), (["production", "production"], 1)]:
+        host = HostWithStubs(site)
+        host.stub("close-the-day")
+        host.run("mkdir", "store/staging", "store/production")
+        for prefix in prefixes:
+            host.run("bash", "-c", in_one_period(line), LEASELOCK_STORE=f"{host.store}/{prefix}")
+        expect(len(host.lines()), runs, f"runs with the prefixes {prefixes}")
 
 
 def test_backup_with_a_warning(site):
@@ -258,15 +313,61 @@ def test_period_that_is_marked_as_done(site):
     expect([host.exit_code(line), host.exit_code(status)], [0, 0], "the job and its status after the mark")
 
 
+FLOCK_CALL, FLOCK_IN_SCRIPT = (block.code for block in blocks_tested_by(__file__, "tasks/from-filelock.md"))
+
+
 def test_script_that_locks_itself(site):
     host = HostWithStubs(site)
-    line = line_of("tasks/from-filelock.md")
-    host.script("report", f'{line}\necho "$1 held=$LEASELOCK_NAME" >>ledger')
-    with host.held("report"):
-        expect(host.exit_code(["./report", "busy"]), 1, "the script beside a holder")
-    expect(host.exit_code(["sh", "report", "two words"]), 0, "the script as an argument of its shell")
-    expect(host.exit_code(shlex.split("leaselock run other -- ./report nested")), 0, "the script under another lock")
-    expect(host.lines(), ["two words held=report", "nested held=report"], "runs of the script")
+    host.script("report.sh", f'{FLOCK_IN_SCRIPT}echo "$1 held=$LEASELOCK_NAME" >>ledger')
+    with host.held("reports/daily"):
+        expect(host.exit_code(["./report.sh", "busy"]), 1, "the script beside a holder")
+    expect(host.exit_code(["sh", "report.sh", "two words"]), 0, "the script as an argument of its shell")
+    expect(host.exit_code(shlex.split("leaselock run other -- ./report.sh nested")), 0, "the script under another lock")
+    expect(host.exit_code([*shlex.split(FLOCK_CALL), "both"]), 0, "the script under its own lock")
+    expected = [f"{argument} held=reports/daily" for argument in ("two words", "nested", "both")]
+    expect(host.lines(), expected, "runs of the script")
+
+
+@pytest.mark.parametrize("line", [FLOCK_CALL, f"{FLOCK_IN_SCRIPT}./report.sh"], ids=["call", "script"])
+def test_replacement_for_flock_under_cron_or_sudo(site, line):
+    host = HostWithStubs(site)
+    host.stub("report.sh")
+    host.script("job", line)
+    with host.held("reports/daily"):
+        expect(host.exit_code(["./job"]), 1, "the exit code beside a holder")
+        expect(host.exit_code(["env", "-u", "LEASELOCK_STORE", "./job"]), WRONG_SETTING, "the same without the store")
+    expect(host.lines(), [], "runs beside the holder")
+
+
+def test_steps_of_a_second_run_leave_the_first_its_lease(site):
+    steps = blocks_of(ROOT / "docs/tools/detached-leases.md")[0].code
+    host = HostWithStubs(site)
+    host.run("sh", "-c", steps.splitlines()[0])
+    expect(host.exit_code(["sh", "-c", steps]) != 0, True, "whether a second run in the same directory fails")
+    expect(host.state("deploy/production"), "held", "the lock of the first run")
+
+
+def test_runbook_breaks_only_the_job_that_was_seen(site):
+    transcripts = [
+        block.code for block in blocks_of(ROOT / "docs/operate/stuck-lock.md") if block.language == "console"
+    ]
+    look, break_lock = ("".join(command for command, _ in commands_of(code)) for code in transcripts[:2])
+    holders_token = re.compile(r"^  token +(\d+)", re.M)
+    [example] = holders_token.findall(transcripts[0])
+    host = HostWithStubs(site)
+
+    def step_3_after_step_1():
+        [token] = holders_token.findall(host.run("sh", "-c", look))
+        return ["sh", "-c", break_lock.replace(example, token)]
+
+    with host.held("etl/nightly"):
+        outdated = step_3_after_step_1()
+    with host.held("etl/nightly"):
+        expect(host.exit_code(outdated), 1, "the break after a healthy job has taken over")
+        expect(host.exit_code(step_3_after_step_1()), 0, "the break of the job that was seen")
+        wait_for("the end of that job", lambda: host.last_end("etl/nightly"))
+    ends = [past["ended"] for past in host.show("etl/nightly")["history"]]
+    expect(ends, ["interrupted", "broken"], "the history")
 
 
 [DAYS_IN_ORDER] = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
@@ -349,6 +450,35 @@ def test_systemd_timer(site):
     expect(host.lines(), ["nightly  held=etl/nightly"], "nightly runs on one host")
     verify_units(host, "nightly.service", "nightly.timer")
     fails_and_stops(site, command_of_unit("nightly.service"), "nightly", "etl/nightly", is_once=True)
+    recovers_from_a_hang(site, command_of_unit("nightly.service"), "nightly")
+
+
+@contextlib.contextmanager
+def access_denied(host):
+    """A context in which the store refuses each request of a leaselock that starts on this host."""
+
+    class Refusal(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_error(403)
+
+        do_PUT = do_HEAD = do_GET
+
+    # Unlike a variable, this file can change while a loop is running.
+    settings = host.folder / "leaselock.toml"
+    del host.env["LEASELOCK_STORE"]
+    host.env |= {"LEASELOCK_CONFIG": str(settings), "AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret"}
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Refusal) as server, ThreadPoolExecutor() as pool:
+        endpoint = f"http://127.0.0.1:{server.server_port}"
+        settings.write_text(f'store = "s3://locks?aws_endpoint={endpoint}&allow_http=true&aws_region=us-east-1"')
+        pool.submit(server.serve_forever)
+        try:
+            yield
+            # In one step, because a leaselock may be starting.
+            repaired = settings.with_suffix(".new")
+            repaired.write_text(f'store = "{host.store}"')
+            repaired.replace(settings)
+        finally:
+            server.shutdown()
 
 
 def test_systemd_service(site):
@@ -364,20 +494,35 @@ def test_systemd_service(site):
     )
     expect(host.exit_code(settings["ExecStart"].split()), 0, "ExecStart")
     expect(host.lines(), ["scheduler  held=scheduler"], "runs of the scheduler")
-    refusal = host.exit_code(settings["ExecStart"].split(), LEASELOCK_STORE=f"{host.store}/missing")
-    final = settings.get("RestartPreventExitStatus", "").split()
-    expect(str(refusal) in final, True, f"whether the restarts end after a refused store ({refusal})")
+    with access_denied(host):
+        expect(host.exit_code(settings["ExecStart"].split()), DENIED, "ExecStart while the store refuses it")
+    restarts = (settings["Restart"], settings.get("RestartPreventExitStatus"))
+    expect(restarts, ("always", None), "when systemd restarts the service")
+    # By default, systemd gives up after more than 5 starts within 10 seconds.
+    expect(5 * int(settings["RestartSec"]) > 10, True, "whether the restarts stay below systemd's limit")
+    expect(host.exit_code(settings["ExecStart"].split()), 0, "ExecStart afterwards")
     verify_units(host, "scheduler.service")
     fails_and_stops(site, command_of_unit("scheduler.service"), "scheduler", "scheduler")
 
 
-def test_elect_loop(site):
+def test_elect_loop_outlasts_a_refusal_and_a_crash(site):
     host = HostWithStubs(site)
-    server = "echo $LEASELOCK_TERM >>ledger; [ -e crashed ] && exit 78; touch crashed; kill -9 $$"
-    expect(host.exit_code([RECIPES / "elect-loop", "web", "sh", "-c", server]), 78, "the end of the loop")
-    expect(len(set(host.lines())), 2, "terms of a server that crashes once")
-    expect(host.show("web")["history"][0]["reason"], "killed by SIGKILL", "the history of the crash")
+    somebody_leads = ["sh", "-c", line_of("tools/elections.md")]
+    server = "echo $LEASELOCK_TERM >>ledger; [ -e crashed ] && exec sleep 600; touch crashed; kill -9 $$"
+    with access_denied(host):
+        loop = host.start(RECIPES / "elect-loop", "scheduler", "sh", "-c", server)
+        loop.runs_until("the refusal", lambda: "403" in loop.output())
+        expect(host.exit_code(somebody_leads), 1, "the monitoring while the store refuses it")
+    loop.runs_until("the second term", lambda: len(set(host.lines())) == 2)
+    expect(host.show("scheduler")["history"][0]["reason"], "killed by SIGKILL", "the history of the crash")
+    expect(host.exit_code(somebody_leads), 0, "the monitoring while there is a leader")
 
+    host.die()
+    wait_for("the monitoring to notice the dead host", lambda: host.exit_code(somebody_leads) == 1, every=2)
+
+
+def test_elect_loop_stops(site):
+    host = HostWithStubs(site)
     for sent in (signal.SIGTERM, signal.SIGINT):
         (host.folder / "started").unlink(missing_ok=True)
         loop = host.start("bash", RECIPES / "elect-loop", "web", "sh", "-c", POLITE)
@@ -407,8 +552,7 @@ class Project(HostWithStubs):
         runner.git("remote", "add", "origin", f"file://{self.folder}")
         runner.git("fetch", "--depth=1", "origin", commit)
         runner.git("checkout", "FETCH_HEAD")
-        for work in ("migrate", "deploy"):
-            runner.script(work, f'echo "{work} {commit}" >>"{self.ledger}"')
+        runner.script("deploy", f'echo "deploy {commit}" >>"{self.ledger}"')
         return runner
 
 
@@ -433,187 +577,86 @@ def new_runner(site):
     return project.runner("first")
 
 
-def steps(workflow, job):
-    """The steps that run a script. The actions before them stand for what a Runner has from the start."""
-    job = workflow["jobs"][job]
-    actions = [step.get("uses", "").partition("@")[0] for step in job["steps"][:2]]
-    expect(actions, ["actions/checkout", "OWNER/leaselock"], "the first steps of a workflow")
-    expect(job["env"]["LEASELOCK_STORE"], BUCKET, "the store of a workflow")
-    return [step for step in job["steps"] if "run" in step]
-
-
-def step_command(host, step):
-    """Writes the script to a file, as the runner does. With -c, bash would replace itself by the last command."""
+def github_step(host):
+    """The command of the workflow's only script. The actions before it stand for what a Runner has from the start."""
+    job = yaml.safe_load(text("github-actions.yml"))["jobs"]["deploy"]
+    *actions, step = job["steps"]
+    used = [action["uses"].partition("@")[0] for action in actions]
+    expect(used, ["actions/checkout", "OWNER/leaselock"], "the first steps of the workflow")
+    expect(job["env"]["LEASELOCK_STORE"], BUCKET, "the store of the workflow")
+    expect("${{" in step["run"], False, "an expression in the script")
+    # The runner writes the script to a file too. With -c, bash would replace itself by the last command.
     script = host.folder / "step.sh"
     script.write_text(step["run"])
     return ["bash", "--noprofile", "--norc", "-eo", "pipefail", str(script)]
 
 
-def cancel(host, step, worker):
-    """Cancels a run during this step, as the runner does. `worker` must end with the step."""
-    work = host.folder / worker
-    work.write_text("#!/bin/sh\necho $$ >pid.new; mv pid.new pid; exec sleep 60\n")
-    pid = host.folder / "pid"
-    pid.unlink(missing_ok=True)
-    running = host.start(*step_command(host, step))
-    wait_for(f"{worker} to start", pid.exists)
-    for sent, seconds in ((signal.SIGINT, 7.5), (signal.SIGTERM, 2.5)):
-        running.send_signal(sent)
-        try:
-            running.wait(seconds)
-            break
-        except subprocess.TimeoutExpired:
-            continue
-    is_running = pathlib.Path("/proc", pid.read_text().strip()).exists()
-    if is_running:
-        os.kill(int(pid.read_text()), signal.SIGKILL)
-    expect(is_running, False, f"whether {worker} still runs after the run was cancelled")
-
-
-def github(host, all_steps):
-    """Runs the steps as the runner does, and returns their exit codes. After a failure, a step needs a condition."""
-    (host.folder / "lease.json").unlink(missing_ok=True)
-    ended = {}
-    failed = False
-    outcomes = {}
-    for step in all_steps:
-        condition = step.get("if", "success()").removeprefix("${{ ").removesuffix(" }}")
-        if condition == "always() && steps.lock.outcome == 'success'":
-            should_run = outcomes.get("lock") == "success"
-        else:
-            expect(condition, "success()", "a condition that this check does not support")
-            should_run = not failed
-        if not should_run:
-            continue
-        expect("${{" in step["run"], False, "an expression in a script")
-        variables = {"GITHUB_RUN_ID": "17", "GITHUB_REPOSITORY": "us/shop"}
-        for name, value in step.get("env", {}).items():
-            expect(value, "${{ job.status }}", "an expression that this check does not support")
-            variables[name] = "failure" if failed else "success"
-        code = host.exit_code(step_command(host, step), **variables)
-        ended[step["name"]] = code
-        failed = failed or code != 0
-        outcomes[step.get("id")] = "failure" if code else "success"
-    return ended
+def gitlab_script(_host):
+    pipeline = yaml.safe_load(text("gitlab-ci.yml"))
+    expect(pipeline["variables"]["LEASELOCK_STORE"], BUCKET, "the store of the pipeline")
+    return ["bash", "-eo", "pipefail", "-c", "\n".join(pipeline["deploy"]["script"])]
 
 
 def test_github_actions(site):
     host = new_runner(site)
     host.stub("deploy")
-    workflow = yaml.safe_load(text("github-actions.yml"))
-    expect(github(host, steps(workflow, "deploy")), {"Deploy, one at a time": 0}, "the deployment")
+    host.run(*github_step(host))
     expect(host.lines(), ["deploy production held=deploy/production"], "deployments")
-    [step] = steps(workflow, "deploy")
-    cancel(host, step, "deploy")
-    expect(host.state("deploy/production"), "free", "the lock after a cancelled run")
-    fails_and_stops(site, step_command(host, step), "deploy", "deploy/production", new_host=new_runner)
+    fails_and_stops(site, github_step(host), "deploy", "deploy/production", new_host=new_runner)
 
 
-def test_github_actions_with_several_steps(site):
+def test_cancelled_run_ends_the_children_of_its_script(site):
     host = new_runner(site)
-    host.stub("migrate")
-    host.stub("deploy")
-    all_steps = steps(yaml.safe_load(text("github-actions-steps.yml")), "release")
-    ended = github(host, all_steps)
-    expect(set(ended.values()), {0}, f"a successful release: {ended}")
-    expect(len(ended), 5, "steps")
-    expect(host.state("deploy/production"), "free", "the lock at the end")
-    expect(host.last_end("deploy/production"), "released", "the history of a success")
+    # An ordinary script with several steps, and without an `exec` that would pass the signals on.
+    host.script("deploy", "./migrate\necho deploy >>ledger")
+    host.script("migrate", "echo $$ >pid.new; mv pid.new pid; exec sleep 600")
+    pid = host.folder / "pid"
+    running = host.start(*github_step(host)).runs_until("the migration", pid.exists)
 
-    host.stub("migrate", code=1)
-    ended = github(host, all_steps)
-    expect(list(ended.values()), [0, 1, 0], f"a failed release: {ended}")
-    expect(host.last_end("deploy/production"), "failed", "the lock after a failure")
+    # The runner signals only the first process of the step.
+    running.send_signal(signal.SIGINT)
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        running.wait(7.5)
+    running.terminate()
+    running.code()
 
-    # The lease is broken during the first step.
-    migrate = host.folder / "migrate"
-    migrate.write_text("#!/bin/sh\nleaselock break deploy/production --force\n")
-    host.clear()
-    ended = github(host, all_steps)
-    expect(ended["Renew the lease"], 120, f"a renewal of a lost lock: {ended}")
-    expect(ended["Release the lock"], 1, f"a release of a lost lock: {ended}")
-    expect(host.lines(), [], "deployments without the lock")
-    by_name = {step["name"]: step for step in all_steps}
-    expect(host.exit_code(step_command(host, by_name["Acquire the lock"])), 0, "the first step")
-    cancel(host, by_name["Migrate"], "migrate")
-    cancel(host, by_name["Deploy"], "deploy")
-    code = host.exit_code(step_command(host, by_name["Release the lock"]), STATUS="cancelled")
-    expect((code, host.last_end("deploy/production")), (0, "interrupted"), "the lock after a cancelled run")
-
-
-def gitlab_shell(job, part):
-    return ["bash", "-eo", "pipefail", "-c", "\n".join(job.get(part, []))]
-
-
-def after_script(host, job, status):
-    expect(host.exit_code(gitlab_shell(job, "after_script"), CI_JOB_STATUS=status), 0, "after_script")
-
-
-def gitlab(host, job):
-    """Runs a job as the runner does, and returns its exit code."""
-    code = host.exit_code(gitlab_shell(job, "script"))
-    after_script(host, job, "failed" if code else "success")
-    return code
+    expect(pathlib.Path("/proc", pid.read_text().strip()).exists(), False, "whether the migration still runs")
+    expect(lines(host.folder / "ledger"), [], "the steps after it")
+    expect(host.last_end("deploy/production"), "interrupted", "the lock after a cancelled run")
 
 
 def test_gitlab_ci(site):
     host = new_runner(site)
-    jobs = yaml.safe_load(text("gitlab-ci.yml"))
-    expect(jobs["variables"]["LEASELOCK_STORE"], BUCKET, "the store of the pipeline")
-    deploy, release = jobs["deploy"], jobs["release"]
-
-    for name in ("deploy", "migrate"):
-        host.stub(name)
-    expect(gitlab(host, deploy), 0, "the deployment")
+    host.stub("deploy")
+    script = gitlab_script(host)
+    host.run(*script)
     expect(host.lines(), ["deploy production held=deploy/production"], "deployments")
-    expect(gitlab(host, release), 0, "a successful release")
-    host.stub("migrate", code=1)
-    expect(gitlab(host, release), 1, "a failed release")
-    expect(host.last_end("deploy/production"), "failed", "the lock after a failure")
-
     # The runner cancels a job by a signal to its process group.
-    host.script("migrate", POLITE)
-    running = host.start(*gitlab_shell(release, "script"))
-    wait_for("migrate to start", (host.folder / "started").exists)
-    os.killpg(running.pid, signal.SIGTERM)
-    running.wait(60)
-    after_script(host, release, "canceled")
-    expect(host.last_end("deploy/production"), "interrupted", "the lock after a cancelled job")
-    fails_and_stops(
-        site, gitlab_shell(deploy, "script"), "deploy", "deploy/production", stops_group=True, new_host=new_runner
-    )
-    impatient = [word.replace("--wait 30m", "") for word in gitlab_shell(deploy, "script")]
+    fails_and_stops(site, script, "deploy", "deploy/production", stops_group=True, new_host=new_runner)
+    impatient = [word.replace("--wait 30m", "") for word in script]
     is_repeated_after_a_kill_and_an_outage(site, impatient, "deploy", new_host=new_runner)
-    expect(UNAVAILABLE in deploy["retry"]["exit_codes"], True, "whether GitLab retries the job after an outage")
+    retried = yaml.safe_load(text("gitlab-ci.yml"))["deploy"]["retry"]["exit_codes"]
+    expect(UNAVAILABLE in retried, True, "whether GitLab retries the job after an outage")
 
 
 class Deployment:
-    """One job of the recipes for CI. `work` names the programs that it runs if it deploys."""
+    """The job of one recipe for CI. `command` returns what a given runner executes."""
 
-    def __init__(self, file, job, work):
-        self.file, self.job, self.work = file, job, work
+    def __init__(self, service, command):
+        self.service, self.command = service, command
 
     def succeeds(self, runner):
-        recipe = yaml.safe_load(text(self.file))
-        if self.file == "gitlab-ci.yml":
-            return gitlab(runner, recipe[self.job]) == 0
-        return not any(github(runner, steps(recipe, self.job)).values())
+        return runner.exit_code(self.command(runner)) == 0
 
     def expect(self, runner, outcome, what):
         """Runs the job. It must be `deployed`, or else do no work and be `skipped` or have `failed`."""
         runner.clear()
         has_succeeded = self.succeeds(runner)
-        work_done = [line.split()[0] for line in runner.lines()]
-        expected = (outcome != "failed", self.work if outcome == "deployed" else [])
-        expect((has_succeeded, work_done), expected, f"{self.file}, {self.job}: the success and the work of {what}")
+        expected = (outcome != "failed", 1 if outcome == "deployed" else 0)
+        expect((has_succeeded, len(runner.lines())), expected, f"{self.service}: the success and the work of {what}")
 
 
-DEPLOYMENTS = [
-    Deployment("github-actions.yml", "deploy", ["deploy"]),
-    Deployment("github-actions-steps.yml", "release", ["migrate", "deploy"]),
-    Deployment("gitlab-ci.yml", "deploy", ["deploy"]),
-    Deployment("gitlab-ci.yml", "release", ["migrate", "deploy"]),
-]
+DEPLOYMENTS = [Deployment("GitHub", github_step), Deployment("GitLab", gitlab_script)]
 
 
 def test_commits_in_every_order(site):
@@ -642,8 +685,10 @@ def test_commits_that_wait_for_the_lock(site):
                 for waiter in waiters:
                     wait_for("a job to wait for the lock", waiter.is_waiting)
                 code = newest.exit_code(["./unless-superseded", "main", "deploy/production", "./deploy"])
-            expect([code, *(job.result() for job in jobs)], [0, True, True], f"{deployment.file}: the ends of a burst")
-        expect(project.lines(), ["deploy v3"], f"{deployment.file}: the work of a burst")
+            expect(
+                [code, *(job.result() for job in jobs)], [0, True, True], f"{deployment.service}: the ends of a burst"
+            )
+        expect(project.lines(), ["deploy v3"], f"{deployment.service}: the work of a burst")
 
 
 def test_repeated_deployments(site):
@@ -652,7 +697,7 @@ def test_repeated_deployments(site):
         project.commit("v1", "v2")
         old, broken = project.runner("v1"), project.runner("v2")
         deployment.expect(old, "deployed", "the first commit")
-        broken.script(deployment.work[0], "exit 3")
+        broken.script("deploy", "exit 3")
         deployment.expect(broken, "failed", "a deployment that fails")
         deployment.expect(old, "skipped", "an old job after a deployment that is half done")
         deployment.expect(project.runner("v2"), "deployed", "the repeat of a failed job")
@@ -660,9 +705,10 @@ def test_repeated_deployments(site):
 
 
 def test_rollbacks(site):
-    roll_back = shlex.split(line_of("tasks/ci.md"))
     for deployment in DEPLOYMENTS:
         project = Project(site)
+        project.script("deploy", f'echo "deploy $(git describe --tags)" >>"{project.ledger}"')
+        project.git("add", "deploy")
         project.commit("v1", "v2", "v3")
         old = project.runner("v1")
         deployment.expect(old, "deployed", "the first commit")
@@ -674,60 +720,17 @@ def test_rollbacks(site):
             "whether the skipped job says how to roll back",
         )
 
+        laptop = Runner(project)
+        laptop.git("clone", project.folder, "shop")
         with project.held("deploy/production"):
-            rollback = old.start(*roll_back)
-            wait_for("the rollback to wait for the lock", old.is_waiting)
+            rollback = laptop.start("sh", "-c", f"cd shop && {line_of('tasks/ci.md')}")
+            rollback.runs_until("its wait for the lock", laptop.is_waiting)
+            # Its user goes on working meanwhile.
+            laptop.git("-C", "shop", "checkout", "v2")
         expect((rollback.code(), project.lines()), (0, ["deploy v1"]), "the rollback")
         deployment.expect(project.runner("v2"), "skipped", "a late job after the rollback")
         project.commit("v4")
         deployment.expect(project.runner("v4"), "deployed", "a new commit after the rollback")
-
-
-def test_deployments_whose_release_fails(site):
-    for deployment in [deployment for deployment in DEPLOYMENTS if deployment.job == "release"]:
-        runner = new_runner(site)
-        store = runner.project.folder / "store"
-        runner.script("deploy", f'echo deploy >>"{runner.ledger}"; mv "{store}" "{store}.away"')
-        deployment.expect(runner, "deployed", "a job that loses the store after its work")
-        expect((runner.folder / "lease.json").exists(), True, "whether the release has failed")
-
-
-def test_steps_that_end_before_their_lease():
-    # The services enforce these timeouts, so we can only compare the numbers.
-    def ttl_minutes(file):
-        return int(re.search(r"--ttl (\d+)m", text(file))[1])
-
-    workflow = yaml.safe_load(text("github-actions-steps.yml"))
-    job_timeout = workflow["jobs"]["release"]["timeout-minutes"]
-    guarded = [step for step in steps(workflow, "release") if "unless-superseded" in step["run"]]
-    timeouts = [step.get("timeout-minutes", job_timeout) for step in guarded]
-    expect(max(timeouts) < ttl_minutes("github-actions-steps.yml"), True, "whether GitHub ends each step in time")
-    timeout = int(yaml.safe_load(text("gitlab-ci.yml"))["release"]["timeout"].removesuffix("m"))
-    expect(timeout < ttl_minutes("gitlab-ci.yml"), True, "whether GitLab ends the job in time")
-
-
-def test_old_commits_that_lose_the_lock_and_finish_last(site):
-    # In the other jobs, `run` stops the work.
-    for deployment in [deployment for deployment in DEPLOYMENTS if deployment.job == "release"]:
-        project = Project(site)
-        project.commit("v1", "v2")
-        slow = project.runner("v1")
-        slow.script("deploy", f'touch started; until [ -e go ]; do sleep 0.1; done; echo "deploy v1" >>"{slow.ledger}"')
-        with ThreadPoolExecutor() as pool:
-            job = pool.submit(deployment.succeeds, slow)
-            try:
-                wait_for("the old commit to deploy", (slow.folder / "started").exists)
-                expect(
-                    project.exit_code(["leaselock", "break", "deploy/production", "--force", "--now"]), 0, "the break"
-                )
-                deployment.expect(project.runner("v2"), "deployed", "the commit that takes the lock")
-            finally:
-                (slow.folder / "go").touch()
-            expect(
-                (job.result(), project.lines()[-1]), (False, "deploy v1"), f"{deployment.file}: the end of the old job"
-            )
-        deployment.expect(project.runner("v1"), "skipped", "the repeat of the job that has failed")
-        deployment.expect(project.runner("v2"), "deployed", "the repeat of the newest job")
 
 
 def test_force_pushes_and_merges(site):
@@ -851,26 +854,7 @@ def test_kubernetes(site):
     expect(is_complete, False, "whether a Job whose work has failed is complete")
     fails_and_stops(site, container["command"], "nightly", "etl/nightly", is_once=True)
     is_repeated_after_a_kill_and_an_outage(site, container["command"], "nightly")
-
-
-def test_make_and_xargs(site):
-    host = HostWithStubs(site)
-    for name in ("deploy", "export"):
-        host.stub(name)
-    shutil.copy(RECIPES / "Makefile", host.folder)
-    expect(host.exit_code(["make", "deploy", "ENVIRONMENT=test"]), 0, "make deploy")
-    expect(host.lines(), ["deploy test held=deploy/test"], "deployments")
-    host.clear()
-    expect(host.exit_code(["make", "export"]), 0, "make export")
-    expected = [f"export {name} held=exports" for name in ("ada", "barbara", "edsger", "grace")]
-    expect(sorted(host.lines()), expected, "exports")
-
-    make = ["make", "-f", RECIPES / "Makefile"]
-    fails_and_stops(site, [*make, "deploy"], "deploy", "deploy/staging")
-    # Only one export goes wrong, and it is the last to end.
-    others_succeed = """[ "$1" = ada ] || exit 0
-        for _ in $(seq 600); do [ "$(leaselock history exports | grep -c succeeded)" -lt 3 ] || break; sleep 0.1; done"""
-    fails_and_stops(site, [*make, "export"], "export", "exports", stops_group=True, prelude=others_succeed)
+    recovers_from_a_hang(site, container["command"], "nightly")
 
 
 def test_payments(site):
@@ -904,13 +888,8 @@ def test_payments_with_one_id_and_two_amounts(site):
     expect(host.lines(), ["send-payment --idempotency-key 7 10.00 held=payments/7"], "payments")
 
 
-def test_wrappers_of_other_programs(site):
-    workspace = '[ "$1" != workspace ] || exec echo default'
-    fails_and_stops(site, [RECIPES / "terraform-apply"], "terraform", "terraform/default", prelude=workspace)
-    fails_and_stops(site, [RECIPES / "restic-backup", "data"], "restic", "restic/repository")
+def test_wrapper_of_rclone(site):
     fails_and_stops(site, [RECIPES / "rclone-bisync", "data", "remote:"], "rclone", "rclone/bisync")
-    serve = [RECIPES / "litestream-serve", "shop.db", "replica", "server"]
-    fails_and_stops(site, serve, "litestream", "sqlite/shop.db", prelude='[ "$1" != restore ] || exit 0')
 
 
 def test_links_from_the_documents():
