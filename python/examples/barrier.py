@@ -1,8 +1,8 @@
 """Jobs wait until all members of a group are done with a step.
 
 Each member finishes a `once` key, and a waiter counts the keys that are done. A member that is restarted and
-arrives again still counts once. The waiter need not be a member. The keys stay done, so give each step of each run a
-name of its own.
+arrives again still counts once, if it keeps its name. So name it after its part of the work, and not after its host.
+The waiter need not be a member. The keys stay done, so give each step of each run a name of its own.
 
 `python barrier.py STORE NAME MEMBER COUNT` arrives as MEMBER, and ends when COUNT members have arrived at NAME.
 """
@@ -23,7 +23,9 @@ def arrive(store: leaselock.Store, name: str, member: str) -> None:
 
 
 def count_arrived(store: leaselock.Store, name: str) -> int:
-    return sum(key["state"] == "done" for key in store.list_once(f"{name}/"))
+    # The listing also has the members of any barrier whose name is below this one.
+    members = [key for key in store.list_once(f"{name}/") if key["name"].rpartition("/")[0] == name]
+    return sum(member["state"] == "done" for member in members)
 
 
 def wait(store: leaselock.Store, name: str, count: int, timeout: float) -> None:

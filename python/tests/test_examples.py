@@ -99,6 +99,7 @@ def test_nobody_passes_the_barrier_before_the_last_member_has_arrived(start, bar
     store = leaselock.open(shared_url)
     # None of these is a third member of this step.
     barrier.arrive(store, "load/10", "c")
+    barrier.arrive(store, "load/1/check", "a")
     store.once("load/1/c").start().fail("the disk is full")
     barrier.arrive(store, "load/1", "a")
     members = [start_member("a"), start_member("b")]
