@@ -27,7 +27,9 @@ function pay(idempotencyKey, payment) {
   // Clients choose their keys, so two users may choose the same one.
   const name = `payments/user-${leaselock.escape(payment.user)}/key-${leaselock.escape(idempotencyKey)}`;
   const once = store.once(name, {
-    fingerprint: payment, // The same key with another payment is an error.
+    // The same key with another amount is an error. With all of `payment`, a deployment that adds a field with a
+    // default would refuse the retries of earlier payments.
+    fingerprint: { cents: payment.cents },
     retentionMs: 30 * 24 * 60 * 60_000, // After 30 days, a repeated request is a new payment.
     ttlMs: Number(LEASE_TTL_MS), // After a crash, the next attempt waits about this long.
     maxHoldMs: 120_000, // A provider that hangs must not keep the key busy forever.
@@ -45,6 +47,8 @@ function pay(idempotencyKey, payment) {
       body: JSON.stringify({ customer: customer.id, cents: payment.cents }),
       signal,
     });
+    // An attempt that crashed has left no fingerprint, but the provider may return its charge.
+    if ("cents" in charge && charge.cents !== payment.cents) throw new ProviderError("FingerprintMismatch", charge);
     return { charge: charge.id, cents: payment.cents, paidAt: new Date().toISOString() };
   });
 }
@@ -54,7 +58,7 @@ function shorten(key) {
   return createHash("sha256").update(key).digest("hex").slice(0, 32);
 }
 
-/** Its `code` is "Declined" if the provider has refused the request, and "ProviderFailed" if we cannot tell. */
+/** Its `code` is a key of `REFUSALS_BY_CODE`. It is "ProviderFailed" if we cannot tell whether the user has paid. */
 class ProviderError extends Error {
   constructor(code, cause) {
     super("the request to the payment provider has failed", { cause });
@@ -70,9 +74,10 @@ async function callProvider(path, request) {
   } catch (cause) {
     throw new ProviderError("ProviderFailed", cause);
   }
-  // Only 402 says that nothing was charged. After a 409, for example, an earlier attempt may still be in flight. If we
-  // reported that as a refusal, the client would pay again under a new key.
-  throw new ProviderError(response.status === 402 ? "Declined" : "ProviderFailed", response.status);
+  // Only a 402 for the charge says that nothing was charged. After a 409, for example, an earlier attempt may still be
+  // in flight. If we reported that as a refusal, the client would pay again under a new key.
+  const isDeclined = path === "/charges" && response.status === 402;
+  throw new ProviderError(isDeclined ? "Declined" : "ProviderFailed", response.status);
 }
 
 /** The charge may or may not have happened. A retry with the same key is safe, and finds out. */

@@ -3,7 +3,9 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer, request as httpRequest } from "node:http";
+import { dirname } from "node:path";
 import { createInterface } from "node:readline";
 import { json } from "node:stream/consumers";
 import { test } from "node:test";
@@ -53,24 +55,26 @@ class Provider {
   async #respond(request, response) {
     const { pathname, searchParams } = new URL(request.url, "http://provider");
     const isCharge = pathname === "/charges";
-    const user = isCharge ? (await json(request)).customer : searchParams.get("user");
+    const body = isCharge ? await json(request) : {};
+    const user = isCharge ? body.customer : searchParams.get("user");
     this.requests[user] ??= [];
     this.requests[user].push(pathname);
-    const id = isCharge ? this.#charge(user, request.headers["idempotency-key"]) : user;
+    const result = isCharge ? this.#charge(user, body.cents, request.headers["idempotency-key"]) : { id: user };
 
     // If we closed an idle connection later, a process that wakes up could fail on it.
-    const send = (status = 200) => response.writeHead(status, { Connection: "close" }).end(JSON.stringify({ id }));
+    const send = (status = 200) => response.writeHead(status, { Connection: "close" }).end(JSON.stringify(result));
     const intercept = this.#interceptions.get(`${user} ${pathname}`);
     this.#interceptions.delete(`${user} ${pathname}`);
     if (intercept) intercept(send);
     else send();
   }
 
-  #charge(user, key) {
+  /** Returns the first charge of this key, whatever the amount. */
+  #charge(user, cents, key) {
     assert.ok(key.length <= 40, `some providers would refuse the long key ${key}`);
     if (!this.#chargesByKey.has(key)) {
       const id = randomUUID();
-      this.#chargesByKey.set(key, id);
+      this.#chargesByKey.set(key, { id, cents });
       this.charges[user] ??= [];
       this.charges[user].push(id);
     }
@@ -83,9 +87,11 @@ class Service {
   #lines;
   #port;
 
-  async start(t, env) {
+  /** `program` is the arguments with which Node.js runs it. */
+  async start(t, env, program = [SERVICE]) {
     const blocker = `data:text/javascript,${encodeURIComponent(BLOCKER)}`;
-    this.process = spawn(process.execPath, ["--import", blocker, SERVICE], {
+    this.process = spawn(process.execPath, ["--import", blocker, ...program], {
+      cwd: dirname(SERVICE),
       env: { ...process.env, ...env, PORT: "0" },
       stdio: ["pipe", "pipe", "inherit"],
     });
@@ -146,7 +152,7 @@ async function startShop(t, env = {}) {
   const provider = new Provider();
   const settings = { ...env, LEASELOCK_STORE: STORE_URL, PROVIDER_URL: await provider.start(t) };
   const services = await Promise.all(Array.from({ length: 4 }, () => new Service().start(t, settings)));
-  return { store, provider, services };
+  return { store, provider, services, settings };
 }
 
 /** Asserts that the user has been charged once, and that all receipts are the same and name that charge. */
@@ -156,7 +162,7 @@ function assertPaidOnce(provider, user, receipts) {
 }
 
 test("four healthy processes", OPTIONS, async (t) => {
-  const { provider, services } = await startShop(t);
+  const { provider, services, settings } = await startShop(t);
 
   await t.test("duplicates never reach the provider, and get the same receipt", async () => {
     const users = Array.from({ length: 3 }, (_, number) => `user ${number}@example.com/ü`);
@@ -174,8 +180,10 @@ test("four healthy processes", OPTIONS, async (t) => {
     const [service] = services;
 
     for (const [path, fromProvider, expected] of [
-      ["/customers", 402, { status: 402, retry: false }],
+      ["/charges", 402, { status: 402, retry: false }],
       ["/charges", 409, { status: 503, retry: true }],
+      // This says nothing about the charge of the attempt before.
+      ["/customers", 402, { status: 503, retry: true }],
     ]) {
       const intercepted = provider.intercept("ana", path);
       const response = service.post("ana");
@@ -189,6 +197,26 @@ test("four healthy processes", OPTIONS, async (t) => {
     assert.equal((await service.post("ana", { headers: {} })).status, 400);
     assert.equal((await service.post("ana", { headers: { "Idempotency-Key": "undefined" } })).status, 400);
     assertPaidOnce(provider, "ana", [receipt]);
+  });
+
+  await t.test("another amount does not get the receipt of an unrecorded charge", async () => {
+    const [service] = services;
+    const intercepted = provider.intercept("cem", "/charges");
+    const first = service.post("cem");
+    (await intercepted)(500);
+    assert.equal((await first).status, 503);
+
+    assert.equal((await service.post("cem", { cents: 5 })).status, 422);
+    assertPaidOnce(provider, "cem", [await service.pay("cem")]);
+  });
+
+  await t.test("a retry gets its receipt after a deployment has added a field", async (t) => {
+    const source = readFileSync(SERVICE, "utf8");
+    const wider = source.replace("pay(key, { user, cents })", 'pay(key, { user, cents, note: "" })');
+    assert.notEqual(wider, source);
+    const successor = await new Service().start(t, settings, ["--input-type=module", "--eval", wider]);
+
+    assertPaidOnce(provider, "dan", [await services[0].pay("dan"), await successor.pay("dan")]);
   });
 
   await t.test("a deployment lets the payment in flight finish", async () => {

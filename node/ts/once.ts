@@ -76,7 +76,7 @@ export interface Once {
    * caller runs it again.
    *
    * ```ts
-   * const receipt = await store.once(`payments/${order.id}`, { fingerprint: order }).run(({ key, signal, check }) => {
+   * const receipt = await store.once(`payments/${order.id}`, { fingerprint: order.cents }).run(({ key, signal, check }) => {
    *   check();
    *   return charge(order, { idempotencyKey: key, signal });
    * });

@@ -47,7 +47,8 @@ provider = httpx.AsyncClient(base_url=os.environ["PROVIDER_URL"], timeout=20)
 
 class Payment(BaseModel):
     user: str = Field(pattern=r"\S")
-    amount: Decimal = Field(gt=0)
+    # A provider that rounded the amount would return a receipt which does not match it.
+    amount: Decimal = Field(gt=0, decimal_places=2)
 
 
 class Receipt(BaseModel):
@@ -58,7 +59,7 @@ class Receipt(BaseModel):
 @store.once(
     # Clients choose their keys, so two users may choose the same one.
     "payments/user-{payment.user:escape}/key-{key:escape}",
-    fingerprint=lambda key, payment: payment,
+    fingerprint=lambda key, payment: payment.model_dump(exclude_defaults=True),
     encode=lambda receipt: receipt.model_dump(mode="json"),
     decode=Receipt.model_validate,
     retention=RETENTION,
@@ -68,7 +69,8 @@ class Receipt(BaseModel):
 async def charge(guard: leaselock.Run, key: str, payment: Payment) -> Receipt:
     response = await provider.post(
         "/charges",
-        json=payment.model_dump(mode="json"),
+        # Not the whole model, because a provider may refuse a retry with a new field.
+        json={"user": payment.user, "amount": str(payment.amount)},
         # The key is the same in every attempt, and `guard.token` is not.
         # We send a UUID made from it, because providers limit the length.
         headers={"Idempotency-Key": str(uuid.uuid5(uuid.NAMESPACE_URL, guard.key))},
@@ -79,7 +81,11 @@ async def charge(guard: leaselock.Run, key: str, payment: Payment) -> Receipt:
         # An exception records no success. The client can try another card under a new
         # key, because the provider may repeat its refusal for this one.
         raise HTTPException(402, f"the provider refused the payment: {response.text}")
-    return Receipt.model_validate(response.raise_for_status().json())
+    receipt = Receipt.model_validate(response.raise_for_status().json())
+    # An attempt that crashed has left no fingerprint, but the provider may return its receipt.
+    if receipt.amount != payment.amount:
+        raise HTTPException(422, "this key was already used for another payment")
+    return receipt
 
 
 @app.post("/payments")

@@ -22,6 +22,8 @@ import leaselock
 from conftest import PATIENCE, SHORT_TTL, eventually, url_on
 from slow_link import slow_link
 
+EXAMPLES = Path(__file__).parents[1] / "examples"
+
 
 class Provider(http.server.ThreadingHTTPServer):
     """Charges once for each idempotency key."""
@@ -30,6 +32,9 @@ class Provider(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), ProviderRequest)
         self.mutex = threading.Lock()
         self.receipts = {}
+        #: Whether it refuses a key that comes with another body. If not, it returns the first receipt.
+        self.compares_bodies = True
+        self.bodies = {}
         #: By user, so that a second charge shows even if it came with another key.
         self.charges = collections.Counter()
         self.requests = collections.Counter()
@@ -46,8 +51,11 @@ class ProviderRequest(http.server.BaseHTTPRequestHandler):
             if key not in provider.receipts:
                 provider.charges[payment["user"]] += 1
                 provider.receipts[key] = {"charge": f"ch_{len(provider.receipts)}", "amount": payment["amount"]}
+            is_same_body = provider.bodies.setdefault(key, payment) == payment
             accident, provider.accident = provider.accident, None
         status = accident and accident()
+        if provider.compares_bodies and not is_same_body:
+            status = 400
 
         body = json.dumps(provider.receipts[key]).encode()
         try:
@@ -77,11 +85,10 @@ class Network:
 class Service:
     """One process of the service."""
 
-    def __init__(self, environment):
+    def __init__(self, environment, folder):
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self.url = f"http://127.0.0.1:{listener.getsockname()[1]}/payments"
-            examples = Path(__file__).parents[1] / "examples"
-            uvicorn = [sys.executable, "-m", "uvicorn", "--app-dir", examples, "--log-level", "warning"]
+            uvicorn = [sys.executable, "-m", "uvicorn", "--app-dir", folder, "--log-level", "warning"]
             self.process = subprocess.Popen(
                 [*uvicorn, "--fd", str(listener.fileno()), "payment_service:app"],
                 env={**os.environ, **environment},
@@ -132,14 +139,14 @@ def network(minio):
 def start(network, provider):
     started = []
 
-    def start(count, ttl):
+    def start(count, ttl, folder=EXAMPLES):
         environment = {
             "LEASELOCK_STORE": network.url,
             "PROVIDER_URL": f"http://127.0.0.1:{provider.server_port}",
             "LEASE_TTL": str(ttl),
             "no_proxy": "127.0.0.1",
         }
-        started.extend(Service(environment) for _ in range(count))
+        started.extend(Service(environment, folder) for _ in range(count))
         return started
 
     yield start
@@ -160,6 +167,7 @@ def test_duplicates_reach_the_provider_once_and_get_one_receipt(start, provider)
     assert max(map(len, provider.receipts)) <= 40, "some providers refuse longer keys"
 
     assert services[0].post(users[0], amount="999").status_code == 422
+    assert services[0].post("with half a cent", amount="9.995").status_code == 422
     assert services[0].post("without a key", headers=()).status_code == 422
     for missing in ["undefined", "[object Object]"]:
         assert services[0].post("with a bad key", headers={"Idempotency-Key": missing}).status_code == 400
@@ -226,6 +234,34 @@ def test_only_a_declined_payment_is_reported_as_refused(start, provider):
     for status in 400, 401, 403, 404, 408, 429, 500:
         assert status_after(status) == 503
     assert status_after(402) == 402
+
+
+def test_retries_get_their_receipts_after_a_deployment_adds_a_field(start, provider, tmp_path):
+    source = (EXAMPLES / "payment_service.py").read_text()
+    wider = source.replace("class Payment(BaseModel):\n", 'class Payment(BaseModel):\n    note: str = ""\n')
+    assert wider != source
+    (tmp_path / "payment_service.py").write_text(wider)
+    start(1, ttl=30)
+    old, new = start(1, ttl=30, folder=tmp_path)
+
+    receipt = old.pay("recorded")
+    provider.accident = lambda: 500
+    assert old.post("unrecorded").status_code == 503
+
+    assert new.pay("recorded") == receipt
+    assert new.post("recorded", amount="999").status_code == 422
+    assert new.pay("unrecorded") == {"charge": "ch_1", "amount": "9.99"}
+    assert provider.charges == {"recorded": 1, "unrecorded": 1}
+
+
+def test_another_amount_does_not_get_the_receipt_of_an_unrecorded_charge(start, provider):
+    [service] = start(1, ttl=30)
+    provider.compares_bodies = False
+    provider.accident = lambda: 500
+    assert service.post("ana").status_code == 503
+
+    assert service.post("ana", amount="999").status_code == 422
+    assert service.pay("ana") == {"charge": "ch_0", "amount": "9.99"}
 
 
 def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider, network):

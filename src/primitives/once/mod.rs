@@ -371,7 +371,8 @@ impl Once {
     /// Sets the [fingerprint](Self::fingerprint) from a serializable value, such as a struct.
     /// Values that are equal as JSON have the same fingerprint, in every language.
     ///
-    /// The order of a sequence matters, so use a `BTreeSet` and not a `HashSet`.
+    /// The order of a sequence matters, so use a `BTreeSet` and not a `HashSet`. A field that you
+    /// add later changes the fingerprint of a retry, unless it is skipped while it has its default.
     ///
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions): the value cannot be serialized as JSON, for
