@@ -8,6 +8,7 @@ Every runtime listens on the loopback interface only.
 import contextlib
 import ipaddress
 import json
+import os
 import queue
 import re
 import shutil
@@ -21,7 +22,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import psutil
 from markdown_blocks import blocks_tested_by
 
-from checks import LEASELOCK, ROOT, expect, lines, wait_for
+from checks import LEASELOCK, ROOT, changed, expect, lines, wait_for
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
 PAGES = ["tasks/functions.md", "tools/detached-leases.md", "tools/each.md"]
@@ -687,6 +688,19 @@ with SparkSession.builder.master("local[2]").config(map=settings).getOrCreate() 
         self.run_driver(SPARK_LOCAL_IP="127.0.0.1", SPARK_LOCAL_DIRS=str(self.first.folder))
 
 
+#: The first run blocks on the named pipe `timeout`, as on a silent socket. Temporal would interrupt a loop in Python.
+SHOP_THAT_HANGS_ONCE = f"""{SHOP}
+load_at_once = load_orders
+
+def load_orders(day):
+    is_first = not (SITE / "runs").exists()
+    result = load_at_once(day)
+    if is_first:
+        raise TimeoutError((SITE / "timeout").read_text())
+    return result
+"""
+
+
 class TestTemporal(Batch):
     title = "A Temporal activity"
     driver = """
@@ -708,7 +722,8 @@ async def main():
 asyncio.run(main())
 """
 
-    def test_repeated_activities_run_once(self):
+    def prepare(self):
+        super().prepare()
         with socket.create_server(("127.0.0.1", 0)) as unused:
             port = unused.getsockname()[1]
         self.export(TEMPORAL_ADDRESS=f"127.0.0.1:{port}")
@@ -716,4 +731,24 @@ asyncio.run(main())
         describe = ["temporal", "operator", "namespace", "describe", "--namespace", "default"]
         wait_for("the server", lambda: server.poll() is not None or self.second.start(*describe).code() == 0, every=1)
         expect(server.poll(), None, "the exit code of the server")
+
+    def test_repeated_activities_run_once(self):
         self.run_driver()
+
+    def test_retries_wait_until_hanging_work_gives_up(self):
+        def attempt():
+            workflow = json.loads(self.second.run("temporal", "workflow", "describe", "-w", "0", "-o", "json"))
+            return workflow["pendingActivities"][0]["attempt"]
+
+        self.days = ["monday"]
+        example = self.project / "example.py"
+        example.write_text(changed(example.read_text(), "minutes=5", "seconds=15"))
+        (self.project / "shop.py").write_text(SHOP_THAT_HANGS_ONCE)
+        os.mkfifo(self.folder / "timeout")
+        job = self.start_driver().runs_until("the first run", self.runs)
+
+        later = attempt() + 2
+        job.runs_until("two more attempts", lambda: attempt() >= later)
+        expect(self.runs(), ["monday"], "the runs while the first one hangs")
+        (self.folder / "timeout").write_text("the shop does not respond")
+        expect((job.code(), self.runs()), (0, ["monday", "monday"]), "the exit code of the driver, and the runs")
