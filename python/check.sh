@@ -16,7 +16,7 @@ mode=
 [[ ${1-} != --install && ${1-} != --slow ]] || { mode=$1; shift; }
 tools=$repository/target/python-tools
 interop=$repository/tests/interop
-small="DuckDB polars pyarrow"
+small="DuckDB polars"
 
 # The subshells keep these environments out of PATH.
 # shellcheck disable=SC2046,SC2086

@@ -1,16 +1,20 @@
 """Forces the orders in which tools lose data, for the recipes of docs/tasks/tables.md. test_tables.py runs them.
 
-Each scene runs a block of the page twice. The *naive* run lacks one precaution of the block, and must lose data. That
+Most scenes run a block of the page twice. The *naive* run lacks one precaution of the block, and must lose data. That
 shows that the scene has reached the harmful order, and that the precaution is still needed.
 """
 
 import contextlib
 import http.client
+import io
 import json
+import multiprocessing
 import re
+import signal
 import sys
 import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
@@ -83,20 +87,8 @@ class Forward(BaseHTTPRequestHandler):
     # With it, the handler answers boto's "Expect: 100-continue".
     protocol_version = "HTTP/1.1"
 
-    def read_body(self):
-        if "Transfer-Encoding" not in self.headers:
-            return self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        # pyarrow uploads in chunks.
-        del self.headers["Transfer-Encoding"]
-        body = b""
-        while size := int(self.rfile.readline(), 16):
-            body += self.rfile.read(size)
-            self.rfile.readline()
-        self.rfile.readline()
-        return body
-
     def forward(self):
-        body = self.read_body()
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.on_request(self.command, self.path)
         del self.headers["Expect"]
         emulator = http.client.HTTPConnection(self.server.emulator)
@@ -135,6 +127,20 @@ def job(code, variables):
     except Exception as error:
         # The errors of some tools cannot be pickled.
         raise RuntimeError(f"{type(error).__name__}: {error}") from error
+
+
+def start_job(code, variables):
+    """Returns the process of a job that may be killed, which a worker would not survive."""
+    process = multiprocessing.get_context("spawn").Process(target=job, args=(code, variables))
+    process.start()
+    return process
+
+
+def inputs_after_an_empty_one(schema):
+    """The variables of two jobs that read a CSV file. The first file has only a header."""
+    import polars
+
+    return [{"orders": polars.read_csv(io.StringIO(text), schema=schema)} for text in ("cents\n", "cents\n500\n70\n")]
 
 
 def elsewhere(code, name):
@@ -188,6 +194,19 @@ class Scenes:
         import leaselock
 
         lock_in(leaselock.open(f"{self.lake}/locks")).break_lease(force=True, now=True)
+
+    def kill_at_upload(self, code, upload, lock, variables):
+        """Kills a job at an upload, which never arrives, and frees its lock."""
+        self.relay.hold_next_upload(upload)
+        process = start_job(code, variables)
+        try:
+            wait_for("the upload", lambda: self.relay.holds or not process.is_alive())
+            assert self.relay.holds, f"no upload to {upload}"
+        finally:
+            process.kill()
+            process.join()
+            self.relay.hold_next_upload(None)
+        self.break_lease(lambda store: store.write_lock(lock))
 
     def retry_after_a_lost_answer(self, code, target, variables):
         """Runs a job whose commit is applied but answered with an error, and then its retry. Returns their errors."""
@@ -270,6 +289,29 @@ class Scenes:
         naive = changed(elsewhere(code, "events"), r"store\.once.*", "")
         expect(ids_after(naive, "naive-events.lance", is_naive=True), [1], "first appends without `once`")
         expect(ids_after(code, "events.lance"), [1, 2], "first appends")
+
+    def lance_empty_first_input(self, code):
+        import lance
+        import polars
+
+        def error_after(table, schema):
+            jobs = inputs_after_an_empty_one(schema)
+            self.take_turns(code.replace("events", table), jobs[:1])
+            return kind_of(self.workers[0].submit(job, code.replace("events", table), jobs[1]).exception(PATIENCE))
+
+        expect(error_after("guessed", None), "OSError", "an append after a guessed schema")
+        expect(error_after("typed", {"cents": polars.Int64}), None, "an append after a fixed schema")
+        expect(lance.dataset(f"{self.lake}/typed.lance").to_table()["cents"].to_pylist(), [500, 70], "the rows")
+
+    def delta_empty_first_input(self, code):
+        import polars
+
+        def maximum_after(table, schema):
+            self.take_turns(code.replace("events", table), inputs_after_an_empty_one(schema))
+            return polars.read_delta(f"{self.lake}/{table}")["cents"].max()
+
+        expect(maximum_after("guessed", None), "70", "a guessed schema")
+        expect(maximum_after("typed", {"cents": polars.Int64}), 500, "a fixed schema")
 
     def delta_creators(self, code):
         import polars
@@ -415,6 +457,75 @@ class Scenes:
         expect(self.delta_ids_after_a_late_commit(naive, "naive-late-day"), [1, 2, 2], "a late item that adds rows")
         expect(self.delta_ids_after_a_late_commit(code, "late-day"), [1, 2], "a late item that replaces its rows")
 
+    def load_days(self, code, table, batch, ids_by_day, after_fetch=lambda variables: None):
+        """Runs a batch of "Load a table" in this process. `after_fetch` gets the local variables of `load_orders`."""
+        import polars
+
+        def fetch_orders(day):
+            rows = [(number, day) for number in ids_by_day[day]]
+            return polars.DataFrame(rows, {"id": polars.Int64, "day": polars.String}, orient="row")
+
+        code = changed(on_table(code, table), "load/7", f"{table}-batches/{batch}")
+        code = changed(code, r"( +)rows = .*\n", r"\g<0>\1after_fetch(locals())\n")
+        exec(code, {"days": list(ids_by_day), "fetch_orders": fetch_orders, "after_fetch": after_fetch})
+
+    def delta_ids(self, table):
+        import polars
+
+        return sorted(polars.read_delta(f"{self.lake}/{table}")["id"])
+
+    def delta_two_versions_of_a_day(self, code):
+        """A batch has read the row 1. The source replaces it by the row 2, which a second batch loads."""
+        import leaselock
+
+        def ids_after(code, table):
+            lock = leaselock.open(f"{self.lake}/locks").lock("loading/monday")
+            later = []
+
+            def overtake(_):
+                # This would never end if another day had to wait too.
+                pool.submit(self.load_days, code, table, "other", {"tuesday": [3]}).result(PATIENCE)
+                later.append(pool.submit(self.load_days, code, table, "new", {"monday": [2]}))
+                wait_for("the second batch", lambda: later[0].done() or lock.inspect()["waiters"])
+
+            with ThreadPoolExecutor() as pool:
+                self.load_days(code, table, "old", {"monday": [1]}, overtake)
+            later[0].result()
+            return self.delta_ids(table)
+
+        naive = changed(code, r'lock\(f"loading/', 'read_lock(f"shared-loading/')
+        expect(ids_after(naive, "naive-versions"), [1, 3], "batches that do not take turns")
+        expect(ids_after(code, "versions"), [2, 3], "batches that take turns")
+
+    def delta_lost_lock_of_a_day(self, code):
+        """A batch has read the row 1 and loses the day's lock. The next holder loads the row 2."""
+        import leaselock
+
+        def ids_after(code, table):
+            def next_holder(variables):
+                self.break_lease(lambda store: store.lock("loading/monday"))
+                with ThreadPoolExecutor() as pool:
+                    pool.submit(self.load_days, code, table, "new", {"monday": [2]}).result()
+                # Otherwise the batch would learn of its loss only at its next renewal.
+                with contextlib.suppress(leaselock.Lost):
+                    variables["guard"].confirm()
+
+            last_attempt = changed(code, "max_attempts=3", "max_attempts=1")
+            with contextlib.suppress(leaselock.ItemsFailed):
+                self.load_days(last_attempt, table, "old", {"monday": [1]}, next_holder)
+                raise AssertionError("the batch has not noticed its loss")
+            return self.delta_ids(table)
+
+        expect(ids_after(changed(code, r"guard\.check\(\)", "pass"), "unchecked"), [1], "a write without a check")
+        expect(ids_after(code, "checked"), [2], "a write after a check")
+
+    def delta_empty_day(self, code):
+        self.load_days(code, "emptied", "first", {"sunday": []})
+        self.load_days(code, "emptied", "second", {"monday": [1], "tuesday": [2]})
+        expect(self.delta_ids("emptied"), [1, 2], "the rows after an empty first day")
+        self.load_days(code, "emptied", "third", {"monday": []})
+        expect(self.delta_ids("emptied"), [2], "the rows after a day has become empty")
+
     def delta_commit_that_times_out(self, code):
         """The commit of an append reaches the store only after the job has given up."""
         import polars
@@ -534,24 +645,23 @@ class Scenes:
         naive = changed(code, "write_lock", "read_lock")
         expect(outcome(naive, "followed", is_followed=True), ("ConflictError", [1, 2]), "a lost answer without turns")
 
-    def zarr_remembered_listing(self, append, assign):
+    def zarr_remembered_listing(self, code):
         """A worker asks for the array's size, which lists its chunks. The other worker then begins a new chunk."""
         import zarr
 
-        def values_after(code, group, array, length):
-            path = f"{self.lake}/{group}.zarr"
-            zarr.create_group(path).create_array(array, shape=length, chunks=(3,), dtype="int64")
+        def counts_after(code, group):
+            path = f"{self.lake}/{group}.zarr/counts"
+            zarr.create_array(path, shape=5, chunks=(3,), dtype="int64")
             code = code.replace("visits", group)
             # Zarr has a file system for each set of options, and a user may ask through either.
             for options in ("None", "options"):
-                code += f"if day == 2: zarr.open_array('{path}/{array}', storage_options={options}).nbytes_stored()\n"
+                code += f"if day == 2: zarr.open_array('{path}', storage_options={options}).nbytes_stored()\n"
             self.take_turns(code, [{"day": day, "count": day} for day in range(5)])
-            return zarr.open_array(f"{path}/{array}")[:].tolist()
+            return zarr.open_array(path)[:].tolist()
 
-        for code, array, length in [(append, "days", 0), (assign, "counts", 5)]:
-            naive = changed(code, ", storage_options=options", "")
-            expect(values_after(naive, f"cached-{array}", array, length), [0, 1, 2, 0, 4], f"{array} with the cache")
-            expect(values_after(code, f"listed-{array}", array, length), [0, 1, 2, 3, 4], array)
+        naive = changed(code, ", storage_options=options", "")
+        expect(counts_after(naive, "cached"), [0, 1, 2, 0, 4], "counts with the cache")
+        expect(counts_after(code, "listed"), [0, 1, 2, 3, 4], "counts")
 
     def zarr_chunks_of_one_shard(self, code):
         import zarr
@@ -565,42 +675,122 @@ class Scenes:
 
         naive = changed(elsewhere(code, "visits"), "write_lock", "read_lock")
         expect(counts_after(naive, "naive-visits.zarr", is_naive=True), [10, 0], "two chunks without turns")
-        expect(counts_after(code, "visits.zarr"), [10, 20], "two chunks")
+        expect(counts_after(code.replace("visits", "sharded"), "sharded.zarr"), [10, 20], "two chunks")
 
-    def zarr_consolidated_metadata(self, code):
-        import zarr
+    def polars_killed_write(self, code):
+        import polars
 
-        def days_after(code, name):
-            """Returns the values in the array, and those that a reader of the group sees."""
-            path = f"{self.lake}/{name}.zarr"
-            # xarray consolidates by default.
-            zarr.create_group(path).create_array("days", shape=0, chunks=(4,), dtype="int64")
-            zarr.consolidate_metadata(path)
-            self.take_turns(code.replace("visits", name), [{"day": day} for day in (1, 2, 3)])
-            return zarr.open_array(f"{path}/days")[:].tolist(), zarr.open_group(path)["days"][:].tolist()
+        old = polars.DataFrame({"id": range(100_000)})
+        new = {"orders": polars.DataFrame({"id": [-1]})}
 
-        not_renewed = changed(code, r"zarr\.consolidate_metadata.*", "")
-        naive = changed(not_renewed, ", use_consolidated=False", "")
-        expect(days_after(naive, "trusted"), ([3], []), "appends that trust the copy")
-        expect(days_after(not_renewed, "ignored"), ([1, 2, 3], []), "appends that do not renew the copy")
-        expect(days_after(code, "renewed"), ([1, 2, 3], [1, 2, 3]), "appends")
+        def rows_after_a_retry(code, path):
+            error = self.workers[0].submit(job, code, new).exception(PATIENCE)
+            return kind_of(error) or polars.read_parquet(path).height
+
+        old.write_parquet(f"{self.lake}/daily.parquet")
+        self.kill_at_upload(code, "/daily.parquet", "daily", new)
+        expect(rows_after_a_retry(code, f"{self.lake}/daily.parquet"), old.height + 1, "a bucket")
+
+        old.write_parquet(f"{self.share}/daily.parquet")
+        naive = code.replace(f"{self.lake}/daily", f"{self.share}/daily")
+        process = start_job(DIE_IN_A_WRITE + naive, new)
+        process.join()
+        expect(process.exitcode, -signal.SIGXFSZ, "the end of the job")
+        self.break_lease(lambda store: store.write_lock("daily"))
+        expect(rows_after_a_retry(naive, f"{self.share}/daily.parquet"), "ComputeError", "a directory")
+
+    def duckdb_reordered_columns(self, code):
+        """The table has the name of the job's variable, and another order of columns."""
+        import duckdb
+        import polars
+
+        def rows_after(code, name):
+            path = f"{self.share}/{name}.duckdb"
+            with duckdb.connect(path) as database:
+                database.execute("CREATE TABLE orders AS SELECT 1 AS id, 500 AS cents")
+            self.take_turns(code.replace("shop", name), [{"orders": polars.DataFrame({"cents": [700], "id": [2]})}])
+            with duckdb.connect(path) as database:
+                return database.execute("FROM orders ORDER BY id").fetchall()
+
+        expect(rows_after(changed(code, " BY NAME", ""), "by-position"), [(1, 500), (700, 2)], "columns by position")
+        by_variable = changed(code, "FROM new_rows", "FROM orders")
+        expect(rows_after(by_variable, "by-variable"), [(1, 500), (1, 500)], "rows by the name of their variable")
+        expect(rows_after(code, "by-name"), [(1, 500), (2, 700)], "registered rows by name")
+
+    def dlt_ids(self, folder, table="new_orders"):
+        """The ids in a table of Delta Lake, or else in plain files."""
+        import fsspec
+        from deltalake import DeltaTable
+
+        files = fsspec.filesystem("s3", use_listings_cache=False)
+        [path] = files.glob(f"{self.lake}/{folder}/*/{table}")
+        if DeltaTable.is_deltatable(f"s3://{path}"):
+            return sorted(DeltaTable(f"s3://{path}").to_pyarrow_table()["id"].to_pylist())
+        with fsspec.open_files(f"s3://{path}/*", "rt", compression="gzip") as opened:
+            return sorted(json.loads(line)["id"] for file in opened for line in file)
 
     def dlt_kept_pipelines(self, code):
-        import fsspec
-
         def ids_after(code, folder):
-            self.take_turns(DLT_SOURCE + code, [{"newest": newest} for newest in (1, 2, 3)])
-            files = fsspec.open_files(f"{self.lake}/{folder}/*/new_orders/*", "rt", compression="gzip")
-            with files as opened:
-                return sorted(json.loads(line)["id"] for file in opened for line in file)
+            code = DLT_SOURCE + without_merge(code).replace("raw", folder)
+            self.take_turns(code, [{"newest": newest} for newest in (1, 2, 3)])
+            return self.dlt_ids(folder)
 
         # Each worker creates its pipeline at its first job, and keeps it with its directory.
-        naive = changed(elsewhere(code, "raw"), r", TemporaryDirectory\(\) as directory", "")
+        naive = changed(code, r", TemporaryDirectory\(\) as directory", "")
         naive = changed(naive, r"(?=pipeline = )", 'if "pipeline" not in globals(): directory = mkdtemp(dir=share); ')
         naive = f"from tempfile import mkdtemp\nshare = {self.share!r}\n{naive}"
-        expect(ids_after(naive, "naive-raw"), [1, 2, 2, 3], "kept pipelines")
-        expect(ids_after(code, "raw"), [1, 2, 3], "new pipelines")
+        expect(ids_after(naive, "kept"), [1, 2, 2, 3], "kept pipelines")
+        expect(ids_after(code, "new"), [1, 2, 3], "new pipelines")
 
+    def dlt_killed_load(self, code):
+        def ids_after(code, folder, upload):
+            code = DLT_SOURCE + code.replace("raw", folder)
+            self.take_turns(code, [{"newest": 2}])
+            # A killed job cannot remove its temporary directory.
+            in_share = f"import tempfile; tempfile.tempdir = {self.share!r}\n"
+            self.kill_at_upload(in_share + code, upload, "orders", {"newest": 4})
+            self.take_turns(code, [{"newest": 4}])
+            return self.dlt_ids(folder)
+
+        state = "/_dlt_pipeline_state/"
+        expect(ids_after(without_merge(code), "appended", state), [1, 2, 3, 3, 4, 4], "an append")
+        for number, upload in enumerate(["/_delta_log/", "/_dlt_loads/", state]):
+            expect(ids_after(code, f"merged-{number}", upload), [1, 2, 3, 4], f"a merge that is killed at {upload}")
+
+    def dlt_two_tables(self, code):
+        """A copy of the recipe loads the customers. During one of its jobs, a job for the orders runs."""
+
+        def ids_after(code, folder):
+            orders = DLT_SOURCE + without_merge(code).replace("raw", folder)
+            customers = orders.replace("orders", "customers")
+            overtaken = changed(customers, "    yield", "    load_the_other_table()\n    yield")
+
+            self.take_turns(customers, [{"newest": 1}])
+            self.take_turns(orders, [{"newest": 1}])
+            job(overtaken, {"newest": 2, "load_the_other_table": lambda: self.take_turns(orders, [{"newest": 2}])})
+            self.take_turns(customers, [{"newest": 3}])
+            self.take_turns(orders, [{"newest": 3}])
+            return sorted(self.dlt_ids(folder, table) for table in ("new_orders", "new_customers"))
+
+        naive = changed(code, r'pipeline\("orders"', 'pipeline("shop"')
+        expect(ids_after(naive, "one-state"), [[1, 2, 2, 3], [1, 2, 3]], "one pipeline under two locks")
+        expect(ids_after(code, "two-states"), [[1, 2, 3], [1, 2, 3]], "a pipeline for each lock")
+
+
+def without_merge(code):
+    """Lets the recipe for dlt append to plain files, so that the table shows each row that was loaded twice."""
+    return changed(code, r", table_format=.*", ")")
+
+
+#: The kernel kills the job when it has written 1,000 bytes to a file.
+DIE_IN_A_WRITE = """
+import resource, signal, sys
+
+sys.dont_write_bytecode = True
+signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+resource.setrlimit(resource.RLIMIT_FSIZE, (1000, 1000))
+"""
 
 #: The source has the orders from 1 to `newest`.
 DLT_SOURCE = """

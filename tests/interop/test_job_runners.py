@@ -9,15 +9,17 @@ import shlex
 import shutil
 import signal
 import socket
+import time
 from datetime import UTC, datetime, timedelta
 
 import psutil
 from markdown_blocks import blocks_of
+from stores import S3
 
 from checks import LEASELOCK, ROOT, expect, lines, wait_for
 from host import Host, lives
 from shifted_clock import ShiftedClock
-from two_hosts import Postgres, TwoHosts
+from two_hosts import MINIO, Postgres, TwoHosts
 
 BLOCKS = blocks_of(ROOT / "docs/tasks/job-runners.md")
 
@@ -113,6 +115,20 @@ class Runner(TwoHosts):
 
     def end_outage(self):
         self.is_down = False
+
+    def start_during_refusals(self, start):
+        """Returns the job that `start` returns, after the store has refused its requests for 20 seconds.
+
+        The bucket is missing for that time. leaselock does not retry such a refusal, so each attempt fails at once.
+        """
+        bucket = f"late-{self.bucket}"
+        self.change_recipe(self.bucket, bucket)
+        self.finish()
+        job = start()
+        job.runs_until("a refusal", lambda: "does not exist" in job.output())
+        time.sleep(20)
+        expect(S3(bucket, MINIO).make_bucket(), 200, "the creation of the bucket")
+        return job
 
 
 PROFILE = """
@@ -217,6 +233,16 @@ class TestSnakemake(Runner):
         expect(job.code(), 1, "the exit code")
         expect(lines(self.project / "orders"), ["begun", "first"], "the output")
         assert not (self.project / "summary").exists(), "the next job has run too"
+
+    def test_control_with_a_working_directory_for_each_host(self):
+        output = self.folder / "orders"
+        self.write("Snakefile", SNAKEFILE.replace('"orders"', f'"{output}"'))
+        command = [*shlex.split(self.recipe, comments=True), "--snakefile", self.project / "Snakefile"]
+        self.await_notes(self.first.start(*command), "runs", 1)
+        self.first.die()
+        self.finish()
+        self.second.run(*command)
+        expect(lines(output), ["begun"], "the output")
 
     def test_control_with_its_own_lock(self):
         self.change_recipe("--nolock")
@@ -592,17 +618,28 @@ class TestRq(Queue):
     retries = r", retry=Retry\(.*?\)"
     task_id = "__import__('rq').get_current_job().id"
 
+    def prepare(self):
+        super().prepare()
+        self.change_recipe("interval=30", "interval=1")
+
     def enqueue(self, day):
         self.second.run("python", "-c", f"import tasks; tasks.enqueue({day!r})")
 
     def start_worker(self, host):
-        return host.start("rq", "worker", "--job-monitoring-interval=1", "--maintenance-interval=1", "--worker-ttl=20")
+        intervals = ["--job-monitoring-interval=1", "--maintenance-interval=1", "--worker-ttl=20"]
+        return host.start("rq", "worker", "--with-scheduler", *intervals)
 
     def overlook(self, worker):
         worker.kill()
 
     def has_given_up(self):
         return self.notes("deliveries") and self.redis_has("rq:failed:default")
+
+    def test_retries_outlast_refusals(self):
+        self.change_recipe("interval=1", "interval=30")
+        worker = self.start_during_refusals(self.deliver)
+        worker.runs_until("the end of the task", lambda: self.notes("results") or self.has_given_up())
+        expect(self.notes("loads"), ["first"], "loads")
 
 
 class TestAirflow(Runner):
@@ -758,12 +795,20 @@ class TestPrefect(Scheduler):
     title = environment = "Prefect"
     script = "import recipe; recipe.nightly()"
 
+    def start_a_flow(self):
+        self.write("recipe.py", self.recipe)
+        return self.first.start("python", "-c", self.script)
+
+    def test_retries_outlast_refusals(self):
+        run = self.start_during_refusals(self.start_a_flow)
+        expect((run.code(), self.notes("loads")), (0, ["first"]), "the exit code and loads")
+
     def test_retries_after_an_outage_and_an_exception(self):
         self.change_recipe("timeout=600", "timeout=30")
-        self.write("recipe.py", self.recipe)
+        self.change_recipe("retry_delay_seconds=30", "retry_delay_seconds=1")
         self.plan_faults("exception")
         self.begin_outage()
-        run = self.first.start("python", "-c", self.script)
+        run = self.start_a_flow()
         run.runs_until("a failed attempt", lambda: "Unavailable" in run.output())
         self.end_outage()
         expect(

@@ -16,8 +16,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
-import types
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -775,63 +773,6 @@ def test_deployments_whose_questions_fail(site):
     deployment.expect(project.runner("v1"), "deployed", "a job in which nothing fails")
 
 
-def test_airflow(site):
-    tasks = {}
-
-    class Dag:
-        def __init__(self, **settings):
-            expect(settings["dag_id"], "nightly", "the DAG")
-
-        def __enter__(self):
-            return self
-
-        def __exit__(self, *_):
-            return None
-
-    # Replaces Airflow, and records the tasks of the file.
-    sdk = types.ModuleType("airflow.sdk")
-    sdk.DAG = Dag
-    bash = types.ModuleType("airflow.providers.standard.operators.bash")
-    bash.BashOperator = lambda task_id, **settings: tasks.update({task_id: settings})
-    names = ["airflow", "airflow.providers", "airflow.providers.standard", "airflow.providers.standard.operators"]
-    modules = {name: types.ModuleType(name) for name in names} | {sdk.__name__: sdk, bash.__name__: bash}
-    sys.modules.update(modules)
-    exec(compile(text("airflow_dag.py"), "airflow_dag.py", "exec"), {"__name__": "dag"})
-    for name in modules:
-        del sys.modules[name]
-
-    host = HostWithStubs(site)
-
-    def shell(task):
-        command = task["bash_command"].replace("{{ run_id }}", "manual__1")
-        command = command.replace("{{ (dag_run.logical_date or dag_run.run_after) | ds }}", "2026-11-22")
-        expect("{{" in command, False, "a template that this check does not support")
-        expect(task["env"], {"LEASELOCK_STORE": BUCKET}, "the environment of a task")
-        expect(task["append_env"], True, "append_env, without which there is no PATH")
-        return ["bash", "-c", command]
-
-    def run(task):
-        return host.exit_code(shell(task))
-
-    for name in ("load-orders", "close-the-day"):
-        host.stub(name)
-    expect(run(tasks["load"]), 0, "the task load")
-    with host.held("etl/load"):
-        impatient = [word.replace("--wait 10m", "--wait 1s") for word in shell(tasks["load"])]
-        expect(host.exit_code(impatient), 75, "the task load while the lock is busy")
-    expect("skip_on_exit_code" in tasks["load"], False, "whether Airflow skips the task for a code of leaselock")
-    expect([run(tasks["close"]), run(tasks["close"])], [0, 0], "the task close, twice")
-    expect(
-        host.lines(),
-        ["load-orders  held=etl/load", "close-the-day 2026-11-22 held=close/2026-11-22"],
-        "the commands of both tasks",
-    )
-    expect(host.exit_code(["leaselock", "forget", "--force", "close/2026-11-22"]), 0, "forget")
-    expect((run(tasks["close"]), len(host.lines())), (0, 3), "the task close after its day was forgotten")
-    fails_and_stops(site, shell(tasks["load"]), "load-orders", "etl/load")
-    fails_and_stops(site, shell(tasks["close"]), "close-the-day", "close/2026-11-22", is_once=True)
-
-
 def test_kubernetes(site):
     host = HostWithStubs(site)
     host.stub("nightly")
@@ -882,9 +823,9 @@ def test_payments(site):
 def test_payments_with_one_id_and_two_amounts(site):
     host = HostWithStubs(site)
     host.stub("send-payment")
-    for amount, code in [("10.00", 0), ("20.00", 1)]:
+    for amount, code in [("10.00", 0), ("20.00", 1), ("100", 1), ("1", 1), ("10", 0), ("10.0", 0), ("10.00\r", 0)]:
         (host.folder / "payments").write_text(f"7 {amount}\n")
-        expect(host.exit_code([RECIPES / "pay", "payments"]), code, f"the exit code for the amount {amount}")
+        expect(host.exit_code([RECIPES / "pay", "payments"]), code, f"the exit code for the amount {amount!r}")
     expect(host.lines(), ["send-payment --idempotency-key 7 10.00 held=payments/7"], "payments")
 
 

@@ -18,14 +18,12 @@ import tempfile
 import urllib.request
 import uuid
 from concurrent.futures import ProcessPoolExecutor
-from datetime import datetime, timezone
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from markdown_blocks import blocks_tested_by
 
-from checks import ROOT
 from table_scenes import Relay, Scenes
 
 BLOCKS = blocks_tested_by(__file__, "tasks/tables.md", "tasks/job-runners.md")
@@ -42,6 +40,7 @@ SCENES = {
         (Scenes.delta_late_write, 0),
         (Scenes.delta_retry, 0),
         (Scenes.delta_creators, 1),
+        (Scenes.delta_empty_first_input, 1),
         (Scenes.delta_appends_that_add_a_column, 1),
         (Scenes.delta_commit_that_times_out, 1),
         (Scenes.delta_retry_under_once, 2),
@@ -49,19 +48,25 @@ SCENES = {
         (Scenes.delta_mark_after_a_restore, 2),
         (Scenes.delta_retry_under_each, 3),
         (Scenes.delta_late_commit_under_each, 3),
+        (Scenes.delta_two_versions_of_a_day, 3),
+        (Scenes.delta_lost_lock_of_a_day, 3),
+        (Scenes.delta_empty_day, 3),
     ],
+    "DuckDB": [(Scenes.duckdb_reordered_columns, 0)],
     "Iceberg": [(Scenes.iceberg_lost_answer_of_glue, 0), (Scenes.iceberg_late_commit, 0)],
     "Icechunk": [(Scenes.icechunk_lost_answer, 0), (Scenes.icechunk_lost_lock, 0)],
-    "Lance": [(Scenes.lance_lost_answer, 0), (Scenes.lance_late_commit, 0, 1), (Scenes.lance_first_appends, 2)],
-    "Zarr": [
-        (Scenes.zarr_consolidated_metadata, 0),
-        (Scenes.zarr_chunks_of_one_shard, 1),
-        (Scenes.zarr_remembered_listing, 0, 1),
+    "Lance": [
+        (Scenes.lance_lost_answer, 0),
+        (Scenes.lance_late_commit, 0, 1),
+        (Scenes.lance_first_appends, 2),
+        (Scenes.lance_empty_first_input, 2),
     ],
-    "dlt": [(Scenes.dlt_kept_pipelines, 0)],
+    "Zarr": [(Scenes.zarr_chunks_of_one_shard, 0), (Scenes.zarr_remembered_listing, 0)],
+    "dlt": [(Scenes.dlt_kept_pipelines, 0), (Scenes.dlt_killed_load, 0), (Scenes.dlt_two_tables, 0)],
+    "polars": [(Scenes.polars_killed_write, 0)],
 }
 #: The recipes that work with a path in place of their URL.
-IN_A_DIRECTORY = ["Delta", "Lance", "Zarr", "polars", "pyarrow"]
+IN_A_DIRECTORY = ["Delta", "Lance", "Zarr"]
 
 WRITERS, ROUNDS = 3, 2
 ALL = [*range(WRITERS * ROUNDS)]
@@ -80,7 +85,7 @@ def work(code, writer):
     """Runs a recipe in a process of its own, as a job does."""
     for number in range(writer, len(ALL), WRITERS):
         orders = frame(number, COMMON) if "polars" in code else None
-        exec(compile(code, "recipe", "exec"), {"orders": orders, "day": number})
+        exec(compile(code, "recipe", "exec"), {"orders": orders, "day": number, "count": number})
 
 
 def refused(late):
@@ -92,17 +97,6 @@ def refused(late):
     except CommitFailedError:
         return
     raise AssertionError("Delta no longer refuses late writes")
-
-
-def zarr_loses_appends_of_old_handles(share):
-    """Three jobs append in turns, as under a lock. Each has opened the array before."""
-    import zarr
-
-    path = f"{share}/early.zarr"
-    zarr.create_array(path, shape=0, chunks=24, dtype="int64")
-    for old in [zarr.open_array(path) for _ in range(3)] * 8:
-        old.append([1])
-    assert zarr.open_array(path).shape == (8,), "an old handle of Zarr is safe by now"
 
 
 @contextlib.contextmanager
@@ -138,11 +132,9 @@ def written(lake, share, title):
     elif title == "Zarr":
         import zarr
 
-        group = zarr.create_group(f"{lake}/visits.zarr")
-        group.create_array("days", shape=0, chunks=(len(ALL),), dtype="int64", fill_value=-1)
+        zarr.create_array(f"{lake}/visits.zarr/counts", shape=len(ALL), chunks=len(ALL), dtype="int64", fill_value=-1)
         yield
-        found, expected = zarr.open_group(f"{lake}/visits.zarr")["days"][:], ALL
-        zarr_loses_appends_of_old_handles(share)
+        found, expected = zarr.open_array(f"{lake}/visits.zarr/counts")[:], ALL
     elif title == "Icechunk":
         import icechunk
         import zarr
@@ -159,12 +151,6 @@ def written(lake, share, title):
             old.commit("late")
             raise AssertionError("Icechunk no longer refuses old sessions")
         found, expected = zarr.open_array(repository.readonly_session("main").store, path="days", mode="r")[:], ALL
-    elif title == "pyarrow":
-        from pyarrow import dataset
-
-        yield
-        found = dataset.dataset(f"{lake}/exports").to_table()["id"].to_pylist()
-        expected = [min(found), COMMON]  # the rows of one writer
     elif title == "polars":
         import polars
 
@@ -175,10 +161,10 @@ def written(lake, share, title):
         import duckdb
 
         with duckdb.connect(f"{share}/shop.duckdb") as database:
-            database.execute("CREATE TABLE shop (id BIGINT, day TEXT)")
+            database.execute("CREATE TABLE orders (id BIGINT, day TEXT)")
         yield
         with duckdb.connect(f"{share}/shop.duckdb") as database:
-            found = [number for (number,) in database.execute("SELECT id FROM shop").fetchall()]
+            found = [number for (number,) in database.execute("SELECT id FROM orders").fetchall()]
         expected = ALL + [COMMON] * len(ALL)
     found = sorted(int(number) for number in found)
     assert found == expected, f"{title}: expected {expected}, found {found}"
@@ -220,29 +206,10 @@ def airflow(title, code, lake, share):
     sys.path.append(str(file.parent))
     subprocess.run([Path(sys.executable).with_name("airflow"), "db", "migrate"], check=True, capture_output=True)
     assert runpy.run_path(str(file))["nightly"].test().state == "success", title
-    airflow_commands(lake, file)
 
     import leaselock
 
     assert "etl/orders" in leaselock.open(f"{lake}/locks").names(), f"{title} took no lock"
-
-
-def airflow_commands(lake, file):
-    """Runs docs/recipes/airflow_dag.py without a logical date, as after a click on Trigger, and for an earlier day."""
-    command = file.with_name("leaselock")
-    command.write_text(f'#!/bin/sh\necho "$*" >>"{file.parent}/commands"\n')
-    command.chmod(0o755)
-    os.environ["PATH"] = f"{file.parent}:{os.environ['PATH']}"
-    file.write_text((ROOT / "docs/recipes/airflow_dag.py").read_text())
-    dag = runpy.run_path(str(file))["nightly"]
-
-    def day_closed(logical_date):
-        assert dag.test(logical_date=logical_date).state == "success"
-        commands = (file.parent / "commands").read_text()
-        return re.findall(r" --once close/(\d{4}-\d\d-\d\d) -- close-the-day \1\n", commands)[-1]
-
-    assert day_closed(None) > "2026-01-02"
-    assert day_closed(datetime(2026, 1, 2, tzinfo=timezone.utc)) == "2026-01-02"
 
 
 @pytest.mark.parametrize("title", RECIPES)
@@ -258,6 +225,8 @@ def test_recipe(title, subtests):
         os.environ.update({key.upper(): value for key, value in settings.items()})
         os.environ.update(
             AWS_ENDPOINT_URL=relay.url,
+            # dlt needs this name of the variable for a table in Delta Lake.
+            AWS_DEFAULT_REGION=settings["aws_region"],
             AIRFLOW_HOME=share,
             AIRFLOW__CORE__LOAD_EXAMPLES="false",
             AIRFLOW__CORE__DEFAULT_TASK_RETRY_DELAY="1",
@@ -276,7 +245,7 @@ def test_recipe(title, subtests):
             PYICEBERG_CATALOG__GLUE__GLUE__REGION=settings["aws_region"],
             PYICEBERG_CATALOG__GLUE__S3__ENDPOINT=endpoint,
             PYICEBERG_CATALOG__GLUE__S3__REGION=settings["aws_region"],
-            PYTHONWARNINGS="ignore:Consolidated metadata,ignore:Delete operation did not match",
+            PYTHONWARNINGS="ignore:Delete operation did not match",
             RUNTIME__DLTHUB_TELEMETRY="false",
         )
         lake = f"s3://{bucket}"
