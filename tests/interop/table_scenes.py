@@ -725,7 +725,7 @@ class Scenes:
         files = fsspec.filesystem("s3", use_listings_cache=False)
         [path] = files.glob(f"{self.lake}/{folder}/*/{table}")
         if DeltaTable.is_deltatable(f"s3://{path}"):
-            return sorted(DeltaTable(f"s3://{path}").to_pyarrow_table()["id"].to_pylist())
+            return sorted(DeltaTable(f"s3://{path}").to_pyarrow_table(engine="datafusion")["id"].to_pylist())
         with fsspec.open_files(f"s3://{path}/*", "rt", compression="gzip") as opened:
             return sorted(json.loads(line)["id"] for file in opened for line in file)
 
