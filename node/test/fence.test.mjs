@@ -56,6 +56,19 @@ test("objects in place of the options are refused", async (t) => {
   });
 });
 
+test("the error for an object of another lock names the repair", async () => {
+  const store = open("memory:///");
+  const tokenOf = (name) => store.lock(name).run(({ token }) => token);
+  const [right, wrong] = (await tokenOf("a")) < (await tokenOf("b")) ? ["a", "b"] : ["b", "a"];
+  // Two locks can begin with the same token.
+  await tokenOf(wrong);
+  await store.lock(wrong).run(({ fence }) => fence().putFenced("state", "[1]"));
+
+  const refused = store.lock(right).run(({ fence }) => fence().claim("state"));
+
+  await assert.rejects(refused, withCode("Fenced", /another store.*fences\.md#repair/s));
+});
+
 test("an attempt of once has a fence, which shuts out the attempt before it", async (t) => {
   const fake = fakeStore(t);
 

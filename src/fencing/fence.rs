@@ -216,8 +216,9 @@ impl Fence {
         }
         error.with_hint(
             "this guard has noticed no loss, so the object may have been fenced under another lock or \
-             key; always fence it with the same exclusive lock, and not with the guard of an item, \
-             because each item of a batch is a key of its own",
+             key, such as an item of a batch or a lock of another store, or copied back from another \
+             bucket; always fence it with the same exclusive lock, and to repair it, see \
+             docs/tools/fences.md#repair-an-object-that-refuses-its-lock",
         )
     }
 

@@ -109,6 +109,11 @@ def arrow_files():
     return pyarrow.fs.S3FileSystem(endpoint_override=ENDPOINT, region=MINIO["aws_region"])
 
 
+def begins_above(lock, token):
+    with lock as guard:
+        return lock if guard.token > token else None
+
+
 class TestFencedObjects(Lake):
     def test_manifest_and_its_files(self):
         for _ in range(2):
@@ -231,6 +236,29 @@ class TestFencedObjects(Lake):
 
         with store.lock(right.name) as guard:
             assert guard.fence().claim("state.json").data == b"[1]"
+
+    @pytest.mark.parametrize("is_copied_back", [False, True])
+    def test_hint_leads_to_the_repair_after_a_claim_of_another_store(self, is_copied_back):
+        path, copy = f"{self.bucket}/locks/state.json", f"{self.bucket}/staging/state.json"
+        staging = leaselock.open(f"s3://{self.bucket}/staging", check=False)
+        with self.store.lock("state") as guard:
+            guard.fence().put_fenced("state.json", b"[1]")
+        # A new lock begins at the store's time, which has steps of a second.
+        later = (staging.lock(f"state-{number}") for number in itertools.count())
+        with wait_for("a larger token", lambda: begins_above(next(later), guard.token + 1000)) as wrong:
+            wrong.fence((staging if is_copied_back else self.store).objects()).put_fenced("state.json", b"[2]")
+        if is_copied_back:
+            self.files.cp_file(copy, path)
+
+        with pytest.raises(leaselock.Fenced, match="another store.*copied back") as refusal:
+            with self.store.lock("state") as guard:
+                guard.fence().claim("state.json")
+        [heading] = re.findall(r"fences\.md#([a-z-]+)", str(refusal.value))
+        assert f"# {heading.replace('-', ' ')}\n" in PAGE.read_text().lower()
+
+        self.files.pipe_file(path, self.store.objects().read("state.json"))
+        with self.store.lock("state") as guard:
+            assert guard.fence().claim("state.json").data == b"[2]"
 
     def test_starting_over_helps_where_put_stays_unconfirmed(self):
         lock = self.store.lock("state", timeout=PATIENCE)

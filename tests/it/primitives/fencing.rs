@@ -98,7 +98,8 @@ async fn guard_that_is_refused_while_it_is_held_is_told_of_other_keys() {
         fence.put_fenced("manifest", "a").await,
     ] {
         let error = refused.expect_err("has the smaller token");
-        assert!(error.hint().is_some_and(|hint| hint.contains("another lock or key")), "{error:?}");
+        let hint = error.hint().expect("has a hint");
+        assert!(hint.contains("another lock or key") && hint.contains("another store"), "{hint}");
     }
 
     // A former holder is refused for the usual reason.
