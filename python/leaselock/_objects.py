@@ -63,9 +63,10 @@ class Objects:
 
         **If one writer changes an object with `update`, all must, or a change
         can be applied twice.** Another client's write, even a conditional one,
-        erases the metadata by which `update` recognises its own. The Node.js
-        package has no `update`, so if it writes the object too, use a lock and
-        a fence in all programs.
+        erases the metadata by which `update` recognises its own, unless that
+        client passes on the metadata that it has read. The Node.js package has
+        no `update`, so if it writes the object too, use a lock and a fence in
+        all programs.
         """
         step = wait(self._handle().update(path))
         while isinstance(step, PausedUpdate):

@@ -155,8 +155,8 @@ impl Objects {
     ///
     /// **If one writer changes an object with `update`, all must, or a change can be applied twice.**
     /// Another client's write, even a conditional one, erases the metadata by which `update` recognises
-    /// its own. The Node.js package has no `update`, so if it writes the object too, use a lock and a
-    /// fence in all programs.
+    /// its own, unless that client passes on the metadata that it has read. The Node.js package has no
+    /// `update`, so if it writes the object too, use a lock and a fence in all programs.
     ///
     /// # Errors
     /// - The error of `change`, for example if it cannot parse the content. Nothing is written then.

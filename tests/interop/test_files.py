@@ -35,6 +35,7 @@ from azure.core.pipeline.transport import AioHttpTransport
 from google.auth.credentials import AnonymousCredentials
 from google.cloud import storage
 from markdown_blocks import blocks_of, blocks_tested_by
+from slow_link import slow_link
 
 import leaselock
 from checks import PATIENCE, ROOT, changed, wait_for
@@ -259,6 +260,34 @@ class TestFencedObjects(Lake):
         self.files.pipe_file(path, self.store.objects().read("state.json"))
         with self.store.lock("state") as guard:
             assert guard.fence().claim("state.json").data == b"[2]"
+
+    @pytest.mark.parametrize(("passes_metadata_on", "expected"), [(True, 2), (False, 3)])
+    def test_update_beside_a_writer_with_botocore(self, passes_metadata_on, expected):
+        """Each adds 1. The other writer comes between the write of `update` and its repetition."""
+        client = botocore.session.Session().create_client("s3", MINIO["aws_region"], endpoint_url=ENDPOINT)
+        counter = {"Bucket": self.bucket, "Key": "count.json"}
+        client.put_object(**counter, Body=b"[0]")
+        is_written, is_overwritten = threading.Event(), threading.Event()
+
+        def add_one(content):
+            return json.dumps([json.loads(content)[0] + 1]).encode()
+
+        def notice_write(request):
+            if request.startswith(b"PUT "):
+                is_written.set()
+
+        def lose_response(_):
+            if is_written.is_set() and not is_overwritten.is_set():
+                old = client.get_object(**counter)
+                metadata = old["Metadata"] if passes_metadata_on else {}
+                client.put_object(**counter, Body=add_one(old["Body"].read()), IfMatch=old["ETag"], Metadata=metadata)
+                is_overwritten.set()
+                raise ConnectionError
+
+        link = self.site.enter_context(slow_link(ENDPOINT, notice_write, lose_response))
+        leaselock.open(f"s3://{self.bucket}", aws_endpoint=link, check=False).objects().update("count.json", add_one)
+
+        assert json.loads(self.request("GET", "count.json")) == [expected]
 
     def test_starting_over_helps_where_put_stays_unconfirmed(self):
         lock = self.store.lock("state", timeout=PATIENCE)
