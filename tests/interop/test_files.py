@@ -15,6 +15,7 @@ import shutil
 import sqlite3
 import sys
 import threading
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import parse_qsl, urlsplit
 
@@ -312,11 +313,21 @@ class DataFiles(Lake):
         super().prepare()
         self.lake = leaselock.open(f"s3://{self.bucket}", check=False)
 
-    def write(self, code, rows):
-        exec(self.placed(BEGINNING + code), {"lake": self.lake, "orders": polars.DataFrame(rows)})
+    def write(self, code, rows, **names):
+        names |= {"lake": self.lake, "orders": polars.DataFrame(rows), "uuid": uuid}
+        exec(self.placed(BEGINNING + code), names)
 
     def parts(self):
         return {path.partition("/")[2] for path in self.files.glob(f"{self.bucket}/orders/**/*.parquet")}
+
+
+def before(step, statement, code=DATA_FILE):
+    """The recipe with a further statement before the line that begins with `step`."""
+    return changed(code, rf"(?m)^( +){step}", rf"\g<1>{statement}\n\g<0>")
+
+
+#: Two steps of the writer.
+UPLOAD, COMMIT = r"orders\.write_parquet", r'state\["unneeded"\]\.remove'
 
 
 class TestCleanup(DataFiles):
@@ -324,104 +335,168 @@ class TestCleanup(DataFiles):
 
     def prepare(self):
         super().prepare()
-        with pytest.raises(ZeroDivisionError):
-            self.write(changed(DATA_FILE, r"manifest\.put.*", "1 / 0"), ROWS)
+        self.manifest = f"{self.bucket}/orders/manifest.json"
+        self.die_before(COMMIT)
         [self.orphan] = self.parts()
         for rows in ROWS[:500], ROWS[500:]:
             self.write(DATA_FILE, rows)
-        self.committed = sorted(self.parts() - {self.orphan})
+        self.committed = self.parts() - {self.orphan}
+
+    def die_before(self, step):
+        with pytest.raises(ZeroDivisionError):
+            self.write(before(step, "1 / 0"), ROWS)
 
     def clean_up(self, code=CLEAN_UP, **names):
         exec(self.placed(BEGINNING + code), {"lake": self.lake, **names})
 
-    def put_manifest(self, **state):
-        with self.store.lock("tables/orders") as guard:
-            guard.fence(self.lake.objects()).put_fenced("orders/manifest.json", json.dumps(state).encode())
+    def state(self):
+        return json.loads(self.files.cat_file(self.manifest))
+
+    def restore(self, state):
+        self.files.pipe_file(self.manifest, json.dumps(state).encode())
+
+    def take_over(self, job, *arguments):
+        self.store.lock("tables/orders").break_lease(force=True, now=True)
+        # In this thread, the next holder would get `Deadlock`.
+        with ThreadPoolExecutor() as pool:
+            pool.submit(job, *arguments).result()
 
     def expect_refusal(self, message, code=CLEAN_UP):
-        before = set(self.files.glob(f"{self.bucket}/**/*.parquet"))
+        parts = set(self.files.glob(f"{self.bucket}/**/*.parquet"))
         # The second run finds the blank manifest that the claim of the first may have left.
         for _ in range(2):
             with pytest.raises(RuntimeError, match=message):
                 self.clean_up(code)
-        assert set(self.files.glob(f"{self.bucket}/**/*.parquet")) == before
+        assert set(self.files.glob(f"{self.bucket}/**/*.parquet")) == parts
 
     def test_only_the_orphaned_file_is_deleted(self):
         self.write(UPLOAD_FIRST, ROWS)
-        names = ["eu/7.parquet", "eu/orders/7.parquet", "v7.parquet", "007.parquet", "7.parquet.crc", "7.csv"]
-        others = [f"{self.bucket}/orders/{name}" for name in names] + [f"{self.bucket}/orders-eu/7.parquet"]
-        self.files.pipe(dict.fromkeys(others, b""))
+        self.die_before(UPLOAD)
+        self.files.pipe({f"{self.bucket}/orders/{name}.parquet": b"" for name in ("2026", "20270104", uuid.uuid4())})
+        parts = self.parts()
 
         self.clean_up()
 
-        assert self.orphan not in self.parts()
-        assert set(others) <= set(self.files.find(self.bucket))
+        assert self.parts() == parts - {self.orphan}
+        assert "unneeded" not in self.state()
         self.expect_rows(self.files_in("orders/manifest.json"), "parquet", ROWS * 2)
 
-    def test_replaced_file_stays(self):
-        self.put_manifest(files=self.committed[1:], replaced=self.committed[:1])
+    @pytest.mark.parametrize(("emulator", "protocol"), [("GCS", "gs"), ("AZURITE", "az")])
+    def test_file_that_was_never_uploaded_in_other_clouds(self, emulator, protocol):
+        files, root = emulated_file_system(protocol), f"locks/{self.bucket}"
+        lake = leaselock.open(f"{protocol}://{root}", storage_options=settings_of(emulator), check=False)
+        state = {"files": ["orders/committed"], "unneeded": ["orders/never", "orders/orphan"]}
+        lake.objects().put_new("orders/manifest.json", json.dumps(state).encode())
+        files.pipe({f"{root}/orders/{name}": b"rows" for name in ("committed", "orphan")})
+
+        self.clean_up(changed(CLEAN_UP, r"s3fs\.S3FileSystem.*", "files"), lake=lake, files=files)
+
+        assert files.find(root) == [f"{root}/orders/committed", f"{root}/orders/manifest.json"]
+
+    @pytest.mark.parametrize("field", ["files", "replaced"])
+    def test_name_that_is_still_in_use_stays(self, field):
+        self.restore({"files": [], field: sorted(self.committed), "unneeded": [self.orphan, *self.committed]})
 
         self.clean_up()
 
-        assert self.parts() == set(self.committed)
+        assert self.parts() == self.committed
 
-    def test_replaced_file_that_the_listing_lacks(self):
-        self.put_manifest(files=self.committed, replaced=["staging/7.parquet"])
-        self.expect_refusal("lacks staging/7.parquet")
+    @pytest.mark.parametrize("name", [r"\g<0>", "guard.token"], ids=["random name", "token"])
+    def test_writer_that_starts_over_under_the_same_guard(self, name):
+        head, line, attempt = changed(DATA_FILE, r"uuid\.uuid4\(\)", name).partition("as guard:\n")
+        self.write(head + line + attempt[: re.search(COMMIT, attempt).start()] + "\n" + attempt, ROWS)
+        assert len(self.state()["unneeded"]) == 2
 
-    def test_manifest_with_another_list(self):
-        self.put_manifest(files=self.committed[1:], compacted=self.committed[:1])
-        self.expect_refusal("compacted")
+        self.clean_up()
 
-    def test_missing_manifest(self):
-        self.files.rm_file(f"{self.bucket}/orders/manifest.json")
-        self.expect_refusal("names no file")
+        assert self.parts() == set(self.state()["files"])
+        self.expect_rows(self.state()["files"], "parquet", ROWS * 2)
 
-    def test_manifest_below_the_wrong_prefix(self):
-        self.expect_refusal("names no file", changed(CLEAN_UP, r"lake\.objects\(\)", ""))
+    @pytest.mark.parametrize("has_random_names", [True, False], ids=["the recipe", "control"])
+    def test_token_that_comes_again_overwrites_no_file(self, has_random_names):
+        record = self.request("GET", "locks/tables/orders.lock")
+        code = DATA_FILE if has_random_names else changed(DATA_FILE, r"uuid\.uuid4\(\)", "guard.token")
+        self.write(code, ROWS[:1])
+        self.request("PUT", "locks/tables/orders.lock", record)
 
-    def test_listing_that_spells_keys_differently(self):
-        self.expect_refusal("lacks orders/", changed(CLEAN_UP, r'\.removeprefix\("lake/"\)', ""))
+        self.write(code, ROWS[1:2])
 
-    def test_manifest_that_spells_keys_differently(self):
-        self.put_manifest(files=[f"s3://{self.bucket}/{file}" for file in self.committed])
-        self.expect_refusal("lacks s3://")
+        first = ROWS[0] if has_random_names else ROWS[1]
+        self.expect_rows(self.state()["files"], "parquet", [*ROWS, first, ROWS[1]])
 
-    @pytest.mark.parametrize("method", ["move", "copy"])
-    @pytest.mark.parametrize("has_committed_since", [False, True])
-    def test_table_in_another_place(self, method, has_committed_since):
+    @pytest.mark.parametrize("folder", ["sales", "order", "orders/backup"])
+    def test_copy_that_is_made_during_an_upload(self, folder):
+        self.clean_up()
+
+        def copy():
+            for path in self.files.find(f"{self.bucket}/orders"):
+                self.files.cp_file(path, path.replace("/orders/", f"/{folder}/"))
+
+        self.write(before(COMMIT, "copy()"), ROWS, copy=copy)
+
+        self.expect_refusal(f"is not in {folder}/", changed(CLEAN_UP, '"orders"', f'"{folder}"'))
+
+    def test_copy_in_another_store_deletes_only_its_own_files(self):
         for path in self.files.find(f"{self.bucket}/orders"):
-            getattr(self.files, method)(path, path.replace("/orders/", "/sales/"))
-        if has_committed_since:
-            self.write(DATA_FILE.replace('"orders/', '"sales/'), ROWS)
+            self.files.cp_file(path, path.replace("/orders/", "/staging/orders/"))
 
-        self.expect_refusal("lacks orders/", changed(CLEAN_UP, '"orders"', '"sales"'))
+        self.clean_up(lake=leaselock.open(f"s3://{self.bucket}/staging", check=False))
 
-    def test_writer_that_replaces_a_lost_manifest_condemns_the_older_files(self):
-        self.files.rm_file(f"{self.bucket}/orders/manifest.json")
+        assert self.orphan in self.parts()
+        assert not self.files.exists(f"{self.bucket}/staging/{self.orphan}")
+
+    @pytest.mark.parametrize("key", ["orders/eu/7.parquet", "orders/../7.parquet", "7.parquet"])
+    def test_name_outside_the_folder(self, key):
+        self.restore({"files": [], "unneeded": [key]})
+        self.expect_refusal("is not in orders/")
+
+    def test_lost_manifest(self):
+        self.files.rm_file(self.manifest)
+        self.expect_refusal("is missing")
         self.write(DATA_FILE, ROWS)
 
         self.clean_up()
 
-        assert self.parts().isdisjoint(self.committed)
+        assert self.committed < self.parts()
 
-    @pytest.mark.parametrize("compares_tokens", [True, False])
-    def test_freeze_after_the_claim(self, compares_tokens):
-        def overtake():
-            self.store.lock("tables/orders").break_lease(force=True, now=True)
-            # In this thread, the next holder would get `Deadlock`.
-            with ThreadPoolExecutor() as pool:
-                pool.submit(self.write, DATA_FILE, ROWS).result()
+    def test_older_manifest(self):
+        older = self.state()
+        self.write(DATA_FILE, ROWS)
+        parts = self.parts()
+        self.restore(older)
 
-        code = changed(CLEAN_UP, "listed = ", r"overtake(); \g<0>") + "    guard.confirm()\n"
-        code = changed(code, r'"tables/\{table\}"', r"\g<0>, ttl=3600")
-        if not compares_tokens:
-            code = changed(code, r" < guard\.token", "")
-        with pytest.raises(leaselock.Lost):
-            self.clean_up(code, overtake=overtake)
+        self.clean_up()
 
-        *earlier, later = self.files_in("orders/manifest.json")
-        assert self.parts() == ({*earlier, later} if compares_tokens else set(earlier))
+        assert self.parts() == parts - {self.orphan}
+
+    def test_cleanup_that_freezes_after_its_claim(self):
+        code = changed(before("for key", "freeze()", CLEAN_UP), r'"tables/\{table\}"', r"\g<0>, ttl=3600")
+
+        with pytest.raises((leaselock.Fenced, leaselock.Lost)):
+            self.clean_up(code, freeze=lambda: self.take_over(self.write, DATA_FILE, ROWS))
+
+        assert self.parts() == set(self.state()["files"])
+        self.expect_rows(self.state()["files"], "parquet", ROWS * 2)
+
+    @pytest.mark.parametrize(("step", "left_behind"), [(UPLOAD, 1), (COMMIT, 0)], ids=["upload", "commit"])
+    def test_writer_that_freezes_during_a_cleanup_commits_nothing(self, step, left_behind):
+        code = changed(before(step, "freeze()"), '"tables/orders"', r"\g<0>, ttl=3600")
+
+        with pytest.raises((leaselock.Fenced, leaselock.Lost)):
+            self.write(code, ROWS, freeze=lambda: self.take_over(self.clean_up))
+        self.clean_up()
+
+        assert set(self.state()["files"]) == self.committed
+        assert len(self.parts() - self.committed) == left_behind
+
+    def test_manifest_from_between_the_two_writes_loses_that_file(self):
+        versions = []
+        self.write(before(COMMIT, "back_up()"), ROWS, back_up=lambda: versions.append(self.state()))
+        self.restore(versions[0])
+
+        self.clean_up()
+
+        assert self.parts() == self.committed
 
 
 class TestUploadsBeforeTheLock(DataFiles):
