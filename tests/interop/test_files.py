@@ -721,6 +721,14 @@ class TestDraftsInADirectory(DraftsInTheShell):
         super().prepare()
         self.root = self.folder
         self.files = fsspec.filesystem("file", auto_mkdir=True)
+        self.files.makedirs(f"{self.root}/drafts/report")
+
+    def test_share_that_is_not_mounted_is_an_error(self):
+        mount_point = self.folder / "empty"
+        mount_point.mkdir()
+
+        assert self.start(self.first, self.CODE.replace("/mnt/share", str(mount_point)), REPORT).code() != 0
+        assert not any(mount_point.iterdir())
 
     def test_writer_without_room_publishes_nothing(self):
         self.writer = self.WITHOUT_ROOM
