@@ -662,7 +662,12 @@ class TestDraftsInPython(Drafts):
         assert not self.files.exists(f"{self.root}/report.csv")
 
     def test_under_once(self):
-        for day, report, expected in [(1, "one", "one"), (1, "again", "one"), (2, "two", "two")]:
+        for day, report, expected in [
+            (1, "one", "one"),
+            (1, "again", "one"),
+            (3, "three", "three"),
+            (2, "late", "late"),
+        ]:
             code = self.CODE.partition("with store")[0] + f"day = {day}\n" + UNDER_ONCE
             assert self.start(self.first, code, report).code() == 0
             assert self.published() == expected
