@@ -148,10 +148,10 @@ def commit_with_if_match(bucket, name, file):
 def measure_loaders(bucket, inputs, writers, loader):
     """Returns the cost of the first load, and that of one loader's rerun."""
     environment = {name.upper(): value for name, value in bucket.settings.items()}
-    environment |= {"AWS_ENDPOINT": bucket.endpoint, "AWS_BUCKET": bucket.name}
+    environment |= {"AWS_ENDPOINT": bucket.endpoint}
     # A client that finds no credentials would ask the metadata service.
     environment["AWS_METADATA_ENDPOINT"] = "http://127.0.0.1:1"
-    environment["LEASELOCK_STORE"] = f"s3://{bucket.name}/locks"
+    command = [loader, f"s3://{bucket.name}/orders"]
 
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "in").mkdir()
@@ -159,14 +159,13 @@ def measure_loaders(bucket, inputs, writers, loader):
             Path(folder, name).write_bytes(ROWS)
 
         def load(names):
-            subprocess.run([loader, "load", *names], cwd=folder, env=environment, check=True, timeout=3600)
+            subprocess.run([*command, "load", *names], cwd=folder, env=environment, check=True, timeout=3600)
 
         def job():
             with ThreadPoolExecutor(writers) as threads:
                 list(threads.map(load, [inputs] * writers))
 
-        # A build may lack this command. If it needs a table and has none, its load fails.
-        subprocess.run([loader, "create"], env=environment, check=False, capture_output=True, timeout=600)
+        subprocess.run([*command, "create"], env=environment, check=True, timeout=600)
         # This leaves the saved results of the checks, as on a bucket that is in use.
         load(["first.csv"])
         return bucket.measure(job, inputs), bucket.measure(lambda: load(inputs), inputs)

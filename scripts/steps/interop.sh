@@ -112,7 +112,7 @@ data-tools() {
 step pipeline "Kills, stops and freezes the loader of docs/tasks/pipelines.md, and reads its table in DuckDB" \
     suite=interop emulators="minio azurite"
 pipeline() {
-    build_targets --example loader
+    build_targets --example loader --bin leaselock
     await_emulators
     (
         from_pypi pipeline-readers adlfs==2026.8.0 duckdb==2.0.1 psutil==7.2.2 "$pinned_pytest" "$pinned_xdist" \
