@@ -5,7 +5,8 @@
 //!
 //! 1. It *sweeps* through its queue. Neighbours in the list are probably as free as the last item
 //!    was, so it walks on until it meets an item of another worker, and then jumps to a random place.
-//!    After a few such collisions it lists the keys, and *skips* those that others have written.
+//!    After a few such collisions it lists the keys, and *skips* those that others have written. If the
+//!    listing is too long, it learns the same from reads of its queue.
 //! 2. A listing does not show whether the skipped items are done. If they are many, a [survey](super::survey)
 //!    finds that out, with reads that all workers and later calls share. What is not done returns to the queue,
 //!    and is swept in the same way. That shares out the rest, for example after a mass failure.
@@ -28,6 +29,10 @@ pub(super) const FEW: usize = 16;
 /// How many names a bucket lists with one request.
 const NAMES_PER_PAGE: usize = 1000;
 
+/// How many records of its queue a worker may read again for each collision, in place of a listing. At S3's
+/// prices, they cost about as much as the one page of a listing that a collision would otherwise allow.
+const READS_PER_COLLISION: usize = 16;
+
 /// A hash of what a listing shows of one write of a record. If two writes get the same, that costs a read.
 pub(super) type ListedWrite = NonZeroU32;
 
@@ -40,6 +45,15 @@ pub(super) enum Step {
     /// Wait until no other worker of the team is running.
     AwaitTeam,
     End,
+}
+
+/// What a read has shown of an item, in place of a listing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Found {
+    NoRecord,
+    /// It has a record, but no valid success. For example, it is running or has failed.
+    Begun(ListedWrite),
+    Done,
 }
 
 /// What came of [`Step::Try`].
@@ -186,6 +200,33 @@ impl Agenda {
         self.collisions_until_listing = Some(names / NAMES_PER_PAGE + 4);
     }
 
+    /// The items to read for [`Step::List`], if the listing is too long. Those that this worker has claimed
+    /// are left out, because it has to try them to learn whether a success is its own.
+    pub(super) fn unclaimed(&self) -> Vec<Index> {
+        self.queue.iter().copied().filter(|&index| !self.was_claimed(index)).collect()
+    }
+
+    /// Takes the outcome of those reads, and returns how many more items are now known to be done.
+    ///
+    /// The items without a record keep their order, so workers that have begun in different places stay apart.
+    pub(super) fn on_read(&mut self, found: &[Option<Found>]) -> usize {
+        let mut done = 0;
+        for index in std::mem::take(&mut self.queue) {
+            match found[index as usize] {
+                Some(Found::Done) => done += 1,
+                Some(Found::Begun(write)) if self.listed[index as usize] != Some(write) => {
+                    self.listed[index as usize] = Some(write);
+                    self.skipped.push(index);
+                }
+                _ => self.queue.push_back(index),
+            }
+        }
+
+        // Without further such reads, we would try each item that others finish from now on, one after the other.
+        self.collisions_until_listing = Some(self.queue.len() / READS_PER_COLLISION + 4);
+        done
+    }
+
     /// Goes on as if the listing had shown nothing new.
     pub(super) fn on_listing_failed(&mut self) {
         self.collisions_until_listing = Some(self.listed.len() / NAMES_PER_PAGE + FEW);
@@ -194,6 +235,11 @@ impl Agenda {
     /// Goes on without listings, which only costs requests.
     pub(super) fn stop_listing(&mut self) {
         self.collisions_until_listing = None;
+    }
+
+    /// The items that [`Step::Survey`] may find done.
+    pub(super) fn to_survey(&self) -> Vec<Index> {
+        self.skipped.iter().chain(&self.busy).copied().collect()
     }
 
     /// Takes the outcome of [`Step::Survey`], and returns how many more items are now known to be done.

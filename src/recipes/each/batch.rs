@@ -367,6 +367,7 @@ impl Batch {
     async fn step(&mut self) -> Result<Option<Claim>> {
         match self.agenda.next_step() {
             Step::Try(index) => return self.try_item(index).await,
+            Step::List if self.survey.has_abandoned_listing() => self.read_queue().await?,
             Step::List => self.list().await?,
             Step::Survey => self.poll_survey().await?,
             Step::AwaitTeam => {
@@ -530,7 +531,9 @@ impl Batch {
     async fn list(&mut self) -> Result<()> {
         let prefix = &self.settings.prefix;
         match self.survey.list().await {
-            Ok((writes, names)) => self.agenda.on_listed(writes, names),
+            Ok(Some((writes, names))) => self.agenda.on_listed(writes, names),
+            // The agenda asks again, and we then read the queue instead.
+            Ok(None) => {}
             // If the store is down, the next item shows that. We list again later.
             Err(error) if error.is_transient() => self.agenda.on_listing_failed(),
             Err(error) if error.kind() == ErrorKind::ShutDown => return Err(error),
@@ -543,8 +546,16 @@ impl Batch {
         Ok(())
     }
 
+    async fn read_queue(&mut self) -> Result<()> {
+        match self.survey.read(self.agenda.unclaimed()).await {
+            Ok(found) => self.done += self.agenda.on_read(&found),
+            Err(error) => self.on_survey_failed(error)?,
+        }
+        Ok(())
+    }
+
     async fn poll_survey(&mut self) -> Result<()> {
-        match self.survey.poll(&self.record, self.waited()).await {
+        match self.survey.poll(&self.record, self.agenda.to_survey(), self.waited()).await {
             Ok(Some(done)) => {
                 let is_done = |index| done[index as usize];
                 self.done += self.agenda.on_surveyed(is_done);
@@ -555,16 +566,20 @@ impl Batch {
                 let total = u32::try_from(self.items.len()).unwrap_or(u32::MAX);
                 self.pause(SHORTEST_PAUSE.max(SURVEY_TIME_PER_ITEM * total));
             }
-            Err(error) if error.is_transient() || error.kind() == ErrorKind::ShutDown => {
-                return Err(error);
-            }
-            Err(error) => {
-                let message = "the survey of a batch failed, so this worker reads each key";
-                tracing::warn!(prefix = self.settings.prefix, %error, "{message}");
-                self.agenda.stop_listing();
-                self.agenda.on_surveyed(|_| false);
-            }
+            Err(error) => self.on_survey_failed(error)?,
         }
+        Ok(())
+    }
+
+    /// Goes on without surveys, unless the store may recover or has been shut down. Then it returns the error.
+    fn on_survey_failed(&mut self, error: Error) -> Result<()> {
+        if error.is_transient() || error.kind() == ErrorKind::ShutDown {
+            return Err(error);
+        }
+        let message = "the survey of a batch failed, so this worker reads each key";
+        tracing::warn!(prefix = self.settings.prefix, %error, "{message}");
+        self.agenda.stop_listing();
+        self.agenda.on_surveyed(|_| false);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::time::SystemTime;
 
-use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt};
 use leaselock::Result;
 use leaselock::clock::WallTime;
 use leaselock::inspect::{EndReason, ListedName, LockInfo, Owner};
@@ -14,7 +14,7 @@ use crate::recipes::each::names::Part;
 use crate::recipes::each::record::{BatchRecord, Plan};
 use crate::recipes::each::report::{Failure, last_reason};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
-use crate::recipes::each::survey::{done_until, read_item};
+use crate::recipes::each::survey::{Survey, done_until, read_items};
 use crate::recipes::json::rfc3339_or_null;
 
 /// The status of a batch, counted from its records: see [`Each::inspect`](super::Each::inspect).
@@ -129,12 +129,13 @@ fn failure_in(info: LockInfo, item: String) -> Option<Failure> {
 /// The items that are neither done nor given up, in the order of the list.
 pub(super) async fn pending(settings: &Settings, items: &Items) -> Result<Vec<Index>> {
     // A real call would fail if it could not read the batch's record.
-    BatchRecord::new(settings).read().await?;
+    let own_record = BatchRecord::new(settings).read().await?;
+    let is_done = Survey::new(settings, items).known_done(&own_record).await?;
+    let unknown = items.indices().filter(|&index| !is_done[index as usize]).collect();
 
     let now = settings.store.clock().now().wall;
     let mut pending = Vec::new();
-    let read = |index| read_item(settings, items, index).map_ok(move |info| (index, info));
-    let mut records = stream::iter(items.indices()).map(read).buffer_unordered(CONCURRENT_READS);
+    let mut records = read_items(settings, items, unknown);
     while let Some((index, info)) = records.try_next().await? {
         let is_given_up = settings.max_attempts.is_some_and(|limit| info.attempts >= limit);
         if !is_given_up && done_until(&info, now).is_none() {

@@ -350,8 +350,8 @@ impl Each {
         Ok(Batch::new(self.settings.clone(), items.clone(), team))
     }
 
-    /// A dry run: the items that are neither done nor given up, in the order of the list. It reads the
-    /// record of each item, and writes nothing.
+    /// A dry run: the items that are neither done nor given up, in the order of the list. It skips the
+    /// reads that a real call would skip, and writes nothing.
     ///
     /// # Errors
     /// As [`start`](Self::start) and [`Batch::next`].

@@ -48,7 +48,6 @@ pub(super) struct Segment<'a> {
 }
 
 /// The records of a worker's items, as one listing has shown them.
-#[derive(Default)]
 pub(super) struct Listing {
     records: Vec<ListedRecord>,
     batch_size: usize,

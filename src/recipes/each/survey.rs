@@ -5,35 +5,44 @@
 //! The worker reads the records of the other segments. If they are many, it holds the batch's record meanwhile, so that other
 //! workers wait instead of reading the same, and then adds its own summaries to the notes.
 //!
+//! A listing also has the records of all items that have left the list, of which there can be millions. Once it has
+//! cost as much as a read of each item would, the worker abandons it, and reads its items in place of every listing.
+//!
 //! *Invariant:* an item is only skipped without a read if it was once read as done, this call's listing shows the
 //! version that was listed then, and its retention cannot have ended (hazard H80).
 
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use leaselock::clock::WallTime;
 use leaselock::inspect::{ListedName, LockInfo, LockState};
-use leaselock::{LockGuard, Payload, Result};
+use leaselock::{FencingToken, LockGuard, Payload, Result};
 
-use crate::recipes::each::agenda::{FEW, ListedWrite};
+use crate::recipes::each::agenda::{FEW, Found, ListedWrite};
 use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::record::{BatchRecord, Notes};
 use crate::recipes::each::segments::{ListedRecord, Listing, Segment};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::each::summary::{self, NEVER, Summary};
 
-/// If at most a 64th of its list is left to read, a worker does not wait for another's survey. At S3's
-/// prices, those reads cost about as much as its listing did.
-const SMALL_SHARE: usize = 64;
+/// At S3's prices, one read costs about as much as listing this many names.
+const NAMES_PER_READ: usize = 64;
 
 pub(super) struct Survey {
     settings: Settings,
     items: Items,
-    /// The last listing of this worker.
-    listing: Listing,
-    /// Whether that listing had ETags. Without them a changed record can look the same, so we neither use
-    /// summaries nor share any.
-    has_versions: bool,
+    last_listing: LastListing,
+}
+
+/// Summaries are made and looked up by the segments of a [`Listing`], so we keep one only if it has versions.
+/// Without them a changed record has the same digest, and a summary would hide a `forget` for good (hazard H80).
+enum LastListing {
+    WithVersions(Listing),
+    /// It had no ETags, or there has been none yet.
+    WithoutVersions,
+    /// It was too long. The worker lists no more in this call, because the next one would be no shorter.
+    Abandoned,
 }
 
 /// What a survey knows about the segments of its listing.
@@ -47,16 +56,13 @@ struct SurveyResult<'a> {
 
 impl Survey {
     pub(super) fn new(settings: &Settings, items: &Items) -> Self {
-        Self {
-            settings: settings.clone(),
-            items: items.clone(),
-            listing: Listing::default(),
-            has_versions: false,
-        }
+        let last_listing = LastListing::WithoutVersions;
+        Self { settings: settings.clone(), items: items.clone(), last_listing }
     }
 
-    /// Lists the batch. Returns what that shows of each item, and the number of all names in it.
-    pub(super) async fn list(&mut self) -> Result<(Vec<Option<ListedWrite>>, usize)> {
+    /// Lists the batch. Returns what that shows of each item, and the number of all names in it, or
+    /// `None` if it has abandoned the listing.
+    pub(super) async fn list(&mut self) -> Result<Option<(Vec<Option<ListedWrite>>, usize)>> {
         let folder = format!("{}/", self.settings.prefix);
         let mut listing = self.settings.store.listing(&folder).names();
         let mut writes = vec![None; self.items.len()];
@@ -66,50 +72,82 @@ impl Survey {
 
         while let Some(ListedName { name, etag, last_modified, .. }) = listing.try_next().await? {
             names += 1;
+            if names > NAMES_PER_READ * self.items.len() {
+                self.last_listing = LastListing::Abandoned;
+                return Ok(None);
+            }
             let index = name.strip_prefix(&folder).and_then(|escaped| self.items.find(escaped));
             let Some(index) = index else { continue };
 
             let etag = etag.unwrap_or_default();
             has_versions &= !etag.is_empty();
             let record = ListedRecord::new(index, &name, &etag, last_modified);
-            let write = ListedWrite::new(record.hash as u32).unwrap_or(ListedWrite::MIN);
-            writes[index as usize] = Some(write);
+            writes[index as usize] = Some(listed_write(record.hash));
             records.push(record);
         }
 
-        // During a first run, each worker lists another number of names. They still cut alike if
-        // they count the items that have no record yet.
-        self.listing = Listing::new(records, names.max(self.items.len()));
-        self.has_versions = has_versions;
-        Ok((writes, names))
+        self.last_listing = if has_versions {
+            // During a first run, each worker lists another number of names. They still cut alike if
+            // they count the items that have no record yet.
+            LastListing::WithVersions(Listing::new(records, names.max(self.items.len())))
+        } else {
+            LastListing::WithoutVersions
+        };
+        Ok(Some((writes, names)))
     }
 
-    /// Tells for each item whether it was listed and is done. Returns `None` if much is left to read, and
-    /// another worker is making a survey. `waited` is for how long that has been so.
+    pub(super) fn has_abandoned_listing(&self) -> bool {
+        matches!(self.last_listing, LastListing::Abandoned)
+    }
+
+    /// Reads the records of these items, and tells for each item of the list what was found. It shares nothing.
+    pub(super) async fn read(&self, indices: Vec<Index>) -> Result<Vec<Option<Found>>> {
+        let mut found = vec![None; self.items.len()];
+        let mut reads = read_items(&self.settings, &self.items, indices);
+        while let Some((index, info)) = reads.try_next().await? {
+            found[index as usize] = Some(if info.state == LockState::Absent {
+                Found::NoRecord
+            } else if done_until(&info, self.now()).is_some() {
+                Found::Done
+            } else {
+                Found::Begun(listed_write(info.token.map_or(0, FencingToken::get)))
+            });
+        }
+        Ok(found)
+    }
+
+    /// Tells for each item whether it is known to be done. `open` has those that the worker needs to know about.
+    ///
+    /// Returns `None` if much is left to read, and another worker is making a survey. `waited` is for how long
+    /// that has been so.
     pub(super) async fn poll(
         &self,
         record: &BatchRecord,
+        open: Vec<Index>,
         waited: Duration,
     ) -> Result<Option<Vec<bool>>> {
+        let LastListing::WithVersions(listing) = &self.last_listing else {
+            let found = self.read(open).await?;
+            return Ok(Some(found.into_iter().map(|it| it == Some(Found::Done)).collect()));
+        };
         let info = record.read().await?;
-        // If our clock is behind, another host may already be repeating an item whose retention has ended.
-        let store_time = self.settings.store.time_of_read(&info).await?;
-        let now = self.now().max(store_time.into());
+        let now = self.latest_time(&info).await?;
 
-        let mut result = self.look_up(&Notes::of(&info), now);
+        let mut result = self.look_up(listing, &Notes::of(&info), now);
         let to_read: usize = result.unread.iter().map(|segment| segment.records.len()).sum();
 
         // For a few reads, it is not worth the three writes that sharing them takes.
-        if self.has_versions && to_read > FEW {
+        if to_read > FEW {
             // If the store does not tell its time, only attempts to acquire show that a holder is dead.
             let is_busy = info.state == LockState::Held
                 && info.holders.iter().any(|holder| waited < holder.ttl);
             if !is_busy && let Some(guard) = record.try_hold().await? {
                 // A survey may have ended between our read and our acquisition.
                 let notes = Notes::of(&record.last_seen());
-                return self.read_and_share(guard, notes, now).await.map(Some);
+                return self.read_and_share(listing, guard, notes, now).await.map(Some);
             }
-            if to_read > FEW + self.items.len() / SMALL_SHARE {
+            // Reads that cost no more than a listing of our items are not worth waiting for another's survey.
+            if to_read > FEW + self.items.len() / NAMES_PER_READ {
                 return Ok(None);
             }
         }
@@ -117,13 +155,29 @@ impl Survey {
         Ok(Some(result.is_done))
     }
 
+    /// Tells for each item whether a worker would skip it without a read. `info` is the batch's record.
+    /// It writes nothing.
+    pub(super) async fn known_done(mut self, info: &LockInfo) -> Result<Vec<bool>> {
+        let notes = Notes::of(info);
+        let is_worth_listing = self.items.len() > FEW && !notes.summaries.is_empty();
+        if is_worth_listing && let Err(error) = self.list().await {
+            tracing::debug!(%error, "the keys of a batch cannot be listed, so each one is read");
+        }
+
+        let LastListing::WithVersions(listing) = &self.last_listing else {
+            return Ok(vec![false; self.items.len()]);
+        };
+        Ok(self.look_up(listing, &notes, self.latest_time(info).await?).is_done)
+    }
+
     async fn read_and_share(
         &self,
+        listing: &Listing,
         guard: LockGuard,
         mut notes: Notes,
         now: WallTime,
     ) -> Result<Vec<bool>> {
-        let mut result = self.look_up(&notes, now);
+        let mut result = self.look_up(listing, &notes, now);
         if !result.unread.is_empty() {
             self.read_rest(&mut result).await?;
 
@@ -142,14 +196,14 @@ impl Survey {
         Ok(result.is_done)
     }
 
-    /// What the `notes` say about our listing.
-    fn look_up(&self, notes: &Notes, now: WallTime) -> SurveyResult<'_> {
+    /// What the `notes` say about our `listing`.
+    fn look_up<'a>(&self, listing: &'a Listing, notes: &Notes, now: WallTime) -> SurveyResult<'a> {
         let mut stored = summary::decode(&notes.summaries);
-        stored.retain(|summary| self.has_versions && !summary.has_expired(now));
+        stored.retain(|summary| !summary.has_expired(now));
 
         let is_done = vec![false; self.items.len()];
         let mut result = SurveyResult { is_done, summaries: Vec::new(), unread: Vec::new() };
-        for segment in self.listing.segments() {
+        for segment in listing.segments() {
             let Some(summary) = stored.iter().find(|it| it.digest == segment.digest) else {
                 result.unread.push(segment);
                 continue;
@@ -192,17 +246,35 @@ impl Survey {
         Ok(())
     }
 
+    /// The later of our time and the store's, which has come with `info`. If our clock is behind, another
+    /// host may already be repeating an item whose retention has ended.
+    async fn latest_time(&self, info: &LockInfo) -> Result<WallTime> {
+        let store_time = self.settings.store.time_of_read(info).await?;
+        Ok(self.now().max(store_time.into()))
+    }
+
     fn now(&self) -> WallTime {
         self.settings.store.clock().now().wall
     }
 }
 
-pub(super) async fn read_item(
-    settings: &Settings,
-    items: &Items,
-    index: Index,
-) -> Result<LockInfo> {
+/// The records of these items, in the order in which they arrive.
+pub(super) fn read_items<'a>(
+    settings: &'a Settings,
+    items: &'a Items,
+    indices: Vec<Index>,
+) -> BoxStream<'a, Result<(Index, LockInfo)>> {
+    let read = move |index| read_item(settings, items, index).map_ok(move |info| (index, info));
+    stream::iter(indices).map(read).buffer_unordered(CONCURRENT_READS).boxed()
+}
+
+async fn read_item(settings: &Settings, items: &Items, index: Index) -> Result<LockInfo> {
     settings.store.once(items.key(&settings.prefix, index)).inspect().await
+}
+
+/// `number` is one that changes when the record is written, such as a hash of its version.
+fn listed_write(number: u64) -> ListedWrite {
+    ListedWrite::new(number as u32).unwrap_or(ListedWrite::MIN)
 }
 
 /// Until when `once` would certainly find the result in this record valid. `None` if there is none, or if it may

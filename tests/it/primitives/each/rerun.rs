@@ -1,6 +1,7 @@
 //! What a repeated call costs, and which items it may skip without a read (hazard H80).
 
 use leaselock::Payload;
+use leaselock::each::Items;
 use leaselock_test_support::bucket::Verb;
 use leaselock_test_support::test_store::TestStore;
 use object_store::path::Path;
@@ -10,6 +11,10 @@ use super::*;
 
 /// The requests of a call with nothing new, apart from its listing. They read the batch's record.
 const OVERHEAD: u64 = 3;
+
+/// The requests of such a call with 20 items, if its listing is too long: two reads of the batch's record, two
+/// pages of the listing, and a read of each item.
+const WITHOUT_LISTING: u64 = 2 + 2 + 20;
 
 fn key_of(item: &str) -> Path {
     format!("job/{item}.lock").into()
@@ -45,6 +50,18 @@ impl Fleet {
         self.take_requests();
         assert_eq!(self.complete(1, items).await, expected);
         self.take_requests()
+    }
+
+    /// The items that a dry run would run. It must not write.
+    async fn pending(&self, items: &[String]) -> Vec<String> {
+        let process = self.process().await;
+        process.connection.on_request(|request| {
+            assert!(matches!(request.verb, Verb::Get | Verb::List), "{request:?}");
+            Fate::Plain
+        });
+        let items = Items::new(items).expect("are valid");
+        let pending = self.run(process.store.each("job").pending(&items)).await.expect("reads");
+        pending.into_iter().map(str::to_owned).collect()
     }
 
     fn thaw_listings(&self) {
@@ -102,6 +119,123 @@ async fn long_lists_below_one_prefix_do_not_displace_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_list_does_not_pay_for_the_items_that_have_left_it() {
+    let items = files(5010);
+    let fleet = Fleet::with_unsurveyed_history(&items[..5000]).await;
+    let list = &items[4990..];
+
+    // A new item takes its usual three requests, and a call that has run one writes the batch's record.
+    let requests = fleet.requests_of_call(list, &items[5000..]).await;
+    assert!(requests <= WITHOUT_LISTING + 3 * 10 + 6, "{requests}");
+    assert_eq!(fleet.requests_of_call(list, &[]).await, WITHOUT_LISTING);
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_item_runs_again_if_the_listing_is_too_long() {
+    let items = files(1500);
+    let fleet = Fleet::with_history(&items).await;
+
+    // The listing is abandoned after it has shown the first list, and before it shows the second.
+    for list in [&items[..20], &items[1480..]] {
+        assert_eq!(fleet.requests_of_call(list, &[]).await, WITHOUT_LISTING);
+        fleet.forget(&list[7]).await;
+        assert_eq!(fleet.pending(list).await, list[7..8]);
+        assert_eq!(fleet.complete(1, list).await, list[7..8]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn item_that_has_failed_runs_last_if_the_listing_is_too_long() {
+    let items = files(1520);
+    let list = &items[1500..];
+    for limit in [None, Some(5)] {
+        let fleet = Fleet::with_unsurveyed_history(&items[..1500]).await;
+        fleet.workers(1, |each| each.max_attempts(1), &list[..1], |_| End::Fails).await;
+        fleet.take_attempts();
+
+        let options = |each: Each| match limit {
+            Some(limit) => each.max_attempts(limit),
+            None => each,
+        };
+        fleet.workers(1, options, list, |_| End::Succeeds).await;
+        let order: Vec<_> = fleet.attempts.take().into_iter().map(|(item, _)| item).collect();
+        assert_eq!(order, [&list[1..], &list[..1]].concat(), "{limit:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_of_one_call_begin_apart_if_the_listing_is_too_long() {
+    let items = files(1520);
+    let fleet = Fleet::with_unsurveyed_history(&items[..1500]).await;
+    let each = fleet.process().await.store.each("job");
+
+    let mut claims = Vec::new();
+    let mut jobs = each.start_many(&items[1500..], 4).expect("is valid");
+    for job in &mut jobs {
+        claims.push(fleet.run(job.next()).await.expect("the store works").expect("is free"));
+    }
+    let first_items: Vec<_> = claims.iter().map(|claim| &claim.item).collect();
+    assert_eq!(first_items, ["f1500", "f1505", "f1510", "f1515"]);
+}
+
+/// The seconds that `count` workers take for a first run of 200 short items, and their requests for an item.
+async fn first_run_beside(history: usize, count: usize) -> (f64, f64) {
+    let items = files(history + 200);
+    let (old, list) = items.split_at(history);
+    let fleet = Fleet { work_time: SECOND / 5, ..Fleet::with_unsurveyed_history(old).await };
+    fleet.take_requests();
+
+    let start = fleet.world.clock.now();
+    assert_eq!(fleet.complete(count, list).await, list);
+    let seconds = fleet.world.clock.now().since(start).as_secs_f64();
+    let requests = fleet.take_requests_for_each(list);
+    println!("{count} workers beside {history}: {seconds} s, {requests} requests for an item");
+    (seconds, requests)
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn workers_share_a_first_run_as_well_if_the_listing_is_too_long() {
+    for count in [6, 32] {
+        let (usual_seconds, _) = first_run_beside(1, count).await;
+        let (seconds, requests) = first_run_beside(13_000, count).await;
+        // A worker that tried all 200 items one after the other would need over 3 s more.
+        assert!(seconds <= usual_seconds + 1.5, "{count}: {seconds} after {usual_seconds}");
+        // Each worker reads an item at its start, and about once more to see it done.
+        assert!(requests <= 3.0 + 2.5 * count as f64, "{count}: {requests}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dry_run_skips_the_same_reads_as_a_real_call() {
+    let items = files(601);
+    let fleet = Fleet::with_history(&items[..600]).await;
+    fleet.take_requests();
+    assert_eq!(fleet.pending(&items[..600]).await, [""; 0]);
+    assert!(fleet.take_requests() <= OVERHEAD);
+
+    fleet.forget("f0450").await;
+    assert_eq!(fleet.pending(&items).await, ["f0450", "f0600"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn dry_run_reads_each_item_if_it_may_not_list() {
+    let items = files(61);
+    let fleet = Fleet::with_history(&items[..60]).await;
+    let process = fleet.process().await;
+    process.connection.on_request(|request| match request.verb {
+        Verb::List => Fate::DENIED,
+        _ => Fate::Plain,
+    });
+
+    fleet.take_requests();
+    let items = Items::new(&items).expect("are valid");
+    let pending = fleet.run(process.store.each("job").pending(&items)).await;
+    assert_eq!(pending.expect("reads"), ["f0060"]);
+    assert_eq!(fleet.take_requests(), 2 + 61);
+}
+
+#[tokio::test(start_paused = true)]
 async fn other_lists_use_and_keep_what_is_known() {
     let items = files(600);
     let fleet = Fleet::with_history(&items).await;
@@ -151,6 +285,7 @@ async fn forgotten_item_runs_again_if_listings_have_no_versions() {
     fleet.complete(1, &items).await;
 
     fleet.forget("f0031").await;
+    assert_eq!(fleet.pending(&items).await, ["f0031"]);
     assert_eq!(fleet.complete(1, &items).await, ["f0031"]);
 }
 
@@ -180,6 +315,7 @@ async fn surveyed_items_run_again_after_their_own_retention() {
 
     for expired in ["f0060", "f0061"] {
         fleet.world.clock.pass(SECOND * 650).await;
+        assert_eq!(fleet.pending(&items).await, [expired]);
         assert_eq!(fleet.complete(1, &items).await, [expired]);
     }
 }
