@@ -122,6 +122,8 @@ pub(crate) struct OncePlan {
 pub(crate) struct BatchPlan {
     /// Number of items in all lists together.
     pub(crate) items: usize,
+    /// Number of records that listings show of items that are in no list any more.
+    pub(crate) history: usize,
     pub(crate) retention: Option<Duration>,
     /// The limits of most calls.
     pub(crate) limits: AttemptLimits,

@@ -1,6 +1,7 @@
 //! One simulated process: a runtime that runs until it is idle, and that dies when it is dropped.
 
 mod clock;
+mod history;
 mod store;
 
 use std::sync::Arc;

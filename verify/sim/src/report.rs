@@ -214,6 +214,8 @@ const SOMETIMES: &[&str] = &[
 const SOMETIMES_IN_BATCHES: &[&str] = &[
     "each: keys pruned",
     "each: wrong listings",
+    "each: long listings abandoned",
+    "each: long listings taken to their end",
     "each: writes with a survey",
     "each: erasures hidden by a stale listing",
     "each: successes forgotten",

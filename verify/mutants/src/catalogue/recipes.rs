@@ -2,7 +2,7 @@
 
 use super::Mutant;
 use crate::check::Check::{Rust, SimulationOfEach};
-use crate::edit::{replace, skip};
+use crate::edit::{insert, replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
     // Undoes b2898d99.
@@ -54,6 +54,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "primitives::each::rerun::forgotten_item_runs_again_if_listings_have_no_versions",
         ),
         edits: &[replace("src/recipes/each/survey.rs", "!etag.is_empty()", "true")],
+    },
+    Mutant {
+        name: "survey-shares-without-listing",
+        mistake: "a forgotten item is skipped for good, because the reads after an abandoned listing became summaries",
+        caught_by: SimulationOfEach,
+        edits: &[insert(
+            "src/recipes/each/survey.rs",
+            "self.last_listing = LastListing::Abandoned;",
+            r#"let unlisted = |index| ListedRecord::new(index, self.items.text(index), "", None);
+            let records = self.items.indices().map(unlisted).collect();
+            self.last_listing = LastListing::WithVersions(Listing::new(records, 0));
+            return Ok(Some((vec![Some(ListedWrite::MIN); self.items.len()], 0)));"#,
+        )],
     },
     Mutant {
         name: "survey-settles-busy-items",

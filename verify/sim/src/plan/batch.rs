@@ -52,6 +52,7 @@ impl Plan {
         let retention = rng.one_of(&[within_run, within_run, LULL / 2, LULL * 3 / 2]);
         self.batch = Some(BatchPlan {
             items,
+            history: draw_history(items, rng),
             retention: rng.chance(60).then_some(retention),
             limits: AttemptLimits {
                 max_attempts: rng.one_of(&[None, None, Some(1), Some(2), Some(3), Some(5)]),
@@ -67,4 +68,15 @@ impl Plan {
             self.set_clocks(self.ttl, rng);
         }
     }
+}
+
+/// A worker abandons a listing after 64 names for each item of its list.
+fn draw_history(items: usize, rng: &mut SmallRng) -> usize {
+    if items < LONG_LIST || rng.chance(65) {
+        return 0;
+    }
+    let limit = 64 * items;
+    // With the first, only the calls with a part of the list abandon theirs, so they meet the summaries of the
+    // others. With the second, a call with the whole list begins to do so when half of the items have a record.
+    rng.one_of(&[limit * 9 / 10, limit - items / 2, limit * 11 / 10])
 }

@@ -20,6 +20,7 @@ use object_store::{
 };
 
 use crate::objects::{Answer, DatedReply, Operation};
+use crate::process::history::History;
 use crate::world::{Shared, lock};
 
 /// Connects one process to the store. Dropping the future does not recall a request that was sent.
@@ -155,9 +156,10 @@ impl ObjectStore for SimStore {
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let (store, prefix) = (self.clone(), prefix.map(ToString::to_string).unwrap_or_default());
+        let history = History::below(&prefix, &self.world);
         stream::once(async move {
             match store.request(Operation::List { prefix }).await? {
-                Answer::Listed(metas) => Ok(stream::iter(metas.into_iter().map(Ok))),
+                Answer::Listed(metas) => Ok(stream::iter(metas.into_iter().chain(history).map(Ok))),
                 other => Err(unexpected(&other)),
             }
         })
