@@ -592,6 +592,11 @@ impl Store {
 /// For the command and the packages for other languages.
 #[doc(hidden)]
 impl Store {
+    /// How many records have been read by inspections and listings, for a display of progress.
+    pub fn records_inspected(&self) -> u64 {
+        self.client.store.inspections()
+    }
+
     /// Whether a name certainly means the same lock in both stores. This is true for clones, and
     /// for stores with the same location, prefix, settings and credential provider.
     ///

@@ -92,6 +92,7 @@ pub(crate) async fn read(
     on_outage: OnOutage,
 ) -> Result<LockInfo> {
     let mut read = read_record(&store, &key, on_outage).await?;
+    store.count_inspection();
     // A reader may have no right to write, so we do not create an object to learn the store's time.
     // Even so, a directory needs a temporary file for it, which we spare the many free locks.
     let mut store_time = None;

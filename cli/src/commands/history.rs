@@ -16,6 +16,7 @@ use crate::commands::batches::{self, Named};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
+use crate::output::read_progress::ReadProgress;
 use crate::output::stdout;
 
 /// The heading of the history of one name. Its last column has remarks, such as the reason of a failure.
@@ -95,7 +96,8 @@ async fn print_merged(
     if let Some(age) = age {
         listing = listing.since(age);
     }
-    let mut history = listing.history().await?;
+    let progress = ReadProgress::new(store, "records", global.quiet);
+    let mut history = progress.until(listing.history()).await?;
     if args.json {
         stdout::print_json_line(&history)?;
         return Ok(0);

@@ -21,6 +21,7 @@ use crate::commands::history;
 use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::format::{self, field, time_and_age};
+use crate::output::read_progress::ReadProgress;
 use crate::output::stdout;
 
 /// The output of `--json`. A lock and a batch can have the same name, but they have no field in common.
@@ -38,7 +39,7 @@ struct Shown {
 /// still 0.
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    let shown = read(&store, &args.lock).await?;
+    let shown = read(global, &store, &args.lock).await?;
     if args.json {
         stdout::print_json(&shown)?;
         return Ok(0);
@@ -61,17 +62,18 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
 }
 
 /// Reads all that has this name.
-async fn read(store: &Store, name: &str) -> Result<Shown, CliError> {
+async fn read(global: &GlobalArgs, store: &Store, name: &str) -> Result<Shown, CliError> {
+    let progress = ReadProgress::new(store, "records", global.quiet);
     let mut shown = Shown::default();
     match batches::resolve(store, name).await? {
         Named::Record(info) => {
             if info.state != LockState::Absent && batches::plan_of(store, name).await?.is_some() {
-                shown.batch = store.each(name).inspect().await?;
+                shown.batch = progress.until(store.each(name).inspect()).await?;
             }
             shown.output = output_of_last_failure(store, &info).await;
             shown.info = Some(*info);
         }
-        Named::Batch(prefix) => shown.batch = store.each(prefix).inspect().await?,
+        Named::Batch(prefix) => shown.batch = progress.until(store.each(prefix).inspect()).await?,
     }
     Ok(shown)
 }

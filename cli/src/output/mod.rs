@@ -7,6 +7,7 @@
 pub(crate) mod exit;
 pub(crate) mod format;
 pub(crate) mod question;
+pub(crate) mod read_progress;
 pub(crate) mod screen;
 pub(crate) mod spinner;
 pub(crate) mod stderr;

@@ -74,6 +74,7 @@ mod prometheus;
 mod prompt;
 mod prune;
 mod quiet;
+mod read_progress;
 mod restart;
 mod rwlock_and_semaphore;
 mod schema;

@@ -21,6 +21,7 @@
 //! - [`ReplicaWatch`] warns if the bucket is a replica of another.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::TryFutureExt;
@@ -78,6 +79,8 @@ pub(crate) struct RecordStore {
     /// Whether the store takes the update of a missing object for a creation, once we have had to
     /// find that out.
     updates_create: OnceCell<bool>,
+    /// How many records have been read for display.
+    inspections: AtomicU64,
 }
 
 impl RecordStore {
@@ -96,6 +99,7 @@ impl RecordStore {
             store_clock: StoreClock::default(),
             replica: ReplicaWatch::default(),
             updates_create: OnceCell::new(),
+            inspections: AtomicU64::new(0),
         }
     }
 
@@ -104,6 +108,14 @@ impl RecordStore {
     pub(crate) fn has_same_records(&self, other: &Self) -> bool {
         let has_same_identity = self.identity.is_some() && self.identity == other.identity;
         std::ptr::eq(self, other) || (has_same_identity && self.prefix == other.prefix)
+    }
+
+    pub(crate) fn count_inspection(&self) {
+        self.inspections.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn inspections(&self) -> u64 {
+        self.inspections.load(Ordering::Relaxed)
     }
 
     /// The client below the transport, for the tests of real buckets.

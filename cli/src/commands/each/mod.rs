@@ -37,6 +37,7 @@ use crate::commands::run;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
+use crate::output::read_progress::ReadProgress;
 use crate::output::spinner::{Spinner, TICK};
 use crate::output::stdout::{self, Delivery};
 use crate::supervisor::job::{Job, JobKind};
@@ -100,7 +101,8 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
 /// Prints the command for each item that is neither done nor given up.
 async fn dry_run(job: &Job<'_>, options: BatchOptions, items: &Items) -> Result<u8, CliError> {
     let store = open::open(job.global).await?;
-    let pending = options.each(job, &store).pending(items).await?;
+    let progress = ReadProgress::new(&store, "records", job.global.quiet);
+    let pending = progress.until(options.each(job, &store).pending(items)).await?;
     for item in &pending {
         let command = template::command_for(item, &job.args.command);
         let words: Vec<_> = command.iter().map(|word| quoted(&word.to_string_lossy())).collect();

@@ -19,11 +19,10 @@ use leaselock::inspect::{Kind, LockInfo, LockState};
 
 use super::table::Row;
 use crate::args::{GlobalArgs, LsArgs};
-use crate::clock::{self, Timestamp};
 use crate::commands::batches;
 use crate::output::exit::CliError;
 use crate::output::format;
-use crate::output::spinner::{DELAY, Spinner, TICK};
+use crate::output::read_progress::ReadProgress;
 
 /// How many records we read before we print their rows. With more, larger stores get a table that
 /// is sorted and aligned as a whole, but its first line comes later. We count records and not time,
@@ -57,8 +56,7 @@ pub(super) struct Listing<'a> {
     /// We hold the last error back for the caller, who prints it after the table.
     last_error: Option<CliError>,
     quiet: bool,
-    spinner: Spinner,
-    next_frame: Timestamp,
+    progress: ReadProgress<'a>,
 }
 
 /// A folder with keys, and whether it is a batch of `each`.
@@ -80,8 +78,7 @@ impl<'a> Listing<'a> {
             has_found: false,
             last_error: None,
             quiet: global.quiet,
-            spinner: Spinner::default(),
-            next_frame: Timestamp::now().plus(DELAY),
+            progress: ReadProgress::new(store, "locks", global.quiet),
         }
     }
 
@@ -130,16 +127,7 @@ impl<'a> Listing<'a> {
     /// The next record that could be read. `None` at the end.
     async fn next_record(&mut self) -> Option<LockInfo> {
         loop {
-            // `draw` does nothing unless stderr is a terminal. `next_frame` keeps a fast listing
-            // from redrawing for each record.
-            if !self.quiet && self.next_frame.reached(Timestamp::now()) {
-                self.spinner.draw(&format!("{} locks read", self.records_read));
-                self.next_frame = Timestamp::now().plus(TICK);
-            }
-            // The timeout only keeps the spinner moving. The stream keeps its request in flight.
-            let Some(next) = clock::timeout(TICK, self.records.next()).await else { continue };
-
-            match next? {
+            match self.progress.during(self.records.next()).await? {
                 Ok(info) => {
                     self.on_record_read();
                     return Some(info);
@@ -227,12 +215,9 @@ impl<'a> Listing<'a> {
         self.last_error
     }
 
-    /// Makes room for other output. The spinner returns only after another delay, so that it does
-    /// not flicker between lines that come quickly.
+    /// Makes room for other output.
     pub(super) fn hide_spinner(&mut self) {
-        // Dropping the old spinner erases its line.
-        self.spinner = Spinner::default();
-        self.next_frame = Timestamp::now().plus(DELAY);
+        self.progress.hide();
     }
 }
 
