@@ -5,6 +5,7 @@
     cargo build --profile verify -p leaselock-test-support --bin fault-proxy
     benches/each.py COMMAND PACKAGE
     benches/each.py COMMAND PACKAGE --rerun --items 100000
+    benches/each.py COMMAND --aged
 
 COMMAND is a build of `leaselock`, and PACKAGE a folder from which Python can import the package. In a checkout,
 `cargo build --release -p leaselock-cli` makes the first, and `pip install --target PACKAGE ./python` the second.
@@ -14,6 +15,9 @@ their processes as in a power failure, and are replaced. On MinIO alone, the lib
 (hazard H40), so the last column leaves those listings out.
 
 With `--rerun`, it counts the requests of one worker's later calls instead, after all items have been done.
+
+With `--aged`, it counts what the command's calls cost under a prefix with up to 365,000 old records. They are in a stub
+of S3, so this needs no emulator, proxy or package. On a busy host, hedged requests add a little to the counts.
 
 Exits with 1 if a worker fails, or if an item was not done exactly once.
 """
@@ -34,6 +38,8 @@ import tempfile
 import time
 import uuid
 from pathlib import Path
+
+from s3_stub import S3Stub
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -65,18 +71,20 @@ FIRST_RUN = 'store.each("job").run(items, lambda item: None, concurrency=8)'
 # The programs of the workers, by language.
 PROGRAMS = {
     "python": 'store.each("job", max_attempts=3).run(items, work)',
-    "shell": '"$COMMAND" -q each --max-attempts 3 job -- sh work {} < items',
+    "shell": '"$COMMAND" -q each $OPTIONS --max-attempts 3 job -- sh work {} < items',
 }
 
 
 @dataclasses.dataclass(frozen=True)
 class Trial:
     command: Path
-    package: Path
+    package: Path | None
     language: str
     workers: int
     items: int
     kills: int
+    #: Further options of the command.
+    options: tuple = ()
 
     def __str__(self):
         return f"{self.language:8} {self.workers:7}"
@@ -85,10 +93,11 @@ class Trial:
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("command", type=Path, metavar="COMMAND")
-    parser.add_argument("package", type=Path, metavar="PACKAGE")
+    parser.add_argument("package", type=Path, metavar="PACKAGE", nargs="?")
     parser.add_argument("--language", choices=PROGRAMS, help="by default, both")
     parser.add_argument("--items", type=int, default=2000, help="the length of the list (default: 2000)")
     parser.add_argument("--rerun", action="store_true", help="measure repeated calls, and not a first run")
+    parser.add_argument("--aged", action="store_true", help="measure calls beside a long history")
     parser.add_argument("--kills", type=int, default=8, help="how many workers are killed (default: 8)")
     parser.add_argument("--limit", type=float, default=3600, help="give a batch up after these seconds (default: 3600)")
     parser.add_argument(
@@ -100,13 +109,19 @@ def main():
         help="the URL of a bucket on an emulator of S3 (default: $LEASELOCK_TEST_MINIO)",
     )
     options = parser.parse_args()
+    # Unwinding ends the workers, which are in sessions of their own.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    if options.aged:
+        print_aged(options.command.resolve(), options.limit)
+        return
+
+    if not options.package:
+        parser.error("PACKAGE is required without --aged")
     if not re.search(r"aws_endpoint=http://", options.emulator):
         parser.error("--emulator needs a URL with an aws_endpoint")
     if not options.proxy.exists():
         parser.error(f"{options.proxy} is missing; --help says how to build it")
 
-    # Unwinding ends the workers, which are in sessions of their own.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with Bucket(options.emulator, options.proxy) as bucket:
         if options.rerun:
             print_reruns(bucket, options)
@@ -170,6 +185,69 @@ def measure_reruns(trial, bucket, folder, limit):
     forget = [trial.command, "-q", "forget", "--force", f"job/{forgotten}"]
     subprocess.run(forget, env=environment, stdout=subprocess.DEVNULL, check=True)
     call("one forgotten item", [forgotten])
+
+
+def print_aged(command, limit):
+    print("listings  requests      MB  call")
+    with aged_batch(command, 365_000, limit) as batch:
+        for jobs in (1, 4):
+            new = [f"new-{jobs}-{number}.csv" for number in range(35)]
+            batch.call(new, new, "--jobs", str(jobs))
+            batch.print_cost(f"35 new items beside 365,000 old records, --jobs {jobs}")
+
+    # In each of these, the first rerun reads all records, and leaves its summaries.
+    with aged_batch(command, 600, limit) as batch:
+        batch.call(batch.old, [])
+        batch.call(batch.old, [], "--dry-run")
+        batch.print_cost("--dry-run with 600 done items")
+
+    with aged_batch(command, 10_000, limit) as batch:
+        batch.call(batch.old, [])
+        batch.call(batch.old, [])
+        batch.print_cost("a rerun with 10,000 done items")
+        batch.call(random.sample(batch.old, 9_900), [])
+        batch.print_cost("the same after 1 % of them have left the list")
+
+    with aged_batch(command, 100_000, limit) as batch:
+        batch.call(batch.old, [])
+        batch.call(batch.old, [])
+        batch.print_cost("a rerun with 100,000 done items")
+
+
+@contextlib.contextmanager
+def aged_batch(command, count, limit):
+    """A batch in which `count` items are done. Only the first has really run, and the others have copies of its record."""
+    with S3Stub() as stub, tempfile.TemporaryDirectory() as name:
+        old = [f"file-{number:06}.csv" for number in range(count)]
+        batch = AgedBatch(command, stub, Path(name), old, limit)
+        batch.call(old[:1], old[:1])
+        stub.add_old_copies(f"job/{old[0]}.lock", [f"job/{item}.lock" for item in old[1:]])
+        yield batch
+
+
+@dataclasses.dataclass(frozen=True)
+class AgedBatch:
+    command: Path
+    stub: S3Stub
+    folder: Path
+    old: list
+    limit: float
+
+    def call(self, items, expected, *options):
+        """Calls `each`, which has to run just the `expected` items."""
+        prepare(self.folder, items)
+        self.stub.reset_counts()
+        trial = Trial(self.command, None, "shell", workers=1, items=len(items), kills=0, options=options)
+        run_workers(trial, self.stub.url, self.folder, time.monotonic() + self.limit)
+
+        ran = sorted((self.folder / "done").read_text().split())
+        if ran != sorted(expected):
+            sys.exit(f"{trial}: it ran {ran} instead of {expected}")
+
+    def print_cost(self, description):
+        """Prints what the last call has cost."""
+        requests, megabytes = self.stub.requests, self.stub.bytes / 1e6
+        print(f"{requests['LIST']:8} {requests.total():9} {megabytes:7.1f}  {description}", flush=True)
 
 
 def prepare(folder, items):
@@ -241,9 +319,10 @@ def run_workers(trial, url, folder, deadline):
 def environment_of(trial, url, number):
     return {
         "PATH": os.environ["PATH"],
-        "PYTHONPATH": str(trial.package),
+        "PYTHONPATH": str(trial.package or ""),
         "PYTHONDONTWRITEBYTECODE": "1",
         "COMMAND": str(trial.command),
+        "OPTIONS": " ".join(trial.options),
         "LEASELOCK_CONFIG": "",
         "LEASELOCK_STORE": url,
         "WORKER": str(number),
