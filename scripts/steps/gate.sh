@@ -99,6 +99,13 @@ nightly-batch() {
     run_interop test_nightly_batch.py
 }
 
+step daily-prefixes "Runs the recipe with one prefix for each day in each.md across midnight, and with late files" \
+    suite=gate
+daily-prefixes() {
+    build
+    run_interop test_daily_prefixes.py
+}
+
 step long-lists "Runs the recipes for long lists in each.md on odd names, a bad file and a list that changes" \
     suite=gate
 long-lists() (

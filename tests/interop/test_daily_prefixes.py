@@ -1,0 +1,130 @@
+"""Runs the script of "Rerun a list from which items leave" in docs/tools/each.md, which has a prefix for each day."""
+
+import shutil
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from markdown_blocks import blocks_tested_by
+
+from checks import lines
+from shifted_clock import ShiftedClock
+
+(SCRIPT,) = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
+
+LOAD = """\
+#!/bin/sh
+touch "began-${1#in/}"
+while [ -e "slow-${1#in/}" ]; do sleep 0.1; done
+[ ! -e "bad-${1#in/}" ] && echo "${1#in/}" >>loaded
+"""
+
+
+class Inbox:
+    """The directory `in` and the program `load.sh` of the page."""
+
+    def __init__(self, host):
+        self.host, self.folder = host, host.folder
+        (self.folder / "in").mkdir()
+        (self.folder / "load.sh").write_text(LOAD)
+        (self.folder / "load.sh").chmod(0o755)
+
+    def deliver(self, *names):
+        for name in names:
+            path = self.folder / "in" / name
+            path.parent.mkdir(exist_ok=True)
+            path.touch()
+
+    def start(self):
+        return self.host.start("bash", "-c", SCRIPT)
+
+    def start_until_stuck_in(self, name):
+        (self.folder / f"slow-{name}").touch()
+        return self.start().runs_until(f"the load of {name}", (self.folder / f"began-{name}").exists)
+
+    def rerun(self, code=0):
+        """Returns the files that have been loaded since the last time, sorted."""
+        job = self.start()
+        assert job.code() == code, job.output()
+        loaded = lines(self.folder / "loaded")
+        (self.folder / "loaded").write_text("")
+        return sorted(loaded)
+
+
+@pytest.fixture
+def inbox(host):
+    return Inbox(host)
+
+
+@pytest.fixture
+def clock(host):
+    clock = ShiftedClock(host.folder / "clock")
+    host.env |= clock.environment | {"TZ": "UTC"}
+    return clock
+
+
+def test_midnight_repeats_no_file_and_a_late_one_is_loaded(inbox, clock):
+    now = datetime.now(UTC)
+    evening = now.replace(hour=23, minute=0) + timedelta(days=1)
+    today, tomorrow = evening.date(), evening.date() + timedelta(days=1)
+    clock.skip(evening - now)
+    inbox.deliver(f"{today}-a.csv")
+    assert inbox.rerun() == [f"{today}-a.csv"]
+
+    clock.skip(timedelta(hours=2))
+    inbox.deliver(f"{today}-b c.csv", f"{tomorrow}-a.csv")
+    assert inbox.rerun() == [f"{today}-b c.csv", f"{tomorrow}-a.csv"]
+
+    # The first day has long been removed when one of its files comes again, together with a new one.
+    for path in inbox.folder.glob(f"in/{today}*"):
+        path.unlink()
+    clock.skip(timedelta(days=40))
+    assert inbox.rerun() == []
+    inbox.deliver(f"{today}-a.csv", f"{today}-late.csv")
+    assert inbox.rerun() == [f"{today}-late.csv"]
+
+
+def test_file_is_loaded_only_when_its_delivery_has_renamed_it(inbox):
+    inbox.deliver("2027-01-04-a.csv")
+    # The first two are what rsync makes, the second with --delay-updates.
+    temporary = [".2027-01-04-b.csv.SpjKbj", ".~tmp~/2027-01-04-b.csv", "2027-01-04-b.csv.part", "._2027-01-04-b.csv"]
+    inbox.deliver(*temporary)
+    assert inbox.rerun() == ["2027-01-04-a.csv"]
+
+    (inbox.folder / "in" / temporary[0]).rename(inbox.folder / "in/2027-01-04-b.csv")
+    assert inbox.rerun() == ["2027-01-04-b.csv"]
+
+
+def test_bad_file_fails_the_script_and_keeps_no_other_day_waiting(inbox):
+    inbox.deliver("2027-01-03.csv", "2027-01-04.csv", "2027-01-05.csv")
+    (inbox.folder / "bad-2027-01-04.csv").touch()
+    assert inbox.rerun(code=123) == ["2027-01-03.csv", "2027-01-05.csv"]
+
+    (inbox.folder / "bad-2027-01-04.csv").unlink()
+    assert inbox.rerun() == ["2027-01-04.csv"]
+
+
+def test_missing_directory_is_not_taken_for_an_empty_one(inbox):
+    assert inbox.rerun() == []
+    shutil.rmtree(inbox.folder / "in")
+    assert inbox.rerun(code=1) == []
+
+
+def test_run_that_overlaps_a_stuck_one_loads_the_next_day_and_repeats_nothing(inbox):
+    inbox.deliver("2027-01-04.csv")
+    first = inbox.start_until_stuck_in("2027-01-04.csv")
+    inbox.deliver("2027-01-05.csv")
+    second = inbox.start().runs_until("the next day", lambda: lines(inbox.folder / "loaded"))
+
+    (inbox.folder / "slow-2027-01-04.csv").unlink()
+    assert (first.code(), second.code()) == (0, 0)
+    assert inbox.rerun() == ["2027-01-04.csv", "2027-01-05.csv"]
+
+
+def test_file_of_a_killed_run_is_loaded_on_a_later_day(inbox, clock):
+    inbox.deliver("2027-01-04-a.csv")
+    inbox.start_until_stuck_in("2027-01-04-a.csv")
+    inbox.host.die()
+
+    (inbox.folder / "slow-2027-01-04-a.csv").unlink()
+    clock.skip(timedelta(days=3))
+    assert inbox.rerun() == ["2027-01-04-a.csv"]
