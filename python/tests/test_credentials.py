@@ -4,6 +4,7 @@ A proxy on loopback plays the whole internet, with TLS, so the tests see which h
 the same proxy, and is the reference for Amazon.
 """
 
+import html
 import json
 import os
 import re
@@ -14,7 +15,7 @@ from datetime import datetime, timedelta, timezone
 from email.utils import formatdate
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, unquote_plus, urlsplit
 
 import boto3
 import botocore.config
@@ -30,6 +31,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 SETTINGS = "AWS_", "AZURE_", "BOTO_", "CLOUDSDK_", "GCE_", "GOOGLE_", "IDENTITY_", "STORAGE_EMULATOR_"
 #: What a store says about a lock that was never used.
 ABSENT = 404, "<Error><Code>NoSuchKey</Code></Error>"
+AZURE = "az://lake?account_name=team"
 
 
 @pytest.fixture(scope="module")
@@ -673,9 +675,242 @@ def test_refused_token_of_the_host_is_replaced(serve, export):
     assert proxy.seen[-1].headers["Authorization"] == "Bearer second"
 
 
-# ------------------------------------------------------------------------------------ credentials from a function
+# ----------------------------------------------------------------------------------------- sources that disappear
 
-AZURE = "az://lake?account_name=team"
+USER = "[default]\n" + written("user")
+
+
+@pytest.fixture
+def role_of_host(serve, export):
+    def answer(request):
+        return (200, "text") if request.url.endswith(("/api/token", "/security-credentials/")) else keys("host")
+
+    export(AWS_EC2_METADATA_DISABLED="false", AWS_METADATA_ENDPOINT=serve(answer).url)
+
+
+@pytest.fixture
+def bucket(serve):
+    """A proxy with S3 and STS. S3 takes all keys but those in `expired`, and `signers` has all that it has seen."""
+
+    def answer(request):
+        if request.url.startswith("https://sts."):
+            return token_service(request)
+        proxy.signers.append(key_of(request))
+        return error(400, "ExpiredToken") if key_of(request) in proxy.expired else ABSENT
+
+    proxy = serve(answer)
+    proxy.expired, proxy.signers = [], []
+    return proxy
+
+
+def rewrite(file, text):
+    if text is None:
+        file.unlink()
+    else:
+        file.write_text(text.format(home=file.parents[1]))
+
+
+@pytest.mark.parametrize(
+    "config, credentials, file, meanwhile",
+    [
+        ("", USER, "credentials", ""),
+        ("", USER, "credentials", None),
+        ("", USER, "credentials", "[default]\n"),
+        ("[default]\n" + written("other"), USER, "credentials", ""),
+        ("[default]\n" + PROCESS, USER, "credentials", ""),
+        (USER, "", "config", ""),
+        ("[default]\n" + PROCESS, "", "config", "[default]\nregion = us-east-1\n"),
+        (f"[default]\nsource_profile = default\n{ROLE}a\n", USER, "config", "[default]\nsource_profile = default\n"),
+        (f"[default]\n{ROLE}a\nweb_identity_token_file = {{home}}/token\n", USER, "config", None),
+    ],
+)
+def test_source_that_disappears_is_not_passed_over(config, credentials, file, meanwhile, role_of_host, bucket, home):
+    files = {"config": config, "credentials": credentials}
+    for name, text in files.items():
+        rewrite(home / ".aws" / name, text)
+    (home / "token").write_text("identity")
+    (home / "printed").write_text('{"Version": 1, "AccessKeyId": "process", "SecretAccessKey": "s"}')
+    lock = through(bucket).lock("x")
+    lock.inspect()
+    first = bucket.signers[0]
+
+    rewrite(home / ".aws" / file, meanwhile)
+    bucket.expired.append(first)
+    with pytest.raises(leaselock.PermissionDenied, match="no longer has.*restart"):
+        lock.inspect()
+    # Task queues open a store for each task.
+    with pytest.raises(leaselock.MissingCredentials, match="no longer has.*restart"):
+        through(bucket, "s3://another").lock("x").inspect()
+
+    rewrite(home / ".aws" / file, files[file])
+    bucket.expired.clear()
+    through(bucket).lock("x").inspect()
+    assert set(bucket.signers) == {first}
+
+
+def can_read(lock):
+    try:
+        return lock.inspect()
+    except leaselock.PermissionDenied:
+        return False
+
+
+def test_keys_that_come_back_are_used(role_of_host, bucket, home):
+    file = home / ".aws/credentials"
+    file.write_text(USER)
+    lock = through(bucket).lock("x")
+    lock.inspect()
+    file.write_text("")
+    bucket.expired.append("user")
+    assert not can_read(lock)
+
+    file.write_text("[default]\n" + written("rotated"))
+
+    eventually("the new keys are read", lambda: can_read(lock))
+    assert set(bucket.signers) == {"user", "rotated"}
+
+
+def test_only_a_new_store_takes_a_source_that_has_appeared(role_of_host, bucket, home):
+    lock = through(bucket).lock("x")
+    lock.inspect()
+
+    (home / ".aws/credentials").write_text(USER)
+    bucket.expired.append("host")
+
+    assert not can_read(lock)
+    assert set(bucket.signers) == {"host"}
+    assert can_read(through(bucket).lock("x"))
+
+
+@pytest.mark.parametrize("meanwhile", [None, "", '{{"type": '])
+@pytest.mark.parametrize("login", ["person", "federation", "azure"])
+def test_login_file_that_disappears_does_not_lead_to_the_host(login, meanwhile, serve, home, export):
+    def answer(request):
+        if request.method == "POST":
+            return bearer_token() if file.exists() and file.read_text() == text else (400, "")
+        return (401, "") if state.has_expired else ABSENT
+
+    state, host, proxy = SimpleNamespace(has_expired=False), serve(lambda _: bearer_token()), serve(answer)
+    file = home / "application_default_credentials.json"
+    export(GCE_METADATA_HOST=host.url.removeprefix("http://"), IDENTITY_ENDPOINT=host.url, CLOUDSDK_CONFIG=home)
+    export(AZURE_CLIENT_ID="id", AZURE_TENANT_ID="tenant", AZURE_FEDERATED_TOKEN_FILE=file)
+    federation = {**FEDERATION, "credential_source": {"file": str(file), "format": {"type": "text"}}}
+    text = json.dumps(federation if login == "federation" else PERSON)
+    file.write_text(text)
+    url = AZURE if login == "azure" else "gs://lake"
+    lock = through(proxy, url).lock("x")
+    lock.inspect()
+
+    rewrite(file, meanwhile)
+    state.has_expired = True
+
+    assert not can_read(lock)
+    with pytest.raises((leaselock.MissingCredentials, leaselock.InvalidUrl)):
+        through(proxy, url).lock("x").inspect()
+    assert not host.seen
+
+
+# ---------------------------------------------------------------------------------- what a login may send and show
+
+#: No error may have any part that begins with HUSH. Forms, JSON and HTML each escape some of the other characters.
+SECRET = "HUSH1/HUSH2+HUSH3&HUSH4=="
+LOGINS = [
+    "web identity",
+    "role",
+    "container",
+    "service principal",
+    "workload identity",
+    "App Service",
+    "Fabric",
+    "federation",
+    "source of a federation",
+]
+
+
+@pytest.fixture
+def log_in(home, export):
+    """A function that sets up one of `LOGINS`, which sends `SECRET` to `service`, and returns the URL of its store."""
+
+    def log_in(login, service):
+        token = home / "token"
+        token.write_text(SECRET + "\n")
+        client = {"AZURE_CLIENT_ID": "id", "AZURE_TENANT_ID": "tenant", "AZURE_AUTHORITY_HOST": service}
+        if login == "web identity":
+            export(AWS_ENDPOINT_URL_STS=service, **{**WEB_IDENTITY, "AWS_WEB_IDENTITY_TOKEN_FILE": token})
+        elif login == "role":
+            export(AWS_ENDPOINT_URL_STS=service)
+            (home / ".aws/config").write_text(f"[default]\n{ROLE}a\nsource_profile = default\n")
+            (home / ".aws/credentials").write_text(f"{USER}aws_session_token = {SECRET}\n")
+        elif login == "container":
+            export(AWS_CONTAINER_CREDENTIALS_FULL_URI=service, AWS_CONTAINER_AUTHORIZATION_TOKEN=f"Basic {SECRET}")
+        elif login == "service principal":
+            export(AZURE_CLIENT_SECRET=SECRET, **client)
+        elif login == "workload identity":
+            export(AZURE_FEDERATED_TOKEN_FILE=token, **client)
+        elif login == "App Service":
+            export(IDENTITY_ENDPOINT=service, IDENTITY_HEADER=SECRET)
+        elif login == "Fabric":
+            export(AZURE_FABRIC_TOKEN_SERVICE_URL=service, AZURE_FABRIC_SESSION_TOKEN=SECRET)
+            export(AZURE_FABRIC_WORKLOAD_HOST="host", AZURE_FABRIC_CLUSTER_IDENTIFIER="cluster")
+        else:
+            source = {"file": str(token)} if login == "federation" else {"url": service, "headers": {"X-Own": SECRET}}
+            file = {**FEDERATION, "token_url": service, "credential_source": {**source, "format": {"type": "text"}}}
+            (home / "login.json").write_text(json.dumps(file))
+            export(GOOGLE_APPLICATION_CREDENTIALS=home / "login.json")
+            return "gs://lake"
+        return "s3://lake" if login in ["web identity", "role", "container"] else AZURE
+
+    return log_in
+
+
+@pytest.mark.parametrize("login", LOGINS)
+def test_login_over_plain_http_needs_permission_unless_it_is_local(login, log_in, serve):
+    proxy, local = serve(lambda _: (400, "")), serve(lambda _: (400, ""))
+    url = log_in(login, "http://login.test")
+    with pytest.raises(leaselock.InvalidUrl, match="(?s)http://login.test.*allow_http=true"):
+        through(proxy, url).lock("x").acquire()
+    assert not proxy.seen
+
+    with pytest.raises(leaselock.MissingCredentials):
+        through(proxy, url, allow_http=True).lock("x").acquire()
+    assert proxy.seen[0].url.startswith("http://login.test")
+
+    with pytest.raises(leaselock.MissingCredentials):
+        through(proxy, log_in(login, local.url)).lock("x").acquire()
+    assert local.seen
+
+
+@pytest.mark.parametrize("escape", [str, unquote_plus, html.escape, lambda text: text.replace("/", "\\/")])
+@pytest.mark.parametrize("login", LOGINS)
+def test_refusal_that_quotes_the_login_is_shown_without_its_secret(login, escape, log_in, serve):
+    def answer(request):
+        quoted = escape(f"{request.body} {dict(request.headers)}")
+        assert "HUSH" in quoted
+        return 400, json.dumps({"error_description": f"we do not like {quoted}"})
+
+    service = serve(answer)
+    with pytest.raises(leaselock.MissingCredentials, match="we do not like") as raised:
+        through(service, log_in(login, "https://login.test")).lock("x").inspect()
+    assert "HUSH" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "command, said",
+    [
+        ("VAULT_TOKEN=HUSH vault read x", "write `env` before it"),
+        ("TOKEN=a/HUSH vault", "write `env` before it"),
+        ('"vault login HUSH"', "cannot run"),
+        ("sh -c 'echo assertion=eyJa.eyJb.HUSH is refused >&2; exit 1'", "is refused"),
+    ],
+)
+def test_credential_process_that_fails_is_reported_without_its_secret(command, said, serve, home):
+    (home / ".aws/config").write_text(f"[default]\ncredential_process = {command}\n")
+    with pytest.raises(leaselock.MissingCredentials, match=said) as raised:
+        at(serve(amazon)).lock("x").inspect()
+    assert "HUSH" not in str(raised.value)
+
+
+# ------------------------------------------------------------------------------------ credentials from a function
 
 
 @pytest.mark.parametrize(

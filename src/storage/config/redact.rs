@@ -9,6 +9,7 @@
 //! [`redact`] removes the parts that could hold a secret.
 
 use std::borrow::Cow;
+use std::path::Path;
 
 use percent_encoding::percent_decode_str;
 
@@ -163,6 +164,23 @@ pub fn shown_option<'a>(name: &str, value: &'a str) -> &'a str {
     if is_harmless || is_switch { value } else { HIDDEN }
 }
 
+/// Cuts the name of a program at its first blank or `=`, unless that is evidently part of a path. People
+/// put a variable or a whole line for a shell there by mistake, and these may have secrets.
+pub fn shown_program(program: &str) -> String {
+    let is_plain = program.chars().all(|sign| sign.is_alphanumeric() || "/._-+={}".contains(sign));
+    if is_plain && program.split_once('=').is_some_and(|(before, _)| before.contains('/')) {
+        return program.to_owned();
+    }
+
+    // Only the file system can tell `/opt/my app/x` from `/bin/login user/password`.
+    let existing = Path::new(program).ancestors().find(|path| path.exists());
+    let (existing, rest) = program.split_at(existing.map_or(0, |path| path.as_os_str().len()));
+    match rest.split_once(|sign: char| sign == '=' || sign.is_whitespace()) {
+        Some((kept, _)) => format!("{existing}{kept}..."),
+        None => program.to_owned(),
+    }
+}
+
 /// Whether the name of an option suggests a secret. That only settles the matter for an option which
 /// a store has accepted, and which thus is not misspelt.
 pub fn is_secret(option: &str) -> bool {
@@ -287,7 +305,7 @@ pub fn redact(text: &str) -> String {
     for word in text.split_inclusive(is_separator) {
         let body = word.trim_end_matches(is_separator);
         let shown = redact_word(word);
-        let has_secret = is_token || is_web_token(body) || has_secret_option(&decoded(&shown));
+        let has_secret = is_token || has_web_token(body) || has_secret_option(&decoded(&shown));
         if has_secret && !body.is_empty() {
             redacted.push_str(HIDDEN);
             redacted.push_str(&word[body.len()..]);
@@ -301,10 +319,10 @@ pub fn redact(text: &str) -> String {
     redacted
 }
 
-/// Whether `word` is a JSON Web Token, whose first two parts begin with `{"` in base64. People put one
+/// Whether `word` has a JSON Web Token, whose second part begins with `{"` in base64. People put one
 /// where the path of its file belongs, and the error then quotes that "path".
-fn is_web_token(word: &str) -> bool {
-    word.starts_with("eyJ") && word.contains(".eyJ")
+fn has_web_token(word: &str) -> bool {
+    word.contains(".eyJ")
 }
 
 /// Redacts one word, which may end with its separator. A URL loses its user and password, and `?…`

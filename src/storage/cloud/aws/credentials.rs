@@ -5,10 +5,14 @@
 //! to `reqsign`. Its own chain has another order, and passes over a source that fails, so that we
 //! would act as whoever comes next. Here the first source that is configured decides, whether it
 //! works or not.
+//!
+//! A tool that rewrites a file leaves it empty or half written for a moment, and the next source
+//! would then be the first. So a store keeps to the source that has once given it credentials. A
+//! store that is opened later may take an earlier source, as after a login, but no later one.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -21,12 +25,14 @@ use reqsign_core::{Context, Error, FileRead, HttpSend, ProvideCredential, Result
 use serde::Deserialize;
 
 use crate::runtime::clock::{Clock, timeout};
+use crate::runtime::mutex::Mutex;
+use crate::runtime::process_local::ProcessLocal;
 use crate::runtime::variables::Variables;
-use crate::storage::cloud::aws::profile::{self, Profile, ProfileChoice};
+use crate::storage::cloud::aws::profile::{self, File, Profile, ProfileChoice, ProfileId};
 use crate::storage::cloud::aws::sts::{AuthMethod, IssuedKeys, Role, TokenService};
 use crate::storage::cloud::credentials::client::{CredentialConnector, is_silence};
 use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
-use crate::storage::cloud::credentials::{Fetched, Source};
+use crate::storage::cloud::credentials::{Fetched, RESTART_ADVICE, Source};
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
 
@@ -46,6 +52,60 @@ const HOP_LIMIT: &str = "the EC2 metadata service does not respond to the IMDSv2
      modify-instance-metadata-options --http-put-response-hop-limit 2`), or set \
      AWS_IMDSV1_FALLBACK=true if the instance allows requests without a token";
 
+/// The source in each profile that has last been chosen by a store of this process. Task queues open a
+/// store for each task, so it is not enough that each store remembers its own.
+static PROFILE_SOURCES: ProcessLocal<Mutex<HashMap<ProfileId, SourceKind>>> = ProcessLocal::new();
+
+/// A step of the credential chain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SourceKind {
+    Role,
+    WebIdentityOfVariables,
+    WebIdentityOfProfile,
+    SingleSignOn,
+    Keys(File),
+    /// We cannot use this one, but must not pass over it.
+    LoginSession,
+    Process,
+    /// Likewise.
+    ObsoleteFile,
+    Container,
+    Host,
+}
+
+impl SourceKind {
+    /// In the order of boto3. The host comes last, since only a timeout may show that it has no
+    /// metadata service.
+    const CHAIN: [Self; 11] = [
+        Self::Role,
+        Self::WebIdentityOfVariables,
+        Self::WebIdentityOfProfile,
+        Self::SingleSignOn,
+        Self::Keys(File::Credentials),
+        Self::LoginSession,
+        Self::Process,
+        Self::Keys(File::Config),
+        Self::ObsoleteFile,
+        Self::Container,
+        Self::Host,
+    ];
+
+    /// What a profile has if it configures this source. `None` for a source outside the profiles.
+    fn in_profile(self) -> Option<&'static str> {
+        match self {
+            Self::Role => Some("role_arn"),
+            Self::WebIdentityOfProfile => Some("web_identity_token_file"),
+            Self::SingleSignOn => Some("single sign-on"),
+            Self::Keys(_) => Some("access keys"),
+            Self::LoginSession => Some("login_session"),
+            Self::Process => Some("credential_process"),
+            Self::WebIdentityOfVariables | Self::ObsoleteFile | Self::Container | Self::Host => {
+                None
+            }
+        }
+    }
+}
+
 /// All sources of credentials, other than keys in the settings.
 pub(super) struct AwsSources {
     choice: ProfileChoice,
@@ -58,6 +118,8 @@ pub(super) struct AwsSources {
     context: Context,
     /// Becomes false when the metadata service refuses a request without a token.
     allows_imdsv1: Arc<AtomicBool>,
+    /// The first source that has given credentials, and the only one that we ask from then on.
+    chosen: OnceLock<SourceKind>,
 }
 
 #[async_trait]
@@ -112,70 +174,118 @@ impl AwsSources {
             connector.on_metadata_service_named();
         }
         let token_service = TokenService::new(settings, profile);
-        Self { choice, variables, token_service, metadata_endpoint, context, allows_imdsv1 }
+        Self {
+            choice,
+            variables,
+            token_service,
+            metadata_endpoint,
+            context,
+            allows_imdsv1,
+            chosen: OnceLock::new(),
+        }
     }
 
-    /// Gets the credentials of the first source that is configured. Each call reads the files
-    /// again, and so sees what a login tool has changed.
+    /// Gets the credentials of the chosen source. Each call reads the files again, and so sees what a
+    /// login tool has changed.
     async fn find(&self) -> Result<aws::Credential> {
         let profile = self.load(self.choice.name())?;
-        // With a mistyped profile, we would go on to the host's role, and act as somebody else.
-        self.choice.require(&profile).map_err(Error::config_invalid)?;
-
-        if assumes_role(&profile) {
-            return self.of_role(&profile, Vec::new()).await;
-        }
         // A profile that an option names is meant for this very store, and overrides variables.
         let variables =
             if self.choice.is_option() { HashMap::new() } else { self.context.env_vars() };
-        if let Some(credentials) = self.of_profile(&profile, &variables).await? {
-            return Ok(credentials);
-        }
-        let obsolete_file = profile::obsolete_file_with_keys(&self.variables);
-        if let Some(file) = obsolete_file.map_err(Error::config_invalid)? {
-            return Err(Error::config_invalid(format!(
-                "boto3 would use the credentials in {file}, whose format leaselock does not read: \
-                 move them to ~/.aws/credentials"
-            )));
-        }
-        if let Some(credentials) = self.ask(aws::ECSCredentialProvider::new()).await? {
-            return Ok(credentials);
-        }
-        // The host's metadata service comes last, since only a timeout may show that there is none.
-        // It returns `None` only if a variable has turned it off.
-        let of_host = self.of_host().await?;
-        of_host.ok_or_else(|| Error::config_invalid("no source has credentials"))
+        let Some(&source) = self.chosen.get() else {
+            return self.choose_source(&profile, &variables).await;
+        };
+        let found = self.of_source(source, &profile, &variables).await?;
+        found.ok_or_else(|| disappeared(&profile, source))
     }
 
-    /// The credentials that a profile has without the help of another, if it configures any. The
-    /// `variables` of a web identity override its keys, each by itself.
-    async fn of_profile(
+    /// Gets the credentials of the first source that is configured, and notes which one that is.
+    async fn choose_source(
         &self,
         profile: &Profile,
         variables: &HashMap<String, String>,
-    ) -> Result<Option<aws::Credential>> {
-        let setting = |key: &str| {
-            let variable = variables.get(&format!("AWS_{}", key.to_ascii_uppercase()));
-            variable.map(String::as_str).or(profile.get(key)).filter(|value| !value.is_empty())
-        };
-        if let Some(file) = setting("web_identity_token_file") {
-            let (role, session_name) = (setting("role_arn"), setting("role_session_name"));
-            return self.of_web_identity(file, role, session_name).await.map(Some);
-        }
-        if profile.has("sso_account_id") || profile.has("sso_role_name") {
-            return self.of_single_sign_on(profile).await.map(Some);
-        }
+    ) -> Result<aws::Credential> {
+        // With a mistyped profile, we would go on to the host's role, and act as somebody else.
+        self.choice.require(profile).map_err(Error::config_invalid)?;
 
-        // Keys in the file `credentials` come before a process, and those in `config` after it.
-        if !profile.has_keys_in_credentials_file() {
-            if profile.has("login_session") {
-                return Err(unsupported(profile, "login_session"));
+        let profile_sources = PROFILE_SOURCES.get_or_init(Mutex::default);
+        let of_earlier_store = profile_sources.lock().get(&self.choice.id()).copied();
+        for source in SourceKind::CHAIN {
+            if let Some(credentials) = self.of_source(source, profile, variables).await? {
+                self.chosen.get_or_init(|| source);
+                // The other sources depend on variables, in which the next store may differ.
+                if source.in_profile().is_some() {
+                    profile_sources.lock().insert(self.choice.id(), source);
+                }
+                return Ok(credentials);
             }
-            if let Some(command) = profile.get("credential_process") {
-                return self.of_process(profile, command).await.map(Some);
+            if of_earlier_store == Some(source) {
+                return Err(disappeared(profile, source));
             }
         }
-        keys_of(profile)
+        Err(Error::config_invalid("no source has credentials"))
+    }
+
+    /// The credentials of one source, or `None` if it is not configured. The `variables` of a web
+    /// identity override the profile's keys, each by itself.
+    async fn of_source(
+        &self,
+        source: SourceKind,
+        profile: &Profile,
+        variables: &HashMap<String, String>,
+    ) -> Result<Option<aws::Credential>> {
+        let has_token_variable = variables.contains_key("AWS_WEB_IDENTITY_TOKEN_FILE");
+        match source {
+            SourceKind::Role if assumes_role(profile) => {
+                self.of_role(profile, Vec::new()).await.map(Some)
+            }
+            SourceKind::WebIdentityOfVariables if has_token_variable => {
+                self.of_web_identity(profile, variables).await
+            }
+            SourceKind::WebIdentityOfProfile if !has_token_variable => {
+                self.of_web_identity(profile, variables).await
+            }
+            SourceKind::SingleSignOn
+                if profile.has("sso_account_id") || profile.has("sso_role_name") =>
+            {
+                self.of_single_sign_on(profile).await.map(Some)
+            }
+            SourceKind::Keys(file) => keys_of(profile, file),
+            SourceKind::LoginSession if profile.has("login_session") => {
+                Err(unsupported(profile, "login_session"))
+            }
+            SourceKind::Process => match profile.get("credential_process") {
+                Some(command) => self.of_process(profile, command).await.map(Some),
+                None => Ok(None),
+            },
+            SourceKind::ObsoleteFile => self.refuse_obsolete_file().map(|()| None),
+            SourceKind::Container => self.ask(aws::ECSCredentialProvider::new()).await,
+            SourceKind::Host => self.of_host().await,
+            _ => Ok(None),
+        }
+    }
+
+    /// The credentials that a profile has without the help of another, if it configures any.
+    async fn of_profile(&self, profile: &Profile) -> Result<Option<aws::Credential>> {
+        for source in SourceKind::CHAIN {
+            if source != SourceKind::Role
+                && source.in_profile().is_some()
+                && let Some(credentials) = self.of_source(source, profile, &HashMap::new()).await?
+            {
+                return Ok(Some(credentials));
+            }
+        }
+        Ok(None)
+    }
+
+    fn refuse_obsolete_file(&self) -> Result<()> {
+        match profile::obsolete_file_with_keys(&self.variables).map_err(Error::config_invalid)? {
+            Some(file) => Err(Error::config_invalid(format!(
+                "boto3 would use the credentials in {file}, whose format leaselock does not read: \
+                 move them to ~/.aws/credentials"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Assumes the role of a profile, with the credentials of the source that it names. `visited`
@@ -229,7 +339,7 @@ impl AwsSources {
                 } else if assumes_role(&source) && !has_keys {
                     self.of_role(&source, visited).await.map(Some)
                 } else {
-                    self.of_profile(&source, &HashMap::new()).await
+                    self.of_profile(&source).await
                 }
             }
             (None, Some("Environment")) => self.ask(aws::EnvCredentialProvider::new()).await,
@@ -243,24 +353,30 @@ impl AwsSources {
         }
     }
 
-    /// Exchanges the token in `file`, which another platform has issued, for the keys of a role.
+    /// Exchanges the token in a file, which another platform has issued, for the keys of a role. Returns
+    /// `None` if no such file is named.
     async fn of_web_identity(
         &self,
-        file: &str,
-        arn: Option<&str>,
-        session_name: Option<&str>,
-    ) -> Result<aws::Credential> {
-        let arn = arn.ok_or_else(|| {
+        profile: &Profile,
+        variables: &HashMap<String, String>,
+    ) -> Result<Option<aws::Credential>> {
+        let setting = |key: &str| {
+            let variable = variables.get(&format!("AWS_{}", key.to_ascii_uppercase()));
+            variable.map(String::as_str).or(profile.get(key)).filter(|value| !value.is_empty())
+        };
+        let Some(file) = setting("web_identity_token_file") else { return Ok(None) };
+        let arn = setting("role_arn").ok_or_else(|| {
             Error::config_invalid("a web identity needs a role: set AWS_ROLE_ARN or role_arn")
         })?;
         let token = self.context.file_read_as_string(file).await?;
         if token.trim().is_empty() {
             return Err(Error::config_invalid(format!("the file {file} has no token")));
         }
+
+        let session_name = setting("role_session_name");
         let role = Role { arn, session_name, external_id: None, duration_seconds: None };
-        self.token_service()?
-            .assume(&self.context, &role, &AuthMethod::WebIdentity(token.trim()))
-            .await
+        let auth_method = AuthMethod::WebIdentity(token.trim());
+        self.token_service()?.assume(&self.context, &role, &auth_method).await.map(Some)
     }
 
     /// Gets the keys of a profile's role with the token that `aws sso login` has left.
@@ -349,7 +465,7 @@ impl AwsSources {
 }
 
 /// Whether [`AwsSources`] would log in with a web identity that the `settings` can shape. Only then does
-/// it use their role. This follows the order of [`AwsSources::find`].
+/// it use their role. This follows the order of [`SourceKind::CHAIN`].
 pub(super) fn uses_web_identity(
     choice: &ProfileChoice,
     profile: &Profile,
@@ -368,18 +484,19 @@ fn assumes_role(profile: &Profile) -> bool {
     profile.has("role_arn") && !profile.has("web_identity_token_file")
 }
 
-/// The keys that are written in a profile, if it has any.
-fn keys_of(profile: &Profile) -> Result<Option<aws::Credential>> {
-    let Some(id) = profile.get_beside_keys("aws_access_key_id") else { return Ok(None) };
-    let secret = profile.get_beside_keys("aws_secret_access_key").unwrap_or_default();
+/// The keys that a profile has in one `file`, if any. A secret or a session token from the other file would
+/// not belong to them.
+fn keys_of(profile: &Profile, file: File) -> Result<Option<aws::Credential>> {
+    let Some(id) = profile.get_in(file, "aws_access_key_id") else { return Ok(None) };
+    let secret = profile.get_in(file, "aws_secret_access_key").unwrap_or_default();
     if id.is_empty() {
         return Err(fault(profile, "has an empty aws_access_key_id"));
     }
     if secret.is_empty() {
         return Err(fault(profile, "has no aws_secret_access_key for its aws_access_key_id"));
     }
-    let token = profile.get_beside_keys("aws_security_token");
-    let token = token.or(profile.get_beside_keys("aws_session_token"));
+    let token = profile.get_in(file, "aws_security_token");
+    let token = token.or(profile.get_in(file, "aws_session_token"));
     Ok(Some(aws::Credential {
         access_key_id: id.to_owned(),
         secret_access_key: secret.to_owned(),
@@ -390,6 +507,12 @@ fn keys_of(profile: &Profile) -> Result<Option<aws::Credential>> {
 
 fn fault(profile: &Profile, fault: &str) -> Error {
     Error::config_invalid(format!("the profile {:?} in ~/.aws {fault}", profile.name()))
+}
+
+/// The error for a source that has given credentials, and is not configured any more.
+fn disappeared(profile: &Profile, source: SourceKind) -> Error {
+    let what = source.in_profile().unwrap_or("settings");
+    fault(profile, &format!("no longer has its {what}: {RESTART_ADVICE}"))
 }
 
 /// The error for a way of logging in that needs a person, or the command `aws` itself.

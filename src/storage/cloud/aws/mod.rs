@@ -110,7 +110,9 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
 
     let provider = provider_for_deletes(&builder, &settings);
 
-    let connector = CredentialConnector::new(options.clock.clone(), HttpClients::new(options)?);
+    let clients = HttpClients::new(options)?;
+    let connector =
+        CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
     let source: Option<Box<dyn Source<_>>> = if settings_decide_signing {
         None
     } else {

@@ -28,6 +28,20 @@ pub(super) struct ProfileChoice {
     variables: Variables,
 }
 
+/// Tells a profile from those of other names or in other files.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct ProfileId {
+    name: String,
+    files: [Option<PathBuf>; 2],
+}
+
+/// One of the two files in `~/.aws`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum File {
+    Config,
+    Credentials,
+}
+
 /// The name of the store option that chooses a profile.
 pub(super) const PROFILE_OPTION: &str = "aws_profile";
 
@@ -68,6 +82,11 @@ impl ProfileChoice {
 
     pub(super) fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(super) fn id(&self) -> ProfileId {
+        let files = [self.config_file.clone(), self.credentials_file.clone()];
+        ProfileId { name: self.name.clone(), files }
     }
 
     /// Whether an option has named the profile, which then overrides credentials in variables.
@@ -143,16 +162,12 @@ impl Profile {
         self.get(key).is_some()
     }
 
-    pub(super) fn has_keys_in_credentials_file(&self) -> bool {
-        value_in(self.credentials.as_ref(), "aws_access_key_id").is_some()
-    }
-
-    /// The value of a key in the file that has the access key. A secret or a session token from the
-    /// other file would not belong to it.
-    pub(super) fn get_beside_keys(&self, key: &str) -> Option<&str> {
-        let file =
-            if self.has_keys_in_credentials_file() { &self.credentials } else { &self.config };
-        value_in(file.as_ref(), key)
+    pub(super) fn get_in(&self, file: File, key: &str) -> Option<&str> {
+        let section = match file {
+            File::Config => &self.config,
+            File::Credentials => &self.credentials,
+        };
+        value_in(section.as_ref(), key)
     }
 
     /// The value of a key in the indented lines below `s3 =`.

@@ -65,7 +65,9 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     } else if let Some(command) = AzureCommand::if_chosen(&settings) {
         source = Some(Box::new(command));
     }
-    let connector = CredentialConnector::new(options.clock.clone(), HttpClients::new(options)?);
+    let clients = HttpClients::new(options)?;
+    let connector =
+        CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
     if settings.get("azure_msi_endpoint").is_some() {
         connector.on_metadata_service_named();
     }

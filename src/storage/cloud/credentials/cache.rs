@@ -97,7 +97,8 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
     /// whether there are others now.
     ///
     /// # Errors
-    /// Their source has an outage. The refusal is then no reason to give up.
+    /// Their source has an outage, so that the refusal is no reason to give up. Or it has failed in
+    /// another way, which the user has to mend, and of which the store's answer would say nothing.
     pub(super) async fn replace(&self, refused: Generation) -> object_store::Result<bool> {
         // A routine fetch that is in flight may bring new ones. But it may also come back with the
         // same, from the source's memory, so we do not leave it at that.
@@ -115,7 +116,15 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
         }
         match &state.failure {
             Some(error) if error.kind() == ErrorKind::Unavailable => Err(wrap(error.clone())),
-            _ => Ok(false),
+            Some(error) => {
+                let message = "the store refuses the last credentials, and there are no new ones";
+                let refusal = Error::new(ErrorKind::PermissionDenied, message);
+                let refusal = refusal.with_hint(error.hint().unwrap_or(self.fetcher.help));
+                // As a generic error, it would leave open whether the request was applied.
+                let source = refusal.caused_by(error.without_hint()).into();
+                Err(object_store::Error::PermissionDenied { path: String::new(), source })
+            }
+            None => Ok(false),
         }
     }
 
@@ -226,7 +235,7 @@ impl<C: PartialEq> Fetcher<C> {
         };
         Err(match outcome {
             Some(Outcome::Outage) => outage(reason),
-            Some(Outcome::UnusableProxy(error)) => error,
+            Some(Outcome::NotSent(error)) => error,
             Some(Outcome::Refused { explanation }) if !reason.contains(&explanation) => {
                 missing(format!("{reason}: {explanation}"))
             }
@@ -385,7 +394,8 @@ mod tests {
     fn cache(next: Next) -> (Arc<World>, CachedCredentials<u32>) {
         let world =
             Arc::new(World { seconds: 0.into(), next: Mutex::new(next), fetches: 0.into() });
-        let connector = CredentialConnector::new(Arc::clone(&world) as _, Default::default());
+        let connector =
+            CredentialConnector::new(Arc::clone(&world) as _, Default::default(), false);
         let source = Box::new(Arc::clone(&world));
         let cache = CachedCredentials::new(source, connector, "a hint", Arc::clone(&world) as _);
         (world, cache)

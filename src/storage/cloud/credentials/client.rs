@@ -29,9 +29,11 @@ use crate::platform::{CONNECTION_REFUSED, UNKNOWN_HOST};
 use crate::runtime::clock::{Clock, TimedOut, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
+use crate::storage::cloud::credentials::quoted_secrets;
 use crate::storage::cloud::http::certificates::SystemRoots;
 use crate::storage::cloud::http::clients::{HttpClients, Route};
 use crate::storage::cloud::http::options::CONNECT_TIMEOUT;
+use crate::storage::transport::hints;
 
 /// How long a service that exists may take before we send it a copy of the request. It leaves time
 /// for the copy within the 30 seconds for which an acquisition waits out an outage.
@@ -63,8 +65,8 @@ pub(super) enum Outcome {
     Outage,
     /// The service has said no, and why. Some sources leave that out of their errors.
     Refused { explanation: String },
-    /// It was not sent, because we cannot use its proxy.
-    UnusableProxy(Error),
+    /// It was not sent, because we cannot use its proxy, or it would not be encrypted.
+    NotSent(Error),
     /// A metadata service that may not exist has accepted the connection, but not responded in time.
     Silent,
     /// It has succeeded, was refused without a reason, or has found no connection to such a service.
@@ -76,6 +78,8 @@ pub(super) enum Outcome {
 pub(in crate::storage::cloud) struct CredentialConnector {
     clock: Arc<dyn Clock>,
     clients: HttpClients,
+    /// The store's setting `allow_http`.
+    allows_http: bool,
     observed: Arc<Mutex<Observations>>,
 }
 
@@ -100,8 +104,12 @@ impl Observations {
 }
 
 impl CredentialConnector {
-    pub(in crate::storage::cloud) fn new(clock: Arc<dyn Clock>, clients: HttpClients) -> Self {
-        Self { clock, clients, observed: Arc::default() }
+    pub(in crate::storage::cloud) fn new(
+        clock: Arc<dyn Clock>,
+        clients: HttpClients,
+        allows_http: bool,
+    ) -> Self {
+        Self { clock, clients, allows_http, observed: Arc::default() }
     }
 
     pub(in crate::storage::cloud) fn clients(&self) -> &HttpClients {
@@ -139,7 +147,7 @@ struct CredentialClient {
 #[async_trait]
 impl HttpService for CredentialClient {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let CredentialConnector { clock, clients, observed } = &self.connector;
+        let CredentialConnector { clock, clients, observed, .. } = &self.connector;
         set_identity_secret(&mut request, clients.variables());
         loop {
             let result = self.send(request.clone()).await;
@@ -158,11 +166,9 @@ impl HttpService for CredentialClient {
 impl CredentialClient {
     /// Sends the request, receives the whole response, and notes the outcome.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let CredentialConnector { clients, observed, .. } = &self.connector;
-        if !is_direct(&request)
-            && let Err(error) = clients.proxy_for(&self.options, request.uri())
-        {
-            observed.lock().last_outcome = Some(Outcome::UnusableProxy(error.clone()));
+        let observed = &self.connector.observed;
+        if let Err(error) = self.check_route(&request) {
+            observed.lock().last_outcome = Some(Outcome::NotSent(error.clone()));
             return Err(HttpError::new(HttpErrorKind::Connect, error));
         }
 
@@ -188,10 +194,26 @@ impl CredentialClient {
         result.map(|response| response.map(Into::into))
     }
 
+    /// Refuses a request that would go past its proxy, or show a login to the network.
+    fn check_route(&self, request: &HttpRequest) -> Result<(), Error> {
+        // Metadata services and the agents of containers speak only plain HTTP.
+        if is_direct(request) {
+            return Ok(());
+        }
+        if request.uri().scheme_str() == Some("http") && !self.connector.allows_http {
+            let error = hints::plain_http(&request.uri().to_string(), None);
+            return Err(
+                error.caused_by("the login at this credential service would not be encrypted")
+            );
+        }
+        self.connector.clients.proxy_for(&self.options, request.uri()).map(drop)
+    }
+
     /// These requests are rare, so each can have a new client. It then cannot meet a connection that
     /// a NAT has forgotten, or outdated certificates (hazards H50, H51).
     fn client_for(&self, request: &HttpRequest, is_probe: bool) -> Result<HttpClient, HttpError> {
-        let mut options = self.options.clone();
+        // `check_route` has decided that, by one rule for all logins.
+        let mut options = self.options.clone().with_allow_http(true);
         if is_probe {
             options = options.with_connect_timeout(PROBE_CONNECT_TIMEOUT);
         } else if request.headers().contains_key(AZURE_METADATA) {
@@ -258,10 +280,14 @@ impl CredentialClient {
     }
 }
 
-/// Sends a request once, and receives the whole response.
+/// Sends a request once, and receives the whole response. That of a failure may end up in an error.
 async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
-    let (head, body) = client.execute(request).await?.into_parts();
-    Ok(Response::from_parts(head, body.bytes().await?))
+    let (head, body) = client.execute(request.clone()).await?.into_parts();
+    let mut body = body.bytes().await?;
+    if !head.status.is_success() {
+        body = quoted_secrets::hide(&request, &String::from_utf8_lossy(&body)).into();
+    }
+    Ok(Response::from_parts(head, body))
 }
 
 /// Whether our time for the response to a probe has run out. Where there is no service at all, the
@@ -376,8 +402,9 @@ mod tests {
     #[tokio::test]
     async fn metadata_service_gets_time_to_start_but_only_once() {
         let clock = Arc::new(PauseCounter::default());
-        let connector = CredentialConnector::new(Arc::clone(&clock) as _, HttpClients::default());
-        let client = connector.client(ClientOptions::new().with_allow_http(true));
+        let connector =
+            CredentialConnector::new(Arc::clone(&clock) as _, HttpClients::default(), false);
+        let client = connector.client(ClientOptions::new());
 
         for _ in 0..2 {
             let request = http::Request::get("http://127.0.0.1:1/latest/api/token");

@@ -15,6 +15,7 @@ pub(super) mod cache;
 mod callback;
 pub(super) mod client;
 pub(super) mod program;
+mod quoted_secrets;
 pub(super) mod reauthenticate;
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) mod reqsign;
@@ -28,6 +29,11 @@ use proto::types::error::with_causes;
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::config::credentials::RefreshReason;
+
+/// What to tell a person if a source has disappeared that this process has used.
+#[cfg(any(feature = "aws-base", feature = "gcp-base"))]
+pub(super) const RESTART_ADVICE: &str =
+    "to move to another source of credentials, such as a role, restart the process";
 
 /// Where credentials of the type `C` come from. The cache never makes two calls at once.
 #[async_trait]

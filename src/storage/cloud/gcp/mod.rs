@@ -6,18 +6,21 @@
 mod credentials;
 mod location;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey};
-use proto::types::error::Result;
+use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
 use crate::platform::{GCLOUD_DIR, GCLOUD_PARENT_VARIABLE};
+use crate::runtime::mutex::Mutex;
+use crate::runtime::process_local::ProcessLocal;
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
-use crate::storage::cloud::credentials::Source;
 use crate::storage::cloud::credentials::client::CredentialConnector;
+use crate::storage::cloud::credentials::{RESTART_ADVICE, Source};
 use crate::storage::cloud::delete::{Google, deleter};
 use crate::storage::cloud::gcp::credentials::{MetadataService, TokenExchange};
 use crate::storage::cloud::http::clients::HttpClients;
@@ -46,6 +49,9 @@ const CREDENTIAL_HELP: &str = "run `gcloud auth application-default login`, or s
 const EXPLICIT_CREDENTIALS: [&str; 3] =
     ["google_bearer_token", "google_service_account", "google_service_account_key"];
 
+/// The files of `gcloud` that stores of this process have found.
+static FOUND_FILES: ProcessLocal<Mutex<BTreeSet<PathBuf>>> = ProcessLocal::new();
+
 /// Makes the client for `url`, without sending a request.
 ///
 /// # Errors
@@ -58,14 +64,16 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     let (mut builder, address, base_url) = location::locate(url, builder, &settings)?;
 
     // Credentials are only fetched for the first request, so missing ones are usually no error here.
-    let connector = CredentialConnector::new(options.clock.clone(), HttpClients::new(options)?);
+    let clients = HttpClients::new(options)?;
+    let connector =
+        CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
     let mut source: Option<Box<dyn Source<GcpCredential>>> = None;
     if !EXPLICIT_CREDENTIALS.iter().any(|login| settings.contains(login)) {
         if is_emulator || settings.is_on("google_skip_signature") {
             // Like Google's libraries, we send no real token to an emulator. It takes an empty one,
             // because `object_store` fetches a token for each write even if it skips signatures.
             builder = builder.with_bearer_token("");
-        } else if let Some(file) = default_credentials_file(&settings) {
+        } else if let Some(file) = default_credentials_file(&settings)? {
             if let Some(exchange) = TokenExchange::of_file(&file, &settings, &connector) {
                 source = Some(Box::new(exchange));
             }
@@ -110,14 +118,30 @@ fn add_emulator(settings: &mut Settings<GoogleConfigKey>) -> Result<bool> {
 
 /// The file with the application default credentials: the one that the settings name, or else the
 /// one that `gcloud auth application-default login` has written.
-fn default_credentials_file(settings: &Settings<GoogleConfigKey>) -> Option<String> {
+///
+/// # Errors
+/// An earlier store has found the latter, but it is gone. A tool may be replacing it, and we would act
+/// as the host's service account instead.
+fn default_credentials_file(settings: &Settings<GoogleConfigKey>) -> Result<Option<String>> {
     if let Some(file) = settings.get("google_application_credentials") {
-        return Some(file.to_owned());
+        return Ok(Some(file.to_owned()));
     }
-    let folder = match settings.variables().get("CLOUDSDK_CONFIG") {
-        Some(folder) => PathBuf::from(folder),
-        None => PathBuf::from(settings.variables().get(GCLOUD_PARENT_VARIABLE)?).join(GCLOUD_DIR),
+    let variables = settings.variables();
+    let folder = match (variables.get("CLOUDSDK_CONFIG"), variables.get(GCLOUD_PARENT_VARIABLE)) {
+        (Some(folder), _) => PathBuf::from(folder),
+        (None, Some(parent)) => PathBuf::from(parent).join(GCLOUD_DIR),
+        (None, None) => return Ok(None),
     };
     let file = folder.join("application_default_credentials.json");
-    if file.exists() { file.to_str().map(str::to_owned) } else { None }
+
+    let found_files = FOUND_FILES.get_or_init(Mutex::default);
+    if file.exists() {
+        found_files.lock().insert(file.clone());
+        return Ok(file.to_str().map(str::to_owned));
+    }
+    if found_files.lock().contains(&file) {
+        let message = format!("the credentials in {} no longer exist", file.display());
+        return Err(Error::new(ErrorKind::MissingCredentials, message).with_hint(RESTART_ADVICE));
+    }
+    Ok(None)
 }

@@ -1,0 +1,80 @@
+//! Hides the secrets of a login in the response that refuses it.
+//!
+//! A credential service, or a gateway before it, may quote the request in any format. A token need not
+//! look like one, and Google's federation lets the user name the headers. So we do not look for known
+//! forms in the response, but for what we have sent.
+
+use std::cmp::Reverse;
+
+use object_store::client::HttpRequest;
+use url::form_urlencoded;
+
+use crate::storage::config::redact::{HIDDEN, is_secret};
+
+/// Any other header may authenticate.
+const PUBLIC_HEADERS: [&str; 5] =
+    ["accept", "content-type", "host", "metadata-flavor", "x-amz-date"];
+
+/// Returns the body of a `response` without the secrets of its `request`.
+pub(super) fn hide(request: &HttpRequest, response: &str) -> String {
+    let mut pieces = Vec::new();
+    for secret in secrets_of(request) {
+        // Of a header such as `Basic SECRET`, the service may quote only the last word.
+        let last_word = secret.split_whitespace().next_back().unwrap_or_default();
+        for whole in [secret.trim(), last_word] {
+            if !is_ordinary_word(whole) {
+                pieces.push(whole.to_owned());
+                pieces.push(form_urlencoded::byte_serialize(whole.as_bytes()).collect());
+            }
+        }
+        // Each format escapes punctuation in its own way, but none changes letters and digits.
+        let parts = secret.split(|sign: char| !sign.is_ascii_alphanumeric());
+        pieces.extend(parts.filter(|part| looks_random(part)).map(str::to_owned));
+    }
+
+    // If one piece is a part of another, replacing it first would leave the rest of the other.
+    pieces.sort_by_key(|piece| Reverse(piece.len()));
+    let mut text = response.to_owned();
+    for piece in pieces {
+        text = text.replace(&piece, HIDDEN);
+    }
+    text
+}
+
+/// The values in the headers, the query and the body that may authenticate the request.
+fn secrets_of(request: &HttpRequest) -> Vec<String> {
+    let mut secrets = Vec::new();
+    for (name, value) in request.headers() {
+        if !PUBLIC_HEADERS.contains(&name.as_str()) {
+            secrets.push(String::from_utf8_lossy(value.as_bytes()).into_owned());
+        }
+    }
+
+    let query = request.uri().query().unwrap_or_default();
+    let mut fields: Vec<_> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+    let body = request.body().as_bytes().map_or(&[][..], |body| body);
+    if let Ok(serde_json::Value::Object(object)) = serde_json::from_slice(body) {
+        let texts = object.iter().filter_map(|(name, value)| Some((name, value.as_str()?)));
+        fields.extend(texts.map(|(name, text)| (name.clone(), text.to_owned())));
+    } else {
+        fields.extend(form_urlencoded::parse(body).into_owned());
+    }
+    // The other fields, such as the role or the client's id, help to understand the refusal.
+    for (name, value) in fields {
+        if (is_secret(&name) || name == "client_assertion") && !name.ends_with("_type") {
+            secrets.push(value);
+        }
+    }
+    secrets
+}
+
+/// Whether `text` is like `0` or `true`. To hide that would only garble the service's explanation.
+fn is_ordinary_word(text: &str) -> bool {
+    text.len() < 4 || (text.len() < 8 && text.chars().all(|letter| letter.is_ascii_lowercase()))
+}
+
+/// Whether a run of letters and digits is no word, as `Signature` in the header `Authorization` is.
+fn looks_random(part: &str) -> bool {
+    let mut after_first = part.chars().skip(1);
+    part.len() >= 16 || (part.len() >= 4 && !after_first.all(|letter| letter.is_ascii_lowercase()))
+}
