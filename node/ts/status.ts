@@ -44,7 +44,7 @@ export interface Verdict {
   periods: { start: Date; outcome: "succeeded" | "failed" | "running" | "missed" }[];
   /** How old its last success may become. */
   withinMs: number;
-  /** The end of its last success, by the store's clock. */
+  /** The end of its last success, by the store's clock or that of its host, whichever is earlier. */
   succeededAt: Date | null;
   /** The time since the last success. */
   ageMs: number | null;
@@ -56,6 +56,6 @@ export interface Verdict {
   history: PastHolder[];
   /** Who is running it, or has paused it. */
   holders: HolderInfo[];
-  /** A sentence about the host of the last success, if its clock was wrong. */
+  /** A sentence about the host of the last success, if its clock was wrong or the record was copied. */
   warning: string | null;
 }

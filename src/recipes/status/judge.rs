@@ -1,7 +1,8 @@
 //! Makes a [`JobStatus`] of a record. It performs no I/O.
 //!
-//! A success is dated by the store's clock. By that of its host, one that is a year ahead would keep
-//! the job in good health for a year.
+//! A success has two dates, and either can be too late: that of its host if the clock is ahead, and that
+//! of the store if the record has been copied since. So the earlier one counts, or a job that has
+//! stopped would stay in good health.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,6 +20,11 @@ use crate::recipes::status::verdict::{Health, JobStatus};
 /// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
 /// whole seconds, and lag by a few.
 const USUAL_SKEW: Duration = Duration::from_secs(10);
+
+/// The bounds of how far a call of `once_per` lets its host's clock be from the store's. Between them
+/// it is half a period.
+const MIN_CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
+const MAX_CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
 
 /// How far ahead of us the period of a record may begin. A new call of `once_per` has this limit too.
 const MAX_LEAD: Duration = Duration::from_secs(10 * 60);
@@ -117,7 +123,8 @@ fn by_periods(
     verdict.periods = periods.latest(now)?;
 
     // A store without dates leaves us with those of the hosts. One in the future would excuse every firing.
-    let succeeded_at = verdict.last_success.as_ref().map(PastHolder::ended_at);
+    let succeeded_at =
+        verdict.last_success.as_ref().map(|success| end_for_periods(success, recorded));
     let next_due = periods.next_due(succeeded_at.filter(|&at| between(now, at) <= USUAL_SKEW))?;
 
     // A run has time until the end of its period. Otherwise the next one has to begin.
@@ -167,6 +174,18 @@ fn by_periods(
     Ok(verdict)
 }
 
+/// When a `success` has ended, for the question of which firing is due next.
+///
+/// A clock that is behind looks just like a copy. Its date could lie before a firing that came during the
+/// run, which would then be owed. So we believe the store for as long as a call would tolerate that clock.
+fn end_for_periods(success: &PastHolder, recorded: &PeriodInfo) -> SystemTime {
+    let half_period = between(recorded.start, recorded.end) / 2;
+    // The write takes time, too. But more than half a period would hide a job that has just become late.
+    let tolerance = half_period.clamp(MIN_CLOCK_TOLERANCE, MAX_CLOCK_TOLERANCE + USUAL_SKEW);
+    let by_store = success.ended_at();
+    if between(success.to, by_store) > tolerance { success.to } else { by_store }
+}
+
 /// The last hold that went wrong, unless the job has succeeded since.
 pub(super) fn open_failure(info: &LockInfo) -> Option<&PastHolder> {
     let success = info.last_success().map(|success| success.token);
@@ -179,8 +198,8 @@ fn facts(info: &LockInfo, now: SystemTime) -> JobStatus {
         let is_success = info.kind.is_some_and(|kind| hold.ended.is_success_of(kind));
         is_success && !is_forgotten(info, hold)
     });
-    // A store without dates leaves us with the host's, which some platform may be unable to show.
-    let succeeded_at = success.map(|hold| hold.ended_at().min(now).max(UNIX_EPOCH));
+    // The host's date can be any, even one that some platform is unable to show.
+    let succeeded_at = success.map(|hold| hold.ended_at().min(hold.to).min(now).max(UNIX_EPOCH));
 
     JobStatus {
         name: info.name.clone(),
@@ -291,13 +310,13 @@ fn is_forgotten(info: &LockInfo, success: &PastHolder) -> bool {
 fn describe_wrong_clock(hold: &PastHolder) -> Option<String> {
     let (by_host, by_store) = (WallTime::from(hold.to), WallTime::from(hold.ended_at()));
     let (error, direction) = if by_host > by_store {
-        (by_host.since(by_store), "ahead of")
+        (by_host.since(by_store), "ahead of the store's")
     } else {
-        (by_store.since(by_host), "behind")
+        (by_store.since(by_host), "behind the store's, or the record was copied")
     };
     if error <= USUAL_SKEW {
         return None;
     }
     let (host, seconds) = (&hold.owner.host, error.as_secs());
-    Some(format!("the clock of {host:?} was {seconds} s {direction} the store's"))
+    Some(format!("the clock of {host:?} was {seconds} s {direction}"))
 }

@@ -55,11 +55,16 @@ impl<'a> Periods<'a> {
         }
 
         // Calls move the period on even while the job is paused, which must not renew its grace.
+        Ok(self.first_missed()?.max(after_success))
+    }
+
+    /// The start of the periods without a success that lead up to the recorded one, or else of that one.
+    fn first_missed(&self) -> Result<SystemTime> {
         let mut first_missed = self.recorded.start;
         for _ in 0..u64::from(self.recorded.missed).min(Schedule::MAX_COUNT) {
             first_missed = self.schedule.period_at(first_missed - Duration::from_secs(1))?.start();
         }
-        Ok(first_missed.max(after_success))
+        Ok(first_missed)
     }
 
     /// The end of the recorded period, by the latest schedule.
@@ -105,6 +110,9 @@ impl<'a> Periods<'a> {
         let mut period = self.schedule.period_at(now)?;
         while periods.len() < SHOWN_PERIODS && period.end() > known_since {
             let (start, outcome) = (period.start(), self.outcome_of(&period));
+            if outcome != PeriodOutcome::Succeeded && self.may_have_lost_success(&period)? {
+                break;
+            }
             if outcome != PeriodOutcome::Missed || now > self.after_grace(start)? {
                 periods.push(PeriodVerdict { start, outcome });
             }
@@ -115,6 +123,13 @@ impl<'a> Periods<'a> {
         }
         periods.reverse();
         Ok(periods)
+    }
+
+    /// Whether later holds, such as those of a backfill, may have pushed a success in `period` out of the
+    /// history. Of the recorded period and those that it counts as missed, the record knows without that.
+    fn may_have_lost_success(&self, period: &Period) -> Result<bool> {
+        let is_incomplete = self.info.complete_since.is_some_and(|since| period.start() <= since);
+        Ok(is_incomplete && period.end() <= self.first_missed()?)
     }
 
     fn outcome_of(&self, period: &Period) -> PeriodOutcome {

@@ -51,7 +51,8 @@ pub struct JobStatus {
     /// time since 1970. It is zero if the job's schedule says that it needs attention now.
     #[serde(rename = "within_ms", serialize_with = "ms")]
     pub within: Duration,
-    /// The end of the last success that counts, by the store's clock if it timestamps its objects.
+    /// The end of the last success that counts, by the store's clock or that of its host, whichever is
+    /// earlier.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub succeeded_at: Option<SystemTime>,
     /// How long ago that was, by the store's clock if it reports its time, and otherwise by ours.
@@ -65,7 +66,7 @@ pub struct JobStatus {
     pub history: Vec<PastHolder>,
     /// The current holders, who run the job or have paused it.
     pub holders: Vec<HolderInfo>,
-    /// A sentence about the host of the last success, if its clock was wrong.
+    /// A sentence about the host of the last success, if its clock was wrong or the record was copied.
     pub warning: Option<String>,
 }
 

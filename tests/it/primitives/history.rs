@@ -121,10 +121,11 @@ async fn success_from_a_clock_that_is_a_year_ahead_ages_like_any_other() {
     assert!(!check(&store, "job").await.is_ok);
 }
 
-/// Pods have a new host name for each run, and a clock can be mended, so later runs reveal nothing.
+/// Pods have a new host name for each run, and a clock can be mended, so later runs reveal nothing. A
+/// clock that is behind cannot be told from a record that was copied.
 #[tokio::test]
-async fn success_is_dated_by_the_store_whatever_follows_it() {
-    for hours_off in [24, -24] {
+async fn success_is_dated_by_the_earlier_clock_whatever_follows_it() {
+    for (hours_off, age) in [(24, 47), (-24, 71)] {
         for is_key in [false, true] {
             let (clock, bucket, store) = world().await;
             let wrong_clock = ManualClock::new();
@@ -150,7 +151,7 @@ async fn success_is_dated_by_the_store_whatever_follows_it() {
 
             let verdict = check(&store, "job").await;
             assert!(verdict.last_failure.is_some() && verdict.warning.is_some(), "{verdict:?}");
-            assert_eq!(verdict.age.expect("has succeeded").as_secs() / 3600, 47);
+            assert_eq!(verdict.age.expect("has succeeded").as_secs() / 3600, age);
         }
     }
 }

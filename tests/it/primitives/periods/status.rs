@@ -245,6 +245,107 @@ async fn success_in_a_period_of_the_future_is_no_all_clear() {
     assert_eq!(verdict(&world).await.health, Health::Unreadable);
 }
 
+/// Writes the job's record again as it is, as a copy or a change of its encryption does.
+async fn copy_record(world: &World) {
+    let key = "job.lock".into();
+    let body = world.bucket.get(&key).await.expect("exists").bytes().await.expect("reads");
+    world.bucket.put(&key, body.into()).await.expect("writes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_job_stays_late_when_its_record_is_copied() {
+    for (schedule, late_at) in [("20s", "2026-10-01T00:00:31Z"), ("@daily", "2026-10-02T01:01:00Z")]
+    {
+        for ahead in [-4, 0, 4] {
+            let world = world_at("2026-10-01T00:00:10Z");
+            succeed(&process_ahead(&world, ahead).await.job(schedule)).await;
+            pass_until(&world, time(late_at)).await;
+
+            copy_record(&world).await;
+
+            let job = verdict(&world).await;
+            assert_eq!(job.health, Health::Late, "{job:?}");
+            assert!(job.warning.expect("warns").ends_with("or the record was copied"));
+            let store = new_process(&world).await.store;
+            let by_age = store.status().of(["job"]).succeeded_within(Duration::from_secs(10));
+            assert!(!by_age.read().await.expect("reads").is_ok);
+
+            // The next writer saves the date of the copy in the record.
+            store.lock("job").acquire().await.expect("is free").release().await.expect("releases");
+            assert_eq!(verdict(&world).await.health, Health::Late);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clock_that_a_call_tolerates_does_not_move_the_deadline() {
+    // Each run ends so near to a firing that its host's clock is on the other side of it.
+    for (schedule, ahead, end, deadline) in [
+        ("40s", -20, "2026-10-01T00:00:44Z", "2026-10-01T00:01:40Z"),
+        ("40s", 20, "2026-10-01T00:00:36Z", "2026-10-01T00:01:00Z"),
+        ("@hourly", -300, "2026-10-01T01:01:00Z", "2026-10-01T02:30:00Z"),
+        ("@hourly", 300, "2026-10-01T00:59:00Z", "2026-10-01T01:30:00Z"),
+    ] {
+        let world = world_at("2026-10-01T00:00:05Z");
+        let run = start(&process_ahead(&world, ahead).await.job(schedule)).await;
+        pass_until(&world, time(end)).await;
+        run.finish(&()).await.expect("records");
+
+        let second = Duration::from_secs(1);
+        pass_until(&world, time(deadline) - second).await;
+        assert_eq!(verdict(&world).await.health, Health::Ok, "{schedule} {ahead}");
+        pass_until(&world, time(deadline) + second).await;
+        assert_eq!(verdict(&world).await.health, Health::Late, "{schedule} {ahead}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn period_whose_success_a_backfill_has_pushed_out_is_left_out() {
+    // A sign is a run, as in the row. The backfill follows the runs of the first day.
+    for (days, expected) in [
+        (&["+", "+"][..], "+"),
+        (&["x+", "+"], "+"),
+        (&["x+", "", "+"], ".+"),
+        (&["x+", "x"], "+x"),
+        (&["x", "+"], "x+"),
+        (&["+"], "+"),
+    ] {
+        let world = world_at("2026-10-01T00:00:05Z");
+        for (day, runs) in days.iter().enumerate() {
+            let job = new_job(&world, "@daily").await;
+            for sign in runs.chars() {
+                if sign == '+' { succeed(&job).await } else { fail(&job).await }
+            }
+            if day == 0 {
+                backfill(&world).await;
+            }
+            world.clock.pass(if day + 1 < days.len() { 24 * HOUR } else { MINUTE }).await;
+        }
+        assert_eq!(row(&world).await.2, expected, "{days:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn period_that_was_missed_is_shown_after_its_backfill() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    succeed(&new_job(&world, "@daily").await).await;
+    world.clock.pass(30 * HOUR).await;
+    backfill(&world).await;
+    world.clock.pass(18 * HOUR).await;
+    succeed(&new_job(&world, "@daily").await).await;
+
+    assert_eq!(row(&world).await, (Health::Ok, true, ".+".into()));
+}
+
+/// Holds the job's name as a plain lock, more often than the history has room for.
+async fn backfill(world: &World) {
+    for _ in 0..20 {
+        world.clock.pass(MINUTE).await;
+        let lock = new_process(world).await.store.lock("job");
+        lock.acquire().await.expect("is free").release().await.expect("releases");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn job_runs_although_its_marker_is_refused_and_the_next_call_writes_it() {
     let world = world_at("2026-10-01T00:00:05Z");

@@ -205,7 +205,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "src/recipes/status/periods.rs",
-            "first_missed.max(after_success)",
+            "self.first_missed()?.max(after_success)",
             "self.recorded.start",
         )],
     },
