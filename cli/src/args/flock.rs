@@ -3,6 +3,7 @@
 //! Many users come with a line from a crontab, and only replace the word `flock`. Such a line fails,
 //! because a lock is no file here, and we tell them where to find the translation.
 
+use crate::args::hints::with_missing_dashes;
 use crate::args::run::RunArgs;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
@@ -31,8 +32,13 @@ pub(crate) fn check_lock_is_no_file(run: &RunArgs) -> Result<(), CliError> {
 pub(crate) fn print_hint_if_suspected() {
     let is_lock_file =
         |word: &str| is_path(word) && (word.contains(".lock") || word.contains("/lock/"));
-    let mut before_command = super::words().into_iter().skip(1).take_while(|word| word != "--");
-    if before_command.any(|word| is_lock_file(&word) || FLOCK_WORDS.contains(&word.as_str())) {
+    let words = super::words();
+    // In `run job sh -c true`, that option belongs to a command that lacks its `--`.
+    let is_command_option =
+        |word: &str| matches!(word, "-c" | "--command") && with_missing_dashes(&words).is_none();
+    let is_for_flock =
+        |word: &str| is_lock_file(word) || is_command_option(word) || FLOCK_WORDS.contains(&word);
+    if words.iter().skip(1).take_while(|word| *word != "--").any(|word| is_for_flock(word)) {
         format::print_status(&format!("hint: {HINT}"));
     }
 }

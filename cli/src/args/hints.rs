@@ -109,7 +109,7 @@ pub(crate) fn tries_to_free_a_lock(error: &clap::Error) -> bool {
 
 /// The corrected line, if `words` are no valid command line only because they lack the `--` before
 /// the command. Our own options are left out of it, since they may contain secrets.
-fn with_missing_dashes(words: &[String]) -> Option<String> {
+pub(super) fn with_missing_dashes(words: &[String]) -> Option<String> {
     if words.iter().any(|word| word == "--") {
         return None;
     }

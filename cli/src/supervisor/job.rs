@@ -5,7 +5,6 @@
 //! changes. The supervisor uses it to run the child each time it has acquired the lock. Whichever
 //! of the two survives the other uses it to free the lock.
 
-use std::path::Path;
 use std::slice;
 
 use futures::future::join_all;
@@ -84,13 +83,14 @@ impl Job<'_> {
     /// The reason for the history, if the child has not started because of `error`.
     pub(crate) fn why_not_started(&self, error: &CliError) -> String {
         let word = self.args.command.first().map(|word| word.to_string_lossy()).unwrap_or_default();
-        format!("cannot start {}: exit {}", without_secrets(&word), error.code)
+        format!("cannot start {}: exit {}", redact::shown_program(&word), error.code)
     }
 
     /// Adds advice to the `error` of a child that has not started, if we can guess the mistake.
     pub(crate) fn advise_on_start(&self, mut error: CliError) -> CliError {
-        if error.code == exit::NOT_FOUND
-            && let Some(program) = self.args.command.first()
+        // The system takes the shell's command `.` for a directory, which it cannot execute.
+        if let Some(program) = self.args.command.first()
+            && (error.code == exit::NOT_FOUND || program == ".")
             && let Some(advice) = not_found::advice(&program.to_string_lossy(), self.item.is_some())
         {
             error.message += &format!("; {advice}");
@@ -246,22 +246,5 @@ impl Job<'_> {
                 "cannot free the lock after a crash: it expires by itself ({cause})"
             ));
         }
-    }
-}
-
-/// Cuts the name of a program at its first blank or `=`, unless that is evidently part of a path. People
-/// put a variable or a whole line for a shell there by mistake, and these may have secrets.
-fn without_secrets(program: &str) -> String {
-    let is_plain = program.chars().all(|sign| sign.is_alphanumeric() || "/._-+={}".contains(sign));
-    if is_plain && program.split_once('=').is_some_and(|(before, _)| before.contains('/')) {
-        return program.to_owned();
-    }
-
-    // Only the file system can tell `/opt/my app/x` from `/bin/login user/password`.
-    let existing = Path::new(program).ancestors().find(|path| path.exists());
-    let (existing, rest) = program.split_at(existing.map_or(0, |path| path.as_os_str().len()));
-    match rest.split_once(|sign: char| sign == '=' || sign.is_whitespace()) {
-        Some((kept, _)) => format!("{existing}{kept}..."),
-        None => program.to_owned(),
     }
 }

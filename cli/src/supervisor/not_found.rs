@@ -11,6 +11,9 @@ use crate::output::format;
 /// Linux reads no more of a script's first line.
 const MAX_FIRST_LINE: u64 = 256;
 
+/// Commands that only a shell has, and with which the lines of a crontab often begin.
+const SHELL_BUILTINS: [&str; 8] = [".", "cd", "exec", "export", "set", "source", "ulimit", "umask"];
+
 /// What the user should change. `is_for_item` says that `program` belongs to `each`.
 pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
     if let Some(file) = find(program) {
@@ -19,7 +22,7 @@ pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
     if Path::new(program).is_file() {
         return Some(format!("it is not in PATH: write ./{}", format::printable(&quoted(program))));
     }
-    if program.contains([' ', '&', '|', ';', '<', '>', '$']) {
+    if SHELL_BUILTINS.contains(&program) || program.contains([' ', '&', '|', ';', '<', '>', '$']) {
         // Inside a script, the shell would execute what an item contains.
         let line = if is_for_item { r#"'… "$LEASELOCK_ITEM"'"# } else { "'LINE'" };
         // With a plain `sh -c`, a pipe whose first program fails would count as a success.

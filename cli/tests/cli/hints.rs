@@ -74,6 +74,8 @@ fn line_for_flock_leads_to_its_page() {
         "run -n /run/job.pid -- pwd",
         "run -n /run/job.lock pwd",
         "run -w 10 /var/lock/job -c pwd",
+        "run -n /run/job.lck -c ./job",
+        "run -n /run/job.lck --command ./job",
         "run -xn job pwd",
         "--nonblock /tmp/job.lock pwd",
         "flock job pwd",
@@ -141,14 +143,17 @@ fn name_of_another_kind_has_a_way_out() {
     says(&sandbox, "run job -- true", 0, "");
     for line in ["run --shared job -- true", "resize job 4"] {
         let text = says(&sandbox, line, 64, "choose another name");
-        assert!(text.contains("is a lock, not") && text.contains("`leaselock prune "), "{text}");
+        assert!(text.contains("is a lock, not") && text.contains("hold both until"), "{text}");
     }
 }
 
 #[test]
 fn line_for_a_shell_leads_to_one_that_notices_every_failure() {
     let hint = "no shell runs the command: use bash -euo pipefail -c";
-    says(&Sandbox::new(), "run x -- true&&true", 127, hint);
+    for command in ["true&&true", "cd /app", "source env.sh", "export A=1"] {
+        says(&Sandbox::new(), &format!("run x -- {command}"), 127, hint);
+    }
+    says(&Sandbox::new(), "run x -- . env.sh", 126, hint);
 }
 
 #[test]

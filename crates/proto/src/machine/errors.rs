@@ -21,13 +21,9 @@ pub fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
     }
 
     let message = format!("{name:?} is {}, not {}", found.described(), wanted.described());
-    // Pruning keeps the success of a key, or its work would run again.
-    let hint = if found == Kind::Once {
-        "choose another name"
-    } else {
-        "choose another name, or leave this one unused for an hour, and then delete it with \
-         `leaselock prune --older-than 1h NAME`, which selects all names with that prefix"
-    };
+    // With a new name alone, old and new programs would overlap.
+    let hint = "choose another name; if both are for the same work, hold both until no program uses \
+                only the old one";
     Error::new(ErrorKind::WrongKind, message).with_hint(hint)
 }
 
