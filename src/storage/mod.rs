@@ -18,6 +18,9 @@
 //! | [`config`] | what the user says about a store |
 //! | [`backend`] | an opened client, and what we may assume of it |
 //! | [`key`] | names and keys |
+//!
+//! Three things that one might expect here are in `crates/proto`: the backoff (`types/backoff.rs`), the default timeout
+//! of a request (`lease/config.rs`), and the size limit of a record (`record/kind.rs`).
 
 pub(crate) mod backend;
 pub(crate) mod check;
