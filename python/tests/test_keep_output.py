@@ -13,7 +13,7 @@ def fail(*_):
     raise OSError("the disk is full")
 
 
-async def fail_async():
+async def fail_async(*_):
     fail()
 
 
@@ -31,8 +31,10 @@ def test_message_is_stored_only_on_request(shared_url, command, options, text):
         asyncio.run(store.once_per("asyncio", "3650d", timezone="UTC", **options).run_async(fail_async))
     with pytest.raises(leaselock.ItemsFailed):
         store.each("batch", **options).run(["a"], fail)
+    with pytest.raises(leaselock.ItemsFailed):
+        asyncio.run(store.each("batch", **options).run_async(["b"], fail_async))
 
-    for key in ["blocking", "asyncio", "batch/a"]:
+    for key in ["blocking", "asyncio", "batch/a", "batch/b"]:
         assert kept(command, shared_url, key) == text, key
 
 
