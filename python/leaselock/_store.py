@@ -14,6 +14,7 @@ from ._base_store import BaseStore
 from ._calls import Items, checked, from_json, wait, wait_async
 from ._lease_options import LOCK_OPTIONS, SEMAPHORE_OPTIONS, Options
 from ._public_names import keep_first_namespace, public
+from .errors import InvalidName
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,6 +31,16 @@ if TYPE_CHECKING:
     from ._once import Once
     from ._overview import Overview
     from ._types import PruneReport, Seconds
+
+
+class WholeStore(str):
+    """The default prefix of `Store.prune`, which must differ from an empty string that the program has passed."""
+
+    def __repr__(self) -> str:
+        return "WHOLE_STORE"
+
+
+WHOLE_STORE = WholeStore()
 
 
 @public
@@ -359,7 +370,7 @@ class Store(BaseStore):
 
     def prune(
         self,
-        prefix: str = "",
+        prefix: str = WHOLE_STORE,
         *,
         older_than: Seconds | None = None,
         also: Sequence[Literal["payloads", "crashes"]] = (),
@@ -367,8 +378,10 @@ class Store(BaseStore):
         progress: PruneProgress | None = None,
     ) -> PruneReport:
         """Deletes the locks and the keys of `Store.once` that start with `prefix`
-        and have not been used for a long time. Without a prefix, it also
-        deletes what dead processes have left below `.leaselock/`.
+        and have not been used for a long time. Without a prefix, it prunes the
+        whole store, and also deletes what dead processes have left below
+        `.leaselock/`. An empty prefix raises `InvalidName`, and None raises
+        `TypeError`, because they probably come from a variable that is not set.
 
         You can call it while the locks are in use, because an object is only
         deleted if it has not changed since it was read. A deleted name can be
@@ -403,7 +416,7 @@ class Store(BaseStore):
 
     def prune_async(
         self,
-        prefix: str = "",
+        prefix: str = WHOLE_STORE,
         *,
         older_than: Seconds | None = None,
         also: Sequence[Literal["payloads", "crashes"]] = (),
@@ -463,6 +476,12 @@ class Store(BaseStore):
     def _prune(
         self, prefix: str, older_than: object, also: object, dry_run: bool, progress: object
     ) -> Call[PruneReport]:
+        advice = "check that its variable is set, or leave the argument out to prune the whole store"
+        if prefix is None:
+            raise TypeError(f"the prefix is None: {advice}")
+        if prefix == "" and prefix is not WHOLE_STORE:
+            raise InvalidName(f"the prefix is empty: {advice}")
+
         words = [to_text(word) for word in to_list(also)]
         for word in words:
             if word not in ("payloads", "crashes"):

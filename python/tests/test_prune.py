@@ -78,6 +78,16 @@ def test_wrong_arguments_are_refused(store, prune):
         prune(store, also="payloads")
 
 
+@pytest.mark.parametrize(("prefix", "error"), [("", leaselock.InvalidName), (None, TypeError)])
+def test_only_an_omitted_prefix_means_the_whole_store(fake, prune, prefix, error):
+    use(fake.store.lock("cursor"))
+    fake.advance(2 * HOUR)
+
+    with pytest.raises(error, match="leave the argument out"):
+        prune(fake.store, prefix, older_than=HOUR)
+    assert prune(fake.store, older_than=HOUR)["deleted"]["lock"] == 1
+
+
 def test_store_that_ignores_the_condition_raises(tmp_path, prune):
     store = leaselock.open(url_on("minio", tmp_path))
     progress = leaselock.PruneProgress()
