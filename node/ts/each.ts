@@ -44,7 +44,7 @@ export interface BatchOptions {
   wait?: boolean | undefined;
   /**
    * After an abort no more items start, and `run.signal` tells those in progress to stop. The call waits for them, and
-   * then rejects with the signal's reason.
+   * then rejects with the signal's reason. Work that gives up must throw, because an item whose work returns is done.
    */
   signal?: AbortSignal | undefined;
 }

@@ -85,7 +85,9 @@ class Each:
 
         If `work` raises an exception, that is logged, and the other items
         continue. `KeyboardInterrupt` and `SystemExit` end the call instead,
-        once the items of the other threads have ended.
+        once the items of the other threads have ended. Work that returns counts
+        as done, so stop at SIGTERM with `sys.exit(143)` in your signal handler,
+        and not with a flag.
 
         Raises:
         - `ItemsFailed`: some items were given up, or `max_failures` was

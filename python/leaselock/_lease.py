@@ -93,6 +93,9 @@ class Leased:
         release, or when the interpreter exits. Raises `Lost` if the lease has
         already ended.
 
+        Under `once` and `each`, work that gives up must raise an exception, as
+        `check` does, or it can count as done.
+
         The callback, and everything that it refers to, stays in memory until
         the lease ends.
         """
