@@ -73,6 +73,7 @@ moving() {
     (
         use_python_package
         from_conda copying-programs jq==1.8.2 rclone==1.73.3 rsync==3.4.4
+        from_pypi aws-command awscli==1.46.2
         run_interop test_moving.py -n 4
     )
 }

@@ -1,4 +1,4 @@
-"""Moves a store in each way that docs/operate/incidents.md shows.
+"""Moves a store in each way that docs/operate/incidents.md shows, and plays the repairs of that page.
 
 It also lets each command in the loops of that page and of docs/operate/cleaning-up.md fail.
 `./test moving` installs the copying programs, and starts MinIO.
@@ -7,16 +7,17 @@ It also lets each command in the loops of that page and of docs/operate/cleaning
 import json
 import shutil
 import time
+from datetime import UTC, datetime
 from urllib.parse import unquote, urlencode
 
 import leaselock
 import pytest
 from markdown_blocks import blocks_of, blocks_tested_by
 
-from checks import ROOT, expect, lines, wait_for
+from checks import ROOT, changed, expect, lines, wait_for
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-DELETE_RESTORED, COPY_DIRECTORY, COPY_BUCKET, REPEAT_SUCCESSES = (
+DELETE_RESTORED, FORGET_LOST_WORK, COPY_DIRECTORY, COPY_BUCKET, REPEAT_SUCCESSES = (
     block.code for block in blocks_tested_by(__file__, "operate/incidents.md")
 )
 ERASE_PAYMENTS, ERASE_JOBS = (
@@ -34,11 +35,22 @@ EVERYTHING = ["payment", "job", "in/item", "expired"]
 DAMAGED_RECORD = 78
 
 
-class TestMove(TwoHosts):
+def timestamp():
+    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")
+
+
+def forget_between(backup, restore):
+    script = changed(FORGET_LOST_WORK, r"--arg backup \S+", f"--arg backup {backup}")
+    return changed(script, r"--arg restore \S+", f"--arg restore {restore}")
+
+
+class TwoHostsWithCopyingPrograms(TwoHosts):
     def prepare(self):
         self.export(RCLONE_S3_PROVIDER="Minio", RCLONE_S3_ENDPOINT=ENDPOINT, RCLONE_S3_ENV_AUTH="true")
-        self.export(RCLONE_CONFIG_REMOTE_TYPE="s3")
+        self.export(RCLONE_CONFIG_REMOTE_TYPE="s3", AWS_ENDPOINT_URL=ENDPOINT)
 
+
+class TestMove(TwoHostsWithCopyingPrograms):
     def directory(self, name):
         (self.first.folder / name).mkdir()
         return (self.first.folder / name).as_uri()
@@ -175,6 +187,70 @@ class TestMove(TwoHosts):
         expect(self.work_that_runs(new), ["job", "expired"], "the work after a loop over the whole store")
 
 
+class TestRepairs(TwoHostsWithCopyingPrograms):
+    def open_store(self):
+        return leaselock.open(f"s3://{self.bucket}/locks?{urlencode(MINIO)}", check=False)
+
+    def test_deleting_restored_records_beside_a_file_that_is_not_json(self):
+        store = self.open_store()
+        store.lock("feed", payload={"cursor": 918}).acquire().release()
+        store.semaphore("Zoë 50%", 2).acquire().release()
+        with pytest.raises(ZeroDivisionError), store.lock("migrate"):
+            _ = 1 / 0
+        self.first.run("sh", "-ec", WORK.replace("1s", "1d"))
+        self.request("PUT", "locks/uv.lock", b"version = 1\n")
+
+        script = DELETE_RESTORED.replace("BUCKET/PREFIX", f"{self.bucket}/locks")
+        stopped = self.first.start("bash", "-c", script)
+        assert stopped.code() != 0 and "parse error" in stopped.output()
+        (self.first.folder / "restored/uv.lock").unlink()
+        self.first.run("bash", "-c", changed(script, r"(--include \S+)", r"\1 --exclude uv.lock"))
+
+        expect(self.request("GET", "locks/uv.lock"), b"version = 1\n", "the other program's file")
+        expect(store.lock("feed").inspect()["payload"], None, "the payload")
+        with store.lock("migrate") as guard, store.semaphore("Zoë 50%", 8):
+            expect(guard.previous, None, "the failed hold")
+        expect([job["name"] for job in store.status()["jobs"]], ["nightly"], "the jobs")
+        self.first.run("sh", "-ec", WORK)
+        expect(lines(self.first.folder / "ran"), EVERYTHING, "the work before and after the repair")
+
+    def test_work_that_a_restore_of_the_data_has_lost_runs_again_and_no_other(self):
+        store, table = self.open_store(), "daily"
+        days = ["mon", "tue", "None", "a/b c"]
+        keys = ["load/wed", 'load/Zoë  50% \\n "*"', "load/not-null"]
+
+        def rows():
+            return self.request("GET", table).decode().splitlines()
+
+        def append(row):
+            self.request("PUT", table, "\n".join([*rows(), row]).encode())
+
+        def load():
+            store.each("load/7").run(days, append)
+            for key in keys:
+                store.once(key, trust_key=True).run(append, key)
+
+        self.request("PUT", table, b"header")
+        store.each("load/7").run(days[:1], append)
+        backup = timestamp()
+        self.first.run("rclone", "copy", f"remote:{self.bucket}", "backup")
+        load()
+        store.once("payments/1").run(int)
+        complete = sorted(rows())
+
+        self.first.run("rclone", "copy", "backup", f"remote:{self.bucket}")
+        script = forget_between(backup, timestamp())
+        load()
+        expect(rows(), ["header", "mon"], "the rows without the repair")
+
+        # The second round must not forget the work of the first.
+        for _ in range(2):
+            self.first.run("bash", "-c", script)
+            load()
+            expect(sorted(rows()), complete, "the rows after the repair")
+        expect(store.once("payments/1").inspect()["state"], "done", "a key outside the prefix")
+
+
 #: Each program fails if its line matches the pattern in FAILS. In place of AWS's command, `aws` only notes its line.
 FAILING_PROGRAMS = """
     fails() { [[ "$*" == $FAILS ]] && touch failed; }
@@ -228,6 +304,26 @@ class TestLoops(TwoHosts):
         old = f"s3://{self.bucket}/old"
         self.request("PUT", "old/payments/1.lock", b"damaged")
         expect(self.exit_code(self.repeat_successes.replace(self.old, old)), JQ_HAS_HALTED, "the exit code")
+
+    def test_forgetting_lost_work(self):
+        self.pay()
+        # Without a prefix, a key can look like an option.
+        leaselock.open(self.old).once("--force").run(int)
+        self.expect_failures(forget_between("2000", "3000").replace("load/", ""), "* ls *", "* forget */1")
+        expect(self.successes(self.old), [], "the successes")
+
+    def test_forgetting_lost_work_whose_record_is_unreadable(self):
+        self.export(LEASELOCK_STORE=f"s3://{self.bucket}/old")
+        self.request("PUT", "old/load/1.lock", b"damaged")
+        expect(self.exit_code(FORGET_LOST_WORK), JQ_HAS_HALTED, "the exit code")
+
+    def test_forgetting_lost_work_spares_a_success_that_comes_after_the_listing(self):
+        self.first.run("leaselock", "run", "--once", "load/1", "--", "true")
+        overtaken = """
+            jq() { command jq "$@" >listed; leaselock -q forget --force load/1; leaselock run --once load/1 -- true; cat listed; }
+        """
+        expect(self.exit_code(overtaken + forget_between("2000", "3000")), 1, "the exit code")
+        expect(self.successes(self.old), ["load/1"], "the successes")
 
     def test_erasing_payments(self):
         self.pay()
