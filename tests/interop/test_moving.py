@@ -133,6 +133,20 @@ class TestMove(TwoHostsWithCopyingPrograms):
         self.first.run("leaselock", "--store", new, "forget", "--force", "expired")
         expect(self.work_that_runs(new), ["expired"], "the work in the copy")
 
+    def test_second_copy_between_buckets_sets_no_record_back(self):
+        old, new = f"s3://{self.bucket}/old", f"s3://{self.bucket}/new"
+        copy = COPY_BUCKET.replace("OLD", f"remote:{self.bucket}/old").replace("NEW", f"remote:{self.bucket}/new")
+        failure = self.first.start("leaselock", "--store", old, "run", "--once", "pay", "--", "false")
+        expect(failure.code(), 1, "a payment that fails")
+        # A copy that was interrupted can be repeated.
+        for _ in range(2):
+            self.first.run("bash", "-c", copy)
+        self.first.run("leaselock", "--store", new, "run", "--once", "pay", "--", "true")
+
+        code = self.first.start("bash", "-c", copy).code()
+        expect(self.json_of(new, "show", "pay")["state"], "done", "the payment after a late copy")
+        assert code != 0, "the late copy has not failed"
+
     @pytest.mark.parametrize("origin", ["move", "multipart upload"])
     @pytest.mark.parametrize("method", ["claim", "put_fenced", "update"])
     def test_each_change_of_an_object_from_rclone_reaches_its_backup(self, method, origin):
