@@ -314,6 +314,12 @@ class TestLoops(TwoHosts):
         self.expect_failures(self.repeat_successes, "* ls *", "* run */1 *")
         expect(self.successes(self.new), ["payments/user-ana/1", "payments/user-ana/2"], "the successes")
 
+    def test_moving_a_payment_whose_key_looks_like_a_missing_value(self):
+        self.first.run("leaselock", "run", "--once", "--trust-key", "payments/null", "--", "true")
+        self.pay()
+        expect(self.exit_code(self.repeat_successes), 0, "the exit code")
+        expect(self.successes(self.new), self.successes(self.old), "the successes")
+
     def test_moving_a_payment_whose_record_is_unreadable(self):
         old = f"s3://{self.bucket}/old"
         self.request("PUT", "old/payments/1.lock", b"damaged")
