@@ -65,7 +65,7 @@ object-keys() {
     )
 }
 
-step moving "Moves a store between directories and buckets, as docs/operate/incidents.md says" \
+step moving "Moves a store between directories and buckets, and repairs one, as docs/operate/incidents.md says" \
     suite=interop emulators=minio
 moving() {
     build

@@ -5,9 +5,10 @@ It also lets each command in the loops of that page and of docs/operate/cleaning
 """
 
 import json
+import re
 import shutil
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from urllib.parse import unquote, urlencode
 
 import leaselock
@@ -15,6 +16,7 @@ import pytest
 from markdown_blocks import blocks_of, blocks_tested_by
 
 from checks import ROOT, changed, expect, lines, wait_for
+from shifted_clock import ShiftedClock
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
 DELETE_RESTORED, FORGET_LOST_WORK, COPY_DIRECTORY, COPY_BUCKET, REPEAT_SUCCESSES = (
@@ -33,6 +35,12 @@ WORK = """
 """
 EVERYTHING = ["payment", "job", "in/item", "expired"]
 DAMAGED_RECORD = 78
+
+
+def commands_in(heading):
+    """The commands that a section of the page names in its text."""
+    section = (ROOT / "docs/operate/incidents.md").read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(r"`(leaselock .*?)`", section)
 
 
 def timestamp():
@@ -205,6 +213,38 @@ class TestRepairs(TwoHostsWithCopyingPrograms):
     def open_store(self):
         return leaselock.open(f"s3://{self.bucket}/locks?{urlencode(MINIO)}", check=False)
 
+    def output_of_failure(self, *command):
+        job = self.first.start(*command)
+        assert job.code() != 0, f"{command} has succeeded"
+        return job.output()
+
+    def test_payment_whose_record_was_replaced_is_not_repeated(self):
+        pay = ["leaselock", "run", "--once", "pay", "--", "echo", "paid"]
+        self.first.run(*pay)
+        self.request("PUT", "locks/pay.lock", b"damaged")
+        expect(self.first.start(*pay).code(), DAMAGED_RECORD, "a retry before the repair")
+
+        for command in commands_in("A lock record is unreadable or deleted"):
+            self.first.run("sh", "-c", re.sub("LOCK|KEY", "pay", command))
+        expect(self.first.run(*pay), "", "a retry after the repair")
+
+    def test_run_that_has_crashed_while_the_clock_of_the_store_was_ahead(self):
+        clock = ShiftedClock(self.folder / "clock")
+        self.export(LEASELOCK_STORE=f"file://{self.first.folder}/store", **clock.environment)
+        job = ["leaselock", "run", "--once-per", "3650d", "--timezone", "UTC", "job", "--"]
+        clock.skip(timedelta(days=3650))
+        crashing = self.first.start(*job, "sh", "-c", "echo began; exec sleep 1000")
+        crashing.runs_until("its work", lambda: "began" in crashing.printed())
+        self.first.die()
+        clock.skip(timedelta(days=-3650))
+        assert "in the future" in self.output_of_failure(*job, "true")
+
+        # --force stands for the operator's answer at the terminal.
+        forget, remove = (f"{line.replace('KEY', 'job')} --force" for line in commands_in("A clock is wrong"))
+        assert "is running it" in self.output_of_failure("sh", "-c", forget)
+        self.first.run("sh", "-ec", f"{remove}; {forget}")
+        expect(self.first.run(*job, "echo", "ran"), "ran\n", "the job after the repair")
+
     def test_deleting_restored_records_beside_a_file_that_is_not_json(self):
         store = self.open_store()
         store.lock("feed", payload={"cursor": 918}).acquire().release()
@@ -215,8 +255,7 @@ class TestRepairs(TwoHostsWithCopyingPrograms):
         self.request("PUT", "locks/uv.lock", b"version = 1\n")
 
         script = DELETE_RESTORED.replace("BUCKET/PREFIX", f"{self.bucket}/locks")
-        stopped = self.first.start("bash", "-c", script)
-        assert stopped.code() != 0 and "parse error" in stopped.output()
+        assert "parse error" in self.output_of_failure("bash", "-c", script)
         (self.first.folder / "restored/uv.lock").unlink()
         self.first.run("bash", "-c", changed(script, r"(--include \S+)", r"\1 --exclude uv.lock"))
 
