@@ -116,7 +116,8 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
         }
         match &state.failure {
             Some(error) if error.kind() == ErrorKind::Unavailable => Err(wrap(error.clone())),
-            Some(error) => {
+            // A store that skips signatures has never had any, and its source does not matter.
+            Some(error) if state.last.is_some() => {
                 let message = "the store refuses the last credentials, and there are no new ones";
                 let refusal = Error::new(ErrorKind::PermissionDenied, message);
                 let refusal = refusal.with_hint(error.hint().unwrap_or(self.fetcher.help));
@@ -124,7 +125,7 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
                 let source = refusal.caused_by(error.without_hint()).into();
                 Err(object_store::Error::PermissionDenied { path: String::new(), source })
             }
-            None => Ok(false),
+            _ => Ok(false),
         }
     }
 
