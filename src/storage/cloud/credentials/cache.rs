@@ -100,6 +100,11 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
     /// Their source has an outage, so that the refusal is no reason to give up. Or it has failed in
     /// another way, which the user has to mend, and of which the store's answer would say nothing.
     pub(super) async fn replace(&self, refused: Generation) -> object_store::Result<bool> {
+        // A store that skips signatures has never had any, and must not ask the host's metadata service now.
+        if self.fetcher.state.lock().last.is_none() {
+            return Ok(false);
+        }
+
         // A routine fetch that is in flight may bring new ones. But it may also come back with the
         // same, from the source's memory, so we do not leave it at that.
         for refresh_reason in [RefreshReason::Due, RefreshReason::Refused] {
@@ -116,8 +121,7 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
         }
         match &state.failure {
             Some(error) if error.kind() == ErrorKind::Unavailable => Err(wrap(error.clone())),
-            // A store that skips signatures has never had any, and its source does not matter.
-            Some(error) if state.last.is_some() => {
+            Some(error) => {
                 let message = "the store refuses the last credentials, and there are no new ones";
                 let refusal = Error::new(ErrorKind::PermissionDenied, message);
                 let refusal = refusal.with_hint(error.hint().unwrap_or(self.fetcher.help));
@@ -125,7 +129,7 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
                 let source = refusal.caused_by(error.without_hint()).into();
                 Err(object_store::Error::PermissionDenied { path: String::new(), source })
             }
-            _ => Ok(false),
+            None => Ok(false),
         }
     }
 
@@ -451,6 +455,13 @@ mod tests {
             assert_eq!(key_at(second, &world, &cache), Some(1));
         }
         assert_eq!(world.fetches.load(SeqCst), 3);
+    }
+
+    #[tokio::test]
+    async fn refusal_of_an_unsigned_request_causes_no_fetch() {
+        let (world, cache) = cache(Next::Returns { key: 1, expiry_second: 3600 });
+        assert!(!cache.replace(cache.generation()).await.unwrap());
+        assert_eq!(world.fetches.load(SeqCst), 0);
     }
 
     #[tokio::test]
