@@ -23,7 +23,7 @@ import botocore.exceptions
 import pytest
 
 import leaselock
-from conftest import FAST_RENEWAL, PATIENCE, eventually, url_on
+from conftest import FAST_RENEWAL, PATIENCE, eventually, unix_only, url_on
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 
@@ -748,10 +748,34 @@ def test_source_that_disappears_is_not_passed_over(config, credentials, file, me
     assert set(bucket.signers) == {first}
 
 
+@unix_only
+def test_forked_child_does_not_pass_over_the_source_of_its_parent(role_of_host, bucket, home):
+    file = home / ".aws/credentials"
+    file.write_text(USER)
+    lock = through(bucket).lock("x")
+    lock.inspect()
+    file.write_text("")
+
+    pid = os.fork()
+    if pid == 0:
+        code = 1
+        try:
+            with pytest.raises(leaselock.MissingCredentials, match="no longer has"):
+                lock.inspect()
+            file.write_text(USER)
+            eventually("the keys are read again", lambda: can_read(lock))
+            code = 0
+        finally:
+            os._exit(code)
+
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    assert (code, set(bucket.signers)) == (0, {"user"})
+
+
 def can_read(lock):
     try:
         return lock.inspect()
-    except leaselock.PermissionDenied:
+    except (leaselock.PermissionDenied, leaselock.MissingCredentials):
         return False
 
 

@@ -180,7 +180,8 @@ fn by_periods(
 /// run, which would then be owed. So we believe the store for as long as a call would tolerate that clock.
 fn end_for_periods(success: &PastHolder, recorded: &PeriodInfo) -> SystemTime {
     let half_period = between(recorded.start, recorded.end) / 2;
-    // The write takes time, too. But more than half a period would hide a job that has just become late.
+    // The limit also allows for the time that the write took. Half a period gets no such allowance, because a
+    // copy that is made soon after the job has become late would then pass for a clock that is behind.
     let tolerance = half_period.clamp(MIN_CLOCK_TOLERANCE, MAX_CLOCK_TOLERANCE + USUAL_SKEW);
     let by_store = success.ended_at();
     if between(success.to, by_store) > tolerance { success.to } else { by_store }

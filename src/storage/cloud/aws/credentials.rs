@@ -53,7 +53,8 @@ const HOP_LIMIT: &str = "the EC2 metadata service does not respond to the IMDSv2
      AWS_IMDSV1_FALLBACK=true if the instance allows requests without a token";
 
 /// The source in each profile that has last been chosen by a store of this process. Task queues open a
-/// store for each task, so it is not enough that each store remembers its own.
+/// store for each task, and a forked child opens its parent's again, so it is not enough that each store
+/// remembers its own.
 static PROFILE_SOURCES: ProcessLocal<Mutex<HashMap<ProfileId, SourceKind>>> = ProcessLocal::new();
 
 /// A step of the credential chain.
@@ -208,7 +209,7 @@ impl AwsSources {
         // With a mistyped profile, we would go on to the host's role, and act as somebody else.
         self.choice.require(profile).map_err(Error::config_invalid)?;
 
-        let profile_sources = PROFILE_SOURCES.get_or_init(Mutex::default);
+        let profile_sources = PROFILE_SOURCES.get_or_inherit();
         let of_earlier_store = profile_sources.lock().get(&self.choice.id()).copied();
         for source in SourceKind::CHAIN {
             if let Some(credentials) = self.of_source(source, profile, variables).await? {

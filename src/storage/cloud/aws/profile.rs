@@ -29,7 +29,7 @@ pub(super) struct ProfileChoice {
 }
 
 /// Tells a profile from those of other names or in other files.
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct ProfileId {
     name: String,
     files: [Option<PathBuf>; 2],

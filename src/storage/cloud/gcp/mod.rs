@@ -134,7 +134,7 @@ fn default_credentials_file(settings: &Settings<GoogleConfigKey>) -> Result<Opti
     };
     let file = folder.join("application_default_credentials.json");
 
-    let found_files = FOUND_FILES.get_or_init(Mutex::default);
+    let found_files = FOUND_FILES.get_or_inherit();
     if file.exists() {
         found_files.lock().insert(file.clone());
         return Ok(file.to_str().map(str::to_owned));
