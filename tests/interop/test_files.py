@@ -37,6 +37,7 @@ from google.auth.credentials import AnonymousCredentials
 from google.cloud import storage
 from markdown_blocks import blocks_of, blocks_tested_by
 from slow_link import slow_link
+from stores import S3
 
 import leaselock
 from checks import PATIENCE, ROOT, changed, wait_for
@@ -434,7 +435,7 @@ class TestCleanup(DataFiles):
 
         self.write(before(COMMIT, "copy()"), ROWS, copy=copy)
 
-        self.expect_refusal(f"is not in {folder}/", changed(CLEAN_UP, '"orders"', f'"{folder}"'))
+        self.expect_refusal(f"is not directly in {folder}/", changed(CLEAN_UP, '"orders"', f'"{folder}"'))
 
     def test_copy_in_another_store_deletes_only_its_own_files(self):
         for path in self.files.find(f"{self.bucket}/orders"):
@@ -445,10 +446,23 @@ class TestCleanup(DataFiles):
         assert self.orphan in self.parts()
         assert not self.files.exists(f"{self.bucket}/staging/{self.orphan}")
 
+    def test_copy_on_another_server_deletes_no_file_of_the_original(self):
+        """The copy has the same bucket name, and was made during an upload. Only `lake` is pointed at it."""
+        settings = settings_of("MINISTACK")
+        assert S3(self.bucket, settings).make_bucket() == 200
+        staging = leaselock.open(f"s3://{self.bucket}", storage_options=settings, check=False)
+        copied = {"files": [], "unneeded": sorted(self.committed)}
+        staging.objects().put_new("orders/manifest.json", json.dumps(copied).encode())
+
+        with pytest.raises(RuntimeError, match="check their endpoints"):
+            self.clean_up(lake=staging)
+
+        assert self.committed < self.parts()
+
     @pytest.mark.parametrize("key", ["orders/eu/7.parquet", "orders/../7.parquet", "7.parquet"])
     def test_name_outside_the_folder(self, key):
         self.restore({"files": [], "unneeded": [key]})
-        self.expect_refusal("is not in orders/")
+        self.expect_refusal("is not directly in orders/")
 
     def test_lost_manifest(self):
         self.files.rm_file(self.manifest)
