@@ -1,6 +1,8 @@
 """Runs the script of "Rerun a list from which items leave" in docs/tools/each.md, which has a prefix for each day."""
 
+import os
 import shutil
+import signal
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -101,6 +103,15 @@ def test_bad_file_fails_the_script_and_keeps_no_other_day_waiting(inbox):
 
     (inbox.folder / "bad-2027-01-04.csv").unlink()
     assert inbox.rerun() == ["2027-01-04.csv"]
+
+
+def test_ctrl_c_begins_no_further_day(inbox):
+    inbox.deliver("2027-01-03.csv", "2027-01-04.csv")
+    job = inbox.start_until_stuck_in("2027-01-04.csv")
+    os.killpg(job.pid, signal.SIGINT)
+
+    assert job.code() != 0
+    assert not (inbox.folder / "began-2027-01-03.csv").exists()
 
 
 def test_missing_directory_is_not_taken_for_an_empty_one(inbox):

@@ -825,6 +825,9 @@ def test_the_commands_and_the_reader_of_the_page(site, monkeypatch):
         lake.host.run("sh", "-ec", placed(commands, lake))
         lake.add_orphan("a.csv")
 
+    (lake.host.folder / "in/reordered.csv").write_text("text,id\nx,9999\n")
+    lake.run("load", "in/reordered.csv")
+
     reader = {}
     exec(placed(READ, lake), reader)
-    assert reader["orders"].order("id").fetchall() == lake.rows
+    assert reader["orders"].order("id").fetchall() == [*lake.rows, (9999, "x")]

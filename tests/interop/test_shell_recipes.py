@@ -829,6 +829,14 @@ def test_payments_with_one_id_and_two_amounts(site):
     expect(host.lines(), ["send-payment --idempotency-key 7 10.00 held=payments/7"], "payments")
 
 
+def test_payments_in_lines_that_end_with_a_carriage_return(site):
+    host = HostWithStubs(site)
+    host.stub("send-payment")
+    (host.folder / "payments").write_bytes(b"1 10\r2 20\r")
+    host.run(RECIPES / "pay", "payments")
+    expect([line.split()[2:4] for line in host.lines()], [["1", "10"], ["2", "20"]], "payments")
+
+
 def test_wrapper_of_rclone(site):
     fails_and_stops(site, [RECIPES / "rclone-bisync", "data", "remote:"], "rclone", "rclone/bisync")
 
