@@ -247,6 +247,7 @@ impl Agenda {
         let before = self.skipped.len() + self.busy.len();
         self.busy.retain(|&index| !is_done(index));
         self.skipped.retain(|&index| !is_done(index));
+        let done = before - self.skipped.len() - self.busy.len();
         self.skipped.sort_unstable();
         self.queue.extend(self.skipped.drain(..));
 
@@ -254,7 +255,7 @@ impl Agenda {
         if let Some(collisions) = &mut self.collisions_until_listing {
             *collisions = (*collisions).max(1);
         }
-        before - self.queue.len() - self.busy.len()
+        done
     }
 
     /// Whether nothing is left but to poll busy items.

@@ -164,6 +164,30 @@ async fn item_that_has_failed_runs_last_if_the_listing_is_too_long() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn worker_tries_each_item_if_a_read_in_place_of_the_listing_is_denied() {
+    let items = files(1510);
+    let fleet = Fleet::with_unsurveyed_history(&items[..1500]).await;
+    let process = fleet.process().await;
+    let has_denied = Arc::new(Mutex::new(false));
+    let flag = Arc::clone(&has_denied);
+    process.connection.on_request(move |request| {
+        let mut has_denied = flag.lock().unwrap();
+        if *has_denied || request.key != key_of("f1495") {
+            return Fate::Plain;
+        }
+        *has_denied = true;
+        Fate::DENIED
+    });
+
+    fleet.take_attempts();
+    let each = process.store.each("job");
+    let report = fleet.run(fleet.worker(&process, each, &items[1490..], |_| End::Succeeds)).await;
+    assert!(*has_denied.lock().unwrap());
+    assert_eq!(report.expect("survives").done, 20);
+    assert_eq!(fleet.take_attempts(), items[1500..]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn jobs_of_one_call_begin_apart_if_the_listing_is_too_long() {
     let items = files(1520);
     let fleet = Fleet::with_unsurveyed_history(&items[..1500]).await;
