@@ -756,20 +756,46 @@ def test_forked_child_does_not_pass_over_the_source_of_its_parent(role_of_host, 
     lock.inspect()
     file.write_text("")
 
+    def child():
+        with pytest.raises(leaselock.MissingCredentials, match="no longer has"):
+            lock.inspect()
+        file.write_text(USER)
+        eventually("the keys are read again", lambda: can_read(lock))
+
+    assert passes_in_forked_child(child)
+    assert set(bucket.signers) == {"user"}
+
+
+@unix_only
+def test_forked_child_does_not_pass_over_the_google_login_of_its_parent(serve, home, export):
+    host = serve(lambda _: bearer_token())
+    proxy = serve(lambda request: bearer_token() if request.method == "POST" else ABSENT)
+    export(GCE_METADATA_HOST=host.url.removeprefix("http://"), CLOUDSDK_CONFIG=home)
+    file = home / "application_default_credentials.json"
+    file.write_text(json.dumps(PERSON))
+    lock = through(proxy, "gs://lake").lock("x")
+    lock.inspect()
+    file.unlink()
+
+    def child():
+        with pytest.raises(leaselock.MissingCredentials, match="no longer exist"):
+            lock.inspect()
+
+    assert passes_in_forked_child(child)
+    assert not host.seen
+
+
+def passes_in_forked_child(check):
     pid = os.fork()
     if pid == 0:
         code = 1
         try:
-            with pytest.raises(leaselock.MissingCredentials, match="no longer has"):
-                lock.inspect()
-            file.write_text(USER)
-            eventually("the keys are read again", lambda: can_read(lock))
+            check()
             code = 0
         finally:
+            # Otherwise the child would go on to run the remaining tests.
             os._exit(code)
-
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    assert (code, set(bucket.signers)) == (0, {"user"})
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
 
 
 def can_read(lock):

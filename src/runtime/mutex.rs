@@ -20,10 +20,16 @@ impl<T> Mutex<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `None` if the mutex is held, or if a panic has happened under it.
+    /// Returns `None` if the mutex is held.
     #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
-        self.0.try_lock().ok()
+        use std::sync::TryLockError;
+
+        match self.0.try_lock() {
+            Ok(guard) => Some(guard),
+            Err(TryLockError::Poisoned(error)) => Some(error.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
     }
 }
 
@@ -44,5 +50,7 @@ mod tests {
 
         assert!(outcome.is_err());
         assert_eq!(*mutex.lock(), 7);
+        #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
+        assert_eq!(mutex.try_lock().as_deref(), Some(&7));
     }
 }
