@@ -100,7 +100,9 @@ impl Survey {
         matches!(self.last_listing, LastListing::Abandoned)
     }
 
-    /// Reads the records of these items, and tells for each item of the list what was found. It shares nothing.
+    /// Reads the records of these items, and tells for each item of the list what was found.
+    ///
+    /// It leaves no summaries for other workers, because a summary is only valid for the versions in a listing.
     pub(super) async fn read(&self, indices: Vec<Index>) -> Result<Vec<Option<Found>>> {
         let mut found = vec![None; self.items.len()];
         let mut reads = read_items(&self.settings, &self.items, indices);
