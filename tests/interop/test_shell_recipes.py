@@ -798,6 +798,17 @@ def test_kubernetes(site):
     recovers_from_a_hang(site, container["command"], "nightly")
 
 
+def test_container_that_is_started_without_the_store(site):
+    """Each container has its own default store, so two of them would both get the lock."""
+    [entrypoint] = re.findall("(?m)^ENTRYPOINT (.*)", (ROOT / "docs/start/installation.md").read_text())
+    command = [*json.loads(entrypoint), "nightly"]
+    host = HostWithStubs(site)
+    host.stub("nightly")
+    expect(host.exit_code(command), 0, "the exit code with the store")
+    expect(host.exit_code(["env", "-u", "LEASELOCK_STORE", *command]), WRONG_SETTING, "the same without it")
+    expect(host.lines(), ["nightly  held=etl/nightly"], "nightly runs")
+
+
 def test_payments(site):
     host = HostWithStubs(site)
     host.stub("send-payment")
