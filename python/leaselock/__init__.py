@@ -151,8 +151,16 @@ def open(  # noqa: A001 (leaselock.open)
         kind = type(credential_provider).__name__
         raise TypeError(f"credential_provider must be a function that returns credentials, not {kind}")
 
+    settings = _storage_options.normalised(url, given)
     try:
-        return Store((url, _storage_options.normalised(url, given), prefix, check, credential_provider))
+        if _storage_options.tolerates_http_endpoint(url, given):
+            # `allow_http` would also let a login travel unencrypted, so only a store that does not open without it
+            # gets it. We cannot tell that beforehand, because its endpoint may come from a variable or a profile.
+            try:
+                return Store((url, settings, prefix, check, credential_provider))
+            except errors.InvalidUrl:
+                settings = {"allow_http": "true", **settings}
+        return Store((url, settings, prefix, check, credential_provider))
     except errors.InvalidUrl as error:
         error.args = (_storage_options.with_given_names(str(error), url, given),)
         raise

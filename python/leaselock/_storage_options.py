@@ -64,13 +64,13 @@ IGNORED = (
 def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
     """The options with the names and texts that the native core knows."""
     options = {ours: text for _, ours, text in _renamed(url, given)}
-
-    # s3fs and PyIceberg use an http:// endpoint without asking for permission. Their settings
-    # therefore never contain `allow_http`, and would be refused here.
-    has_endpoint = not url.startswith(("file:", "memory:"))
-    if has_endpoint and any(name in S3FS_NAMES or name.startswith(ICEBERG_PREFIXES) for name in given):
-        options.setdefault("allow_http", "true")
     return dict(sorted(options.items()))
+
+
+def tolerates_http_endpoint(url: str, given: Mapping[str, object]) -> bool:
+    """Whether these are settings of s3fs or PyIceberg, which use an http:// endpoint without `allow_http`."""
+    has_endpoint = not url.startswith(("file:", "memory:"))
+    return has_endpoint and any(name in S3FS_NAMES or name.startswith(ICEBERG_PREFIXES) for name in given)
 
 
 def with_given_names(message: str, url: str, given: Mapping[str, object]) -> str:

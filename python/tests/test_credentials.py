@@ -930,6 +930,20 @@ def test_login_over_plain_http_needs_permission_unless_it_is_local(login, log_in
     assert local.seen
 
 
+@pytest.mark.parametrize("options", [{"client_kwargs": {"region_name": "eu-west-1"}}, {"s3.region": "eu-west-1"}])
+def test_options_of_s3fs_and_pyiceberg_allow_plain_http_only_if_the_store_uses_it(options, log_in, serve, export):
+    proxy = serve(lambda _: (400, ""))
+    url = log_in("web identity", "http://login.test")
+    with pytest.raises(leaselock.InvalidUrl, match="(?s)http://login.test.*allow_http=true"):
+        through(proxy, url, storage_options=options).lock("x").acquire()
+    assert not proxy.seen
+
+    export(AWS_ENDPOINT_URL="http://login.test")
+    with pytest.raises(leaselock.MissingCredentials):
+        through(proxy, url, storage_options=options).lock("x").acquire()
+    assert proxy.seen[0].url.startswith("http://login.test")
+
+
 @pytest.mark.parametrize("escape", [str, unquote_plus, html.escape, lambda text: text.replace("/", "\\/")])
 @pytest.mark.parametrize("login", LOGINS)
 def test_refusal_that_quotes_the_login_is_shown_without_its_secret(login, escape, log_in, serve):
