@@ -606,6 +606,12 @@ impl Store {
         self.client.store.has_same_records(&other.client.store)
     }
 
+    /// A digest of the server and the bucket, or of the directory. A store in memory and a client of
+    /// your own have none. It can be compared only within one program, and sends no request.
+    pub fn address_digest(&self) -> Option<u64> {
+        self.client.store.identity.map(|identity| identity.address)
+    }
+
     /// Whether writes are waiting for the [store check](StoreBuilder::check_preconditions). It
     /// sends no request.
     pub fn is_being_checked(&self) -> bool {

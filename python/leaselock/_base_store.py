@@ -34,7 +34,7 @@ FIRST_OPEN_LIMIT = 1.0
 
 @without_annotations
 class BaseStore:
-    __slots__ = ("__weakref__", "_arguments", "_handles", "_is_fake")
+    __slots__ = ("__weakref__", "_arguments", "_handles", "_is_fake", "_original")
 
     def __init__(self, arguments: OpenArguments, fake: StoreHandle | None = None, /) -> None:
         """Do not call this: `leaselock.open` creates a store."""
@@ -44,11 +44,13 @@ class BaseStore:
         self._is_fake = fake is not None
         #: By the number of the process that has opened it.
         self._handles: dict[int, StoreHandle] = {}
+        #: The handle of the process that has called `open`. A forked child opens its own with the same settings.
+        self._original: StoreHandle | None = None
         if fake is not None:
             _threads.start_readers()
             self._handles[process_number()] = fake
         else:
-            self._handle()  # A wrong URL or option should raise here, and not at the first lock.
+            self._original = self._handle()  # A wrong URL or option should raise here, and not at the first lock.
             REAL_STORES.add(weakref.ref(self, REAL_STORES.discard))
 
     def _handle_if_open(self) -> StoreHandle | None:
@@ -68,7 +70,7 @@ class BaseStore:
             from ._credentials import listen_for_credentials
 
             listener = listen_for_credentials(provider)
-        opening = StoreHandle.open(url, list(options.items()), prefix, check, listener)
+        opening = StoreHandle.open(url, list(options.items()), prefix, check, listener, self._original)
         # The first store of a kind sets up what the whole process shares, such as the library's runtime. A child
         # that inherited this half done would wait forever for its end. No thread can fork while we have the GIL.
         kind = (process_number(), url.partition(":")[0])

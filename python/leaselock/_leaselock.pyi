@@ -61,7 +61,12 @@ class StoreHandle:
     url: str
     @staticmethod
     def open(
-        url: str, options: _Pairs, prefix: str | None, check: bool, provider: tuple[str, int] | None
+        url: str,
+        options: _Pairs,
+        prefix: str | None,
+        check: bool,
+        provider: tuple[str, int] | None,
+        original: StoreHandle | None,
     ) -> Call[StoreHandle]: ...
     @staticmethod
     def shutdown(stores: Sequence[StoreHandle]) -> Call[None]: ...

@@ -785,6 +785,58 @@ def test_forked_child_does_not_pass_over_the_google_login_of_its_parent(serve, h
     assert not host.seen
 
 
+@unix_only
+def test_forked_child_keeps_the_variables_of_its_parents_store(role_of_host, serve, export, monkeypatch):
+    own, other = serve(lambda _: ABSENT), serve(lambda _: ABSENT)
+    export(AWS_ENDPOINT_URL=own.url, AWS_ACCESS_KEY_ID="user", AWS_SECRET_ACCESS_KEY="s")
+    lock = leaselock.open("s3://lake", allow_http=True).lock("x")
+    export(AWS_ENDPOINT_URL=other.url)
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+
+    assert passes_in_forked_child(lock.inspect)
+    assert {key_of(request) for request in own.seen} == {"user"}
+    assert not other.seen
+
+
+@unix_only
+@pytest.mark.parametrize("meanwhile", [None, "", "[default]\nendpoint_url = https://other.test\n"])
+def test_forked_child_refuses_another_server_than_its_parents(meanwhile, bucket, home):
+    """It would get there the locks that its parent holds."""
+    (home / ".aws/credentials").write_text(USER)
+    file, text = home / ".aws/config", "[default]\nendpoint_url = https://own.test\n"
+    file.write_text(text)
+    lock = through(bucket).lock("x")
+    rewrite(file, meanwhile)
+
+    def child():
+        with pytest.raises(leaselock.InvalidUrl, match="another server or directory"):
+            lock.inspect()
+        file.write_text(text)
+        lock.inspect()
+
+    assert passes_in_forked_child(child)
+    assert {urlsplit(request.url).hostname for request in bucket.seen} == {"own.test"}
+
+
+@unix_only
+def test_forked_child_refuses_another_directory_than_its_parents(tmp_path):
+    (tmp_path / "old").mkdir()
+    (tmp_path / "new").mkdir()
+    link = tmp_path / "current"
+    link.symlink_to("old")
+    lock = leaselock.open(link.as_uri()).lock("x")
+
+    def child():
+        with pytest.raises(leaselock.InvalidUrl, match="another server or directory"):
+            lock.try_acquire()
+
+    with lock:
+        link.unlink()
+        link.symlink_to("new")
+        assert passes_in_forked_child(child)
+
+
 def passes_in_forked_child(check):
     pid = os.fork()
     if pid == 0:

@@ -1,11 +1,13 @@
 //! An open store, and its calls that concern no single lock.
 
+use std::env;
+use std::ffi::OsString;
 use std::time::Duration;
 
 use futures::future::{join_all, ready};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::inspect::Kind;
-use leaselock::{Listing, Store};
+use leaselock::{Error, ErrorKind, Listing, Store};
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
@@ -23,11 +25,16 @@ pub(crate) struct StoreHandle {
     /// It is free of credentials and options.
     #[pyo3(get)]
     url: String,
+    /// The environment variables with which it was opened. This field and the next are for a forked child.
+    variables: Vec<(OsString, OsString)>,
+    address: Option<u64>,
 }
 
 impl StoreHandle {
-    pub(super) fn new(store: Store) -> Self {
-        Self { url: store.url().to_owned(), store: ForkLocal::new("the store", store) }
+    pub(super) fn new(store: Store, variables: Vec<(OsString, OsString)>) -> Self {
+        let url = store.url().to_owned();
+        let address = store.address_digest();
+        Self { store: ForkLocal::new("the store", store), url, variables, address }
     }
 
     pub(super) fn all(handles: &[PyRef<'_, Self>]) -> Result<Vec<Store>> {
@@ -44,6 +51,9 @@ impl StoreHandle {
 #[pymethods]
 impl StoreHandle {
     /// `provider` has the id of the program's function for credentials, and its listener.
+    ///
+    /// A forked child passes the `original` that its parent has opened. It then gets a store at the same
+    /// address or an error, because elsewhere it could acquire the locks that its parent holds (hazard H22).
     #[staticmethod]
     fn open(
         url: &str,
@@ -51,13 +61,30 @@ impl StoreHandle {
         prefix: Option<&str>,
         check: bool,
         provider: Option<(String, u64)>,
+        original: Option<&Self>,
     ) -> Call {
-        let mut builder = Store::builder(url).options(options).check_preconditions(check);
+        let variables = match original {
+            Some(original) => original.variables.clone(),
+            None => env::vars_os().collect(),
+        };
+        let original_address = original.and_then(|original| original.address);
+
+        let mut builder = Store::builder(url)
+            .options(options)
+            .environment(variables.clone())
+            .check_preconditions(check);
         set_given!(builder: prefix(prefix));
         if let Some((id, listener)) = provider {
             builder = builder.credentials(credentials::callback_of(id, Listener(listener)));
         }
-        Call::new(async move { Ok(Self::new(builder.open().await?)) })
+        Call::new(async move {
+            let opened = Self::new(builder.open().await?, variables);
+            // The variables are the same, but a profile or a symbolic link may have changed.
+            if original_address.is_some() && opened.address != original_address {
+                return Err(moved_since_fork(&opened.url).into());
+            }
+            Ok(opened)
+        })
     }
 
     #[staticmethod]
@@ -133,4 +160,14 @@ impl StoreHandle {
             Ok(ObjectsHandle::new(self.store.get()?.objects().allow_padding(allow_padding)))
         })
     }
+}
+
+fn moved_since_fork(url: &str) -> Error {
+    let message = format!(
+        "in this forked process, {url} leads to another server or directory than in its parent"
+    );
+    Error::new(ErrorKind::InvalidUrl, message).with_hint(
+        "a file such as ~/.aws/config, or a symbolic link, has changed since the parent opened the \
+         store: undo that, or restart all processes",
+    )
 }

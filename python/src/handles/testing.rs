@@ -26,8 +26,8 @@ impl FakeHandle {
         Outcome::of(|| {
             let fake = FakeStore::with_runtime(TaskRuntime::Dedicated)?;
             let fake = if skip_waits { fake.skip_waits() } else { fake };
-            let own = StoreHandle::new(fake.store().clone());
-            let other = StoreHandle::new(fake.other_process().clone());
+            let own = StoreHandle::new(fake.store().clone(), Vec::new());
+            let other = StoreHandle::new(fake.other_process().clone(), Vec::new());
             Ok((Self { fake: ForkLocal::new("the fake store", Arc::new(fake)) }, own, other))
         })
     }

@@ -5,6 +5,8 @@
 //!
 //! - A quorum compares only addresses. It would rather refuse two tenants of one server, which the
 //!   user notices at once, than give one bucket two votes.
+//! - A forked Python process compares addresses too, and refuses a store that has another one than in
+//!   its parent. Its credentials may have been rotated meanwhile, so it cannot compare more.
 //! - The detection of work that waits for itself compares the whole identity, or it would refuse
 //!   valid work for another tenant.
 //!
