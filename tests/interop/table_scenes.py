@@ -400,6 +400,20 @@ class Scenes:
         expect(self.delta_ids_after_a_retry(naive, "naive-merged", errors), [1, 2, 2], "rows that are only added")
         expect(self.delta_ids_after_a_retry(code, "merged", errors), [1, 2], "rows that are matched by key")
 
+    def delta_rows_without_an_id(self, code):
+        import polars
+        from deltalake import write_deltalake
+
+        def outcome(code, table):
+            path, schema = f"{self.lake}/{table}", {"id": polars.Int64, "day": polars.String}
+            write_deltalake(path, polars.DataFrame({"id": [None], "day": ["monday"]}, schema))
+            row = {"orders": polars.DataFrame({"id": [None], "day": ["tuesday"]}, schema)}
+            error = self.workers[0].submit(job, on_table(code, table), row).exception(PATIENCE)
+            return kind_of(error), polars.read_delta(path)["day"].to_list()
+
+        expect(outcome(changed(code, "assert .*", ""), "naive-null"), (None, ["tuesday"]), "rows that are not checked")
+        expect(outcome(code, "null"), ("AssertionError", ["monday"]), "rows that are checked")
+
     def delta_retry_under_once(self, code):
         errors = ["TimeoutError", None]
         naive = changed(code, r"if table\.transaction_version.*", "if True:")
@@ -425,8 +439,7 @@ class Scenes:
         expect(ids_after("friday-corrected", 3), [1, 3], "corrected rows under a new key")
 
     def delta_retry_under_each(self, code):
-        # `each` makes the retry itself, so the caller sees no error.
-        errors = [None, None]
+        errors = ["ItemsFailed", None]
         code = f"days = [day]\ndef fetch_orders(day): return orders\n{code}"
         adding = 'write_deltalake(URI, polars.concat([polars.read_delta(URI), rows]), mode="overwrite")'
         naive = "import polars\n" + changed(code, r"write_deltalake\((.*?),.*", adding.replace("URI", r"\1"))
@@ -510,14 +523,28 @@ class Scenes:
                 with contextlib.suppress(leaselock.Lost):
                     variables["guard"].confirm()
 
-            last_attempt = changed(code, "max_attempts=3", "max_attempts=1")
             with contextlib.suppress(leaselock.ItemsFailed):
-                self.load_days(last_attempt, table, "old", {"monday": [1]}, next_holder)
+                self.load_days(code, table, "old", {"monday": [1]}, next_holder)
                 raise AssertionError("the batch has not noticed its loss")
             return self.delta_ids(table)
 
         expect(ids_after(changed(code, r"guard\.check\(\)", "pass"), "unchecked"), [1], "a write without a check")
         expect(ids_after(code, "checked"), [2], "a write after a check")
+
+    def delta_source_that_is_not_ready(self, code):
+        import leaselock
+
+        def ids_after_a_rerun(code, table):
+            self.load_days(code, table, "first", {"sunday": [1]})
+            # `fetch_orders` raises for a day whose ids are None.
+            for ids in None, [2]:
+                with contextlib.suppress(leaselock.ItemsFailed):
+                    self.load_days(code, table, "second", {"monday": ids})
+            return self.delta_ids(table)
+
+        limited = changed(code, r"\)\.run\(", ", max_attempts=3).run(")
+        expect(ids_after_a_rerun(limited, "naive-unready"), [1], "a batch with a limit on its attempts")
+        expect(ids_after_a_rerun(code, "unready"), [1, 2], "a batch without one")
 
     def delta_empty_day(self, code):
         self.load_days(code, "emptied", "first", {"sunday": []})

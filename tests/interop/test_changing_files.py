@@ -111,7 +111,7 @@ class TestDeliveries(TwoHosts):
         self.rerun(RECIPE)
         expect(self.table(), {"day/a.csv": "bad"}, "the table")
 
-    @recipe_and_control(r"-name '\.\*' -prune -o -type f -name '\*\.csv'", "-type f")
+    @recipe_and_control(r"\\\(.* -prune -o -type f -name '\*\.csv'", "-type f")
     def test_unfinished_files_of_rsync_are_left_out(self, recipe):
         (self.home / "a.csv").write_bytes(b"rows" * 10**6)
         rsync = ["rsync", "--partial-dir=.partial", "a.csv", "in/"]
@@ -127,6 +127,19 @@ class TestDeliveries(TwoHosts):
         self.rerun(recipe)
         expect(self.table()["a.csv"], "rows", "the rows")
         expect(len(self.table()), 1 if recipe == RECIPE else 3, "the files in the table")
+
+    @recipe_and_control(r"\\\(.*\\\)", "-name '.*'")
+    def test_unfinished_files_of_duckdb_and_spark_are_left_out(self, recipe):
+        """DuckDB 2.0.1 uses the first name while it replaces a file. Hadoop's committer, as in Spark, uses the second."""
+        for name in ["tmp_a.csv", "b/_temporary/0/part-0.csv", "a.csv"]:
+            self.deliver("rows", name)
+        self.rerun(recipe)
+        expect(len(self.table()), 1 if recipe == RECIPE else 3, "the files in the table")
+
+    def test_call_without_the_store_loads_nothing(self):
+        self.deliver("rows")
+        job = self.first.start("env", "-u", "LEASELOCK_STORE", "bash", "-c", RECIPE)
+        expect((job.code(), self.table()), (78, {}), "the exit code and the table")
 
     @recipe_and_control("find in/", "find in")
     def test_directory_may_be_a_symbolic_link(self, recipe):

@@ -120,6 +120,12 @@ def test_missing_directory_is_not_taken_for_an_empty_one(inbox):
     assert inbox.rerun(code=1) == []
 
 
+def test_call_without_the_store_loads_nothing(inbox):
+    inbox.deliver("2027-01-04.csv")
+    del inbox.host.env["LEASELOCK_STORE"]
+    assert inbox.rerun(code=78) == []
+
+
 def test_run_that_overlaps_a_stuck_one_loads_the_next_day_and_repeats_nothing(inbox):
     inbox.deliver("2027-01-04.csv")
     first = inbox.start_until_stuck_in("2027-01-04.csv")

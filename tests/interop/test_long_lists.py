@@ -92,6 +92,16 @@ class InTheShell(Workers):
         self.create([b"a.csv", b".b.csv.SpjKbj"])
         self.assertEqual(self.load(), (True, [b"a.csv"]))
 
+    def test_file_may_be_a_symbolic_link(self):
+        (self.folder / "elsewhere").touch()
+        (self.folder / "in/a.csv").symlink_to("../elsewhere")
+        self.assertEqual(self.load(), (True, [b"a.csv"]))
+
+    def test_call_without_the_store_loads_nothing(self):
+        self.create([b"a.csv"])
+        del self.host.env["LEASELOCK_STORE"]
+        self.assertEqual(self.load(), (False, []))
+
     def test_directory_may_be_a_symbolic_link(self):
         (self.folder / "in").rename(self.folder / "mounted")
         (self.folder / "in").symlink_to("mounted")

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from markdown_blocks import blocks_tested_by
 
-from checks import ROOT
+from checks import ROOT, changed
 from shifted_clock import ShiftedClock
 
 NIGHTLY, LATE_REPAIR, PRUNE = (block.code.strip() for block in blocks_tested_by(__file__, "tools/each.md"))
@@ -100,6 +100,31 @@ class Nights(unittest.TestCase):
         calls = [self.start(self.host(name, work), NIGHTLY.replace("nightly", f"nightly/{name}")) for name in "ab"]
         for call in calls:
             self.finish(call, 0)
+        self.assertEqual(self.take_loaded(), "123")
+
+    def test_call_without_the_store_loads_nothing(self):
+        del self.machine.env["LEASELOCK_STORE"]
+        self.expect(self.host("a"), NIGHTLY, 78)
+
+    def test_item_that_hangs_does_not_block_the_next_call(self):
+        host = self.host("a", "[ -e hung ] || { touch hung; exec sleep 600; }")
+        (host / "make-list").write_text("#!/bin/sh\necho 1\n")
+        self.expect(host, changed(NIGHTLY, "8h", "10s"), 120, "1")
+        self.expect(host, NIGHTLY, 0, "1")
+
+    def test_night_waits_for_the_repair_of_an_old_one(self):
+        """Otherwise the repair could write an item's old data after the night has written the new."""
+        host = self.host("a", "touch began; until [ -e ../go-on ]; do sleep 0.1; done")
+        (host / "old-list").write_text("1\n")
+        self.clock.skip(timedelta(days=1))
+        repair = self.start(host, LATE_REPAIR).runs_until("its item", (host / "began").exists)
+        night = self.start(self.host("b"), NIGHTLY)
+        night.runs_until("its wait", lambda: "waiting" in night.output())
+        self.assertEqual(self.take_loaded(), "1")
+
+        (self.folder / "go-on").touch()
+        self.finish(repair, 0)
+        self.finish(night, 0)
         self.assertEqual(self.take_loaded(), "123")
 
     def test_job_writes_no_file_that_hosts_in_one_folder_would_share(self):

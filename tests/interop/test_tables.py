@@ -39,6 +39,7 @@ SCENES = {
     "Delta": [
         (Scenes.delta_late_write, 0),
         (Scenes.delta_retry, 0),
+        (Scenes.delta_rows_without_an_id, 0),
         (Scenes.delta_creators, 1),
         (Scenes.delta_empty_first_input, 1),
         (Scenes.delta_appends_that_add_a_column, 1),
@@ -50,6 +51,7 @@ SCENES = {
         (Scenes.delta_late_commit_under_each, 3),
         (Scenes.delta_two_versions_of_a_day, 3),
         (Scenes.delta_lost_lock_of_a_day, 3),
+        (Scenes.delta_source_that_is_not_ready, 3),
         (Scenes.delta_empty_day, 3),
     ],
     "DuckDB": [(Scenes.duckdb_reordered_columns, 0)],
