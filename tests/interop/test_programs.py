@@ -180,21 +180,27 @@ class TestRclone(Program):
         (self.second.folder / "data/plan").write_bytes(content)
         self.second.run(*self.sync)
 
-    def files_after_a_restore(self, command):
-        """The first host gets an older copy of its directory back, and runs `command`."""
+    def files_after_a_restore(self, command, restore="mv backup data"):
+        """The first host loses its directory, of which it has an older copy. It runs `restore`, and then `command`."""
         self.publish(b"old")
         self.first.run(*self.sync)
         self.first.run("cp", "-a", "data", "backup")
         self.add_files(self.second, 1)
         self.publish(b"newer")
         self.first.run(*self.sync)
-        self.first.run("sh", "-c", "rm -r data && mv backup data")
+        self.first.run("sh", "-c", f"rm -r data && {restore}")
         self.first.run(*command)
         self.second.run(*self.sync)
         return contents(self.second.folder / "data")
 
     def test_resync_of_an_older_copy_keeps_newer_files(self):
         assert self.files_after_a_restore(self.resync) == self.files, "wrong files"
+
+    def test_resync_of_an_empty_directory_keeps_all_files(self):
+        assert self.files_after_a_restore(self.resync, "mkdir data") == self.files, "wrong files"
+
+    def test_control_with_a_restore_that_gives_the_files_new_times(self):
+        expect(self.files_after_a_restore(self.resync, "cp -r backup data")["plan"], b"old", "the plan")
 
     def test_control_with_a_plain_resync(self):
         expect(self.files_after_a_restore([*self.sync, "--resync"])["plan"], b"old", "the plan")

@@ -342,6 +342,7 @@ def test_steps_of_a_second_run_leave_the_first_its_lease(site):
     host = HostWithStubs(site)
     host.run("sh", "-c", steps.splitlines()[0])
     expect(host.exit_code(["sh", "-c", steps]) != 0, True, "whether a second run in the same directory fails")
+    expect("if the run that wrote it has ended" in host.last_output(), True, "whether the hint spares the first run")
     expect(host.state("deploy/production"), "held", "the lock of the first run")
 
 
@@ -826,9 +827,18 @@ def test_payments(site):
         expect(host.exit_code([script, unreadable]) != 0, True, f"whether the list {unreadable!r} is an error")
     (host.folder / "empty-lines").write_text("\n5 50.00\n \n6 60.00\n\n")
     expect((host.exit_code([script, "empty-lines"]), len(host.lines())), (0, 5), "a list with empty lines")
-    unfinished_line = host.folder / "unfinished-line"
-    unfinished_line.write_text("7 70.00")
-    fails_and_stops(site, [script, unfinished_line], "send-payment", "payments/7", is_once=True, stops_group=True)
+    one_line = host.folder / "one-line"
+    one_line.write_text("7 70.00\n")
+    fails_and_stops(site, [script, one_line], "send-payment", "payments/7", is_once=True, stops_group=True)
+
+
+def test_payments_from_a_list_that_is_still_being_written(site):
+    host = HostWithStubs(site)
+    host.stub("send-payment")
+    for list_so_far, code in [("", 0), ("1 10.00\n2 12", 1), ("1 10.00\n2 1250.", 1), ("1 10.00\n2 1250.50\n", 0)]:
+        (host.folder / "payments").write_text(list_so_far)
+        expect(host.exit_code([RECIPES / "pay", "payments"]), code, f"the exit code for {list_so_far!r}")
+    expect([line.split()[2:4] for line in host.lines()], [["1", "10.00"], ["2", "1250.50"]], "payments")
 
 
 def test_payments_with_one_id_and_two_amounts(site):
@@ -850,6 +860,7 @@ def test_payments_in_lines_that_end_with_a_carriage_return(site):
 
 def test_wrapper_of_rclone(site):
     fails_and_stops(site, [RECIPES / "rclone-bisync", "data", "remote:"], "rclone", "rclone/bisync")
+    recovers_from_a_hang(site, ["sh", "-c", text("rclone-bisync").replace("40s", "3s")], "rclone")
 
 
 def test_links_from_the_documents():

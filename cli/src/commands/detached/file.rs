@@ -228,7 +228,8 @@ fn already_exists_error(path: &Path) -> CliError {
     };
     match fault {
         None => failure.hint(format!(
-            "`leaselock release --handle {shown}` releases its lock, and deletes the file"
+            "if the run that wrote it has ended, `leaselock release --handle {shown}` releases its \
+             lock, and deletes the file"
         )),
         // `release` would refuse this file, or at least the store that it names, so the hint must
         // not suggest that command.
