@@ -402,6 +402,14 @@ class TestCleanup(DataFiles):
 
         assert self.parts() == self.committed
 
+    def test_name_that_is_in_use_without_its_folder_stays(self):
+        names = [key.removeprefix("orders/") for key in self.committed]
+        self.restore({"files": names, "unneeded": [self.orphan, *self.committed]})
+
+        self.clean_up()
+
+        assert self.parts() == self.committed
+
     @pytest.mark.parametrize("name", [r"\g<0>", "guard.token"], ids=["random name", "token"])
     def test_writer_that_starts_over_under_the_same_guard(self, name):
         head, line, attempt = changed(DATA_FILE, r"uuid\.uuid4\(\)", name).partition("as guard:\n")
@@ -451,13 +459,15 @@ class TestCleanup(DataFiles):
         settings = settings_of("MINISTACK")
         assert S3(self.bucket, settings).make_bucket() == 200
         staging = leaselock.open(f"s3://{self.bucket}", storage_options=settings, check=False)
-        copied = {"files": [], "unneeded": sorted(self.committed)}
-        staging.objects().put_new("orders/manifest.json", json.dumps(copied).encode())
 
-        with pytest.raises(RuntimeError, match="check their endpoints"):
-            self.clean_up(lake=staging)
+        def copy_and_clean_up():
+            staging.objects().put_new("orders/manifest.json", json.dumps(self.state()).encode())
+            with pytest.raises(RuntimeError, match="check their endpoints"):
+                self.clean_up(changed(CLEAN_UP, r"store\.lock", "lake.lock"), lake=staging)
 
-        assert self.committed < self.parts()
+        self.write(before(COMMIT, "copy_and_clean_up()"), ROWS, copy_and_clean_up=copy_and_clean_up)
+
+        self.expect_rows(self.state()["files"], "parquet", ROWS * 2)
 
     @pytest.mark.parametrize("key", ["orders/eu/7.parquet", "orders/../7.parquet", "7.parquet"])
     def test_name_outside_the_folder(self, key):
@@ -637,6 +647,12 @@ class TestDraftsInPython(Drafts):
 
     def command(self):
         return [sys.executable, "publish"]
+
+    def test_prefix_with_a_slash_at_its_end(self):
+        """A draft below a doubled slash would be missing from the next holder's listing. MinIO refuses such a key."""
+        code = changed(self.CODE, "drafts/report", "drafts/report/")
+        assert self.overtake(code, self.PUBLICATION) != 0
+        assert self.published() == REPORT
 
     def overtake_last_request(self, code):
         """Delays the request that would publish a large report, while the next holder publishes. Returns the job."""
