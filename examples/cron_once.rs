@@ -26,9 +26,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 async fn cron(host: &'static str, url: String) -> leaselock::Result<()> {
     let store = leaselock::open(url).await?;
     let schedule = Schedule::parse("0 3 * * *", Some("Europe/Berlin"))?;
-    let job = store.once_per("examples/close-the-day", schedule).owner(host);
+    let job = store.once_per("examples/backup", schedule).owner(host);
 
-    match job.run(async |guard| close_the_day(host, guard).await).await? {
+    match job.run(async |guard| back_up(host, guard).await).await? {
         Outcome::Ran(receipt) => println!("{host} ran it: {receipt}"),
         Outcome::AlreadyDone(receipt) => {
             println!("{host} did not run it, as it was done: {receipt}")
@@ -40,9 +40,9 @@ async fn cron(host: &'static str, url: String) -> leaselock::Result<()> {
 
 /// The job, which must succeed only once a day.
 #[allow(clippy::disallowed_methods, reason = "the job takes real time")]
-async fn close_the_day(host: &str, guard: &LockGuard) -> leaselock::Result<String> {
-    // Unlike the clock, the period gives the same day however late the job starts.
+async fn back_up(host: &str, guard: &LockGuard) -> leaselock::Result<String> {
+    // Unlike the clock, the period gives the backup the same name however late the job starts.
     let period = guard.period().expect("the job has a schedule");
     tokio::time::sleep(Duration::from_millis(300)).await;
-    Ok(format!("{period} closed by {host}"))
+    Ok(format!("backup {period} made by {host}"))
 }

@@ -56,7 +56,8 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Handles one call. A busy lock is an error too, so that the platform delivers the event again.
+/// Handles one call. A busy lock is an error too, so that the platform retries the event. Lambda
+/// does that only twice, so give the function an on-failure destination.
 pub(crate) async fn handle(store: &Store, order: &str, time_left: Duration) -> Result<(), Failure> {
     let lock = store.lock(LOCK).ttl(TTL);
     let guard = lock.acquire_timeout(time_left.saturating_sub(RESERVE)).await?;

@@ -53,6 +53,8 @@ def load_orders(day=None):
         raise ConnectionError("the shop is down")
     if strikes("kill"):
         os.kill(os.getpid(), signal.SIGKILL)
+    if strikes("hang"):
+        time.sleep(600)
     while not (SITE / "finish").exists():
         time.sleep(0.1)
     note("loads", Path.home().name)
@@ -98,7 +100,7 @@ class Runner(TwoHosts):
         (self.folder / "finish").touch()
 
     def plan_faults(self, *faults):
-        """The work meets each of these, "exception" or "kill", in one attempt. Otherwise it finishes at once."""
+        """The work meets each of these, "exception", "kill" or "hang", in one attempt. Otherwise it finishes at once."""
         for fault in faults:
             (self.folder / fault).touch()
         self.finish()
@@ -306,6 +308,12 @@ class TestBeat(Runner):
         self.first.die()
         self.await_a_task(candidate)
         assert not self.has_repeated()
+
+    def test_takeover_from_a_leader_that_cannot_reach_the_broker(self):
+        command = shlex.split(self.recipe, comments=True)
+        leader = self.first.start(*command, CELERY_BROKER_URL=f"redis+socket://{self.folder}/missing")
+        leader.runs_until("its first attempt", lambda: "Connection error" in leader.output())
+        self.await_a_task(self.start(self.second))
 
     def test_a_returning_leader_repeats_nothing(self):
         self.lead_in_turns()
@@ -596,6 +604,14 @@ class TestCelery(Queue):
 
     def has_given_up(self):
         return self.notes("failures") and not self.redis_has("celery", "unacked")
+
+    def test_retry_after_a_soft_time_limit(self):
+        self.change_recipe("acks_late=True", r"\g<0>, soft_time_limit=20, time_limit=60")
+        self.expect_one_load(self.deliver_with_a_fault("hang"), runs=2)
+
+    def test_control_with_only_a_hard_time_limit(self):
+        self.change_recipe("acks_late=True", r"\g<0>, time_limit=20")
+        self.expect_a_lost_task(self.deliver_with_a_fault("hang"), runs=1)
 
 
 RQ = """
