@@ -14,18 +14,21 @@ the recent records remains. It also fails if the cases that could show such a fa
 
 import collections
 import contextlib
+import http.client
 import json
 import os
 import random
+import re
 import shlex
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
 
 import pytest
 
-from checks import LEASELOCK, ROOT
+from checks import LEASELOCK, ROOT, wait_for
 from payment_processes import OLDER_THAN, PATIENCE, PERIOD, RETENTION, Payment, pay, service
 from shifted_clock import ShiftedClock
 
@@ -175,6 +178,22 @@ def store_url(store, folder, clock):
         subprocess.run([ROOT / "localstack/down.sh"], env=environment, check=True, stdout=subprocess.DEVNULL)
 
 
+def await_date(url, earliest):
+    """Waits until the emulator's responses have a later `Date`.
+
+    Servers reuse that header for up to a second. Just after a skip it would be weeks old, so the service would
+    distrust the store's clock, and let no retention end.
+    """
+    address = re.search(r"endpoint=http://([^/&]+)", url)[1]
+
+    def has_caught_up():
+        with contextlib.closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
+            connection.request("GET", "/")
+            return parsedate_to_datetime(connection.getresponse().headers["Date"]) > earliest
+
+    wait_for("the new date of the store", has_caught_up)
+
+
 @pytest.mark.parametrize("store", ["directory", "ministack", "azurite"])
 def test_pruning_beside_payments(store, tmp_path):
     clock = ShiftedClock(tmp_path / "clock")
@@ -192,6 +211,8 @@ def test_pruning_beside_payments(store, tmp_path):
         run = Run(environment, tmp_path / "journal")
         for period in range(PERIODS):
             clock.skip(PERIOD)
+            if store != "directory":
+                await_date(url, datetime.now(UTC) + period * PERIOD + PERIOD / 2)
             run.run_period(period)
         run.check_journal()
         run.check_records()
