@@ -36,7 +36,9 @@ FIRST_OPEN_LIMIT = 1.0
 class BaseStore:
     __slots__ = ("__weakref__", "_arguments", "_handles", "_is_fake", "_original")
 
-    def __init__(self, arguments: OpenArguments, fake: StoreHandle | None = None, /) -> None:
+    def __init__(
+        self, arguments: OpenArguments, fake: StoreHandle | None = None, original: StoreHandle | None = None, /
+    ) -> None:
         """Do not call this: `leaselock.open` creates a store."""
         if not isinstance(arguments, tuple):
             raise TypeError("a Store cannot be created directly: call leaselock.open(url)")
@@ -44,8 +46,8 @@ class BaseStore:
         self._is_fake = fake is not None
         #: By the number of the process that has opened it.
         self._handles: dict[int, StoreHandle] = {}
-        #: The handle of the process that has called `open`. A forked child opens its own with the same settings.
-        self._original: StoreHandle | None = None
+        #: The handle whose variables and address a forked child or a copy has to keep.
+        self._original = original
         if fake is not None:
             _threads.start_readers()
             self._handles[process_number()] = fake

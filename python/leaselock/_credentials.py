@@ -88,11 +88,7 @@ def check_picklable(provider: Any) -> None:
     import sys
     from traceback import walk_stack
 
-    # The first two frames are this function and `Store.__reduce__`.
-    modules = [frame.f_globals for frame, _ in walk_stack(sys._getframe())][2:]
-    # The module `copy` asks an object the same question as a pickler, but pickles nothing.
-    if modules and modules[0].get("__name__") == "copy":
-        return
+    modules = [frame.f_globals for frame, _ in walk_stack(sys._getframe())]
     dumps = pickle.dumps
     for module in modules:
         if {"cloudpickle", "dill"} & set(module.get("__name__", "").split(".")) and "dumps" in module:

@@ -452,18 +452,30 @@ class Store(BaseStore):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """The pickle contains the options that were given, with secrets."""
-        url, _, _, _, provider = self._arguments
+        self._refuse_copy_of_memory()
+        _, _, _, _, provider = self._arguments
+        if provider is not None:
+            from ._credentials import check_picklable
+
+            check_picklable(provider)
+        return pickled_call(open_pickled, *self._arguments)
+
+    def __copy__(self) -> Store:
+        # Through `__reduce__`, the copy would get the current environment variables, which may name another server.
+        self._refuse_copy_of_memory()
+        return Store(self._arguments, None, self._original)
+
+    def __deepcopy__(self, memo: object) -> Store:
+        return self.__copy__()
+
+    def _refuse_copy_of_memory(self) -> None:
+        url, _, _, _, _ = self._arguments
         # The copy would open a new, empty store, whose locks exclude nobody in this one.
         if url.lower().startswith("memory:"):
             raise TypeError(
                 "an in-memory store cannot be pickled or copied, because the copy would have locks of its own: "
                 "open a directory or a bucket instead"
             )
-        if provider is not None:
-            from ._credentials import check_picklable
-
-            check_picklable(provider)
-        return pickled_call(open_pickled, *self._arguments)
 
     def __repr__(self) -> str:
         # The URL that was given may contain credentials. Only the library's is free of them.

@@ -4,6 +4,7 @@ A proxy on loopback plays the whole internet, with TLS, so the tests see which h
 the same proxy, and is the reference for Amazon.
 """
 
+import copy
 import html
 import json
 import os
@@ -835,6 +836,18 @@ def test_forked_child_refuses_another_directory_than_its_parents(tmp_path):
         link.unlink()
         link.symlink_to("new")
         assert passes_in_forked_child(child)
+
+
+@pytest.mark.parametrize("make_copy", [copy.copy, copy.deepcopy])
+def test_copy_of_a_store_keeps_its_server(make_copy, serve, export):
+    own, other = serve(lambda _: ABSENT), serve(lambda _: ABSENT)
+    export(AWS_ENDPOINT_URL=own.url, AWS_ACCESS_KEY_ID="user", AWS_SECRET_ACCESS_KEY="s")
+    store = leaselock.open("s3://lake", allow_http=True)
+    export(AWS_ENDPOINT_URL=other.url)
+
+    make_copy(store).lock("x").inspect()
+
+    assert own.seen and not other.seen
 
 
 def passes_in_forked_child(check):

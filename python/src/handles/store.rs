@@ -25,7 +25,7 @@ pub(crate) struct StoreHandle {
     /// It is free of credentials and options.
     #[pyo3(get)]
     url: String,
-    /// The environment variables with which it was opened. This field and the next are for a forked child.
+    /// The environment variables with which it was opened. This field and the next are for opening it again.
     variables: Vec<(OsString, OsString)>,
     address: Option<u64>,
 }
@@ -52,8 +52,8 @@ impl StoreHandle {
 impl StoreHandle {
     /// `provider` has the id of the program's function for credentials, and its listener.
     ///
-    /// A forked child passes the `original` that its parent has opened. It then gets a store at the same
-    /// address or an error, because elsewhere it could acquire the locks that its parent holds (hazard H22).
+    /// A forked child or a copy passes the handle of its `original`. It then gets a store at the same address
+    /// or an error, because elsewhere it could acquire the locks that are held on the original.
     #[staticmethod]
     fn open(
         url: &str,
@@ -81,7 +81,7 @@ impl StoreHandle {
             let opened = Self::new(builder.open().await?, variables);
             // The variables are the same, but a profile or a symbolic link may have changed.
             if original_address.is_some() && opened.address != original_address {
-                return Err(moved_since_fork(&opened.url).into());
+                return Err(address_has_changed(&opened.url).into());
             }
             Ok(opened)
         })
@@ -162,12 +162,12 @@ impl StoreHandle {
     }
 }
 
-fn moved_since_fork(url: &str) -> Error {
+fn address_has_changed(url: &str) -> Error {
     let message = format!(
-        "in this forked process, {url} leads to another server or directory than in its parent"
+        "in this forked process or copy, {url} leads to another server or directory than at `open`"
     );
     Error::new(ErrorKind::InvalidUrl, message).with_hint(
-        "a file such as ~/.aws/config, or a symbolic link, has changed since the parent opened the \
-         store: undo that, or restart all processes",
+        "a file such as ~/.aws/config, a symbolic link, the working directory or the user has changed \
+         since: undo that, or restart all processes",
     )
 }

@@ -10,7 +10,7 @@
 //! - The detection of work that waits for itself compares the whole identity, or it would refuse
 //!   valid work for another tenant.
 //!
-//! Nothing that decides who holds a lock may rely on an identity.
+//! An identity may be a reason to refuse a call, but never to grant a lock.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
