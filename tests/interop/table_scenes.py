@@ -411,8 +411,10 @@ class Scenes:
             error = self.workers[0].submit(job, on_table(code, table), row).exception(PATIENCE)
             return kind_of(error), polars.read_delta(path)["day"].to_list()
 
-        expect(outcome(changed(code, "assert .*", ""), "naive-null"), (None, ["tuesday"]), "rows that are not checked")
-        expect(outcome(code, "null"), ("AssertionError", ["monday"]), "rows that are checked")
+        expect(
+            outcome(changed(code, "raise .*", "pass"), "naive-null"), (None, ["tuesday"]), "rows that are not checked"
+        )
+        expect(outcome(code, "null"), ("ValueError", ["monday"]), "rows that are checked")
 
     def delta_retry_under_once(self, code):
         errors = ["TimeoutError", None]

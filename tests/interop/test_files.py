@@ -474,6 +474,10 @@ class TestCleanup(DataFiles):
         self.restore({"files": [], "unneeded": [key]})
         self.expect_refusal("is not directly in orders/")
 
+        self.restore({**self.state(), "unneeded": []})
+        self.clean_up()
+        assert self.state() == {"files": []}
+
     def test_lost_manifest(self):
         self.files.rm_file(self.manifest)
         self.expect_refusal("is missing")

@@ -95,6 +95,7 @@ class InTheShell(Workers):
     def test_file_may_be_a_symbolic_link(self):
         (self.folder / "elsewhere").touch()
         (self.folder / "in/a.csv").symlink_to("../elsewhere")
+        (self.folder / "in/folder").symlink_to("..")
         self.assertEqual(self.load(), (True, [b"a.csv"]))
 
     def test_call_without_the_store_loads_nothing(self):

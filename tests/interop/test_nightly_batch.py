@@ -104,7 +104,10 @@ class Nights(unittest.TestCase):
 
     def test_call_without_the_store_loads_nothing(self):
         del self.machine.env["LEASELOCK_STORE"]
-        self.expect(self.host("a"), NIGHTLY, 78)
+        host = self.host("a")
+        (host / "old-list").write_text("1\n")
+        self.expect(host, NIGHTLY, 78)
+        self.expect(host, LATE_REPAIR, 78)
 
     def test_item_that_hangs_does_not_block_the_next_call(self):
         host = self.host("a", "[ -e hung ] || { touch hung; exec sleep 600; }")
