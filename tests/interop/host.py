@@ -16,6 +16,12 @@ def lives(process):
     return False
 
 
+def count_ancestors(process):
+    with contextlib.suppress(psutil.NoSuchProcess):
+        return len(process.parents())
+    return 0
+
+
 class Site(contextlib.ExitStack):
     """The hosts of one test, and whatever else has to end with it. The fixture `site` makes one."""
 
@@ -100,7 +106,8 @@ class Host:
     def die(self):
         """As in a power failure, no process sees the end of another."""
         for sent in (signal.SIGSTOP, signal.SIGKILL):
-            for process in self.processes():
+            # Children die first. The death of a parent orphans their process group, which Linux then wakes with CONT.
+            for process in sorted(self.processes(), key=count_ancestors, reverse=sent == signal.SIGKILL):
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.send_signal(sent)
         for job in self.jobs:
