@@ -95,8 +95,11 @@ class InTheShell(Workers):
     def test_file_may_be_a_symbolic_link(self):
         (self.folder / "elsewhere").touch()
         (self.folder / "in/a.csv").symlink_to("../elsewhere")
-        (self.folder / "in/folder").symlink_to("..")
         self.assertEqual(self.load(), (True, [b"a.csv"]))
+
+    def test_link_into_a_share_that_is_not_mounted_is_no_success(self):
+        (self.folder / "in/a.csv").symlink_to("../share/a.csv")
+        self.assertEqual(self.load(), (False, []))
 
     def test_call_without_the_store_loads_nothing(self):
         self.create([b"a.csv"])
@@ -128,6 +131,18 @@ class InTheShell(Workers):
 
 class InPython(InTheShell):
     command = (sys.executable, "-c", LOAD_PY + PYTHON)
+
+
+class WithSubfolders(Workers):
+    """Only the recipe for the shell looks into them."""
+
+    command = InTheShell.command
+
+    def test_files_are_loaded_and_a_link_to_a_folder_is_left_out(self):
+        (self.folder / "in/folder").mkdir()
+        (self.folder / "in/link").symlink_to("folder")
+        self.create([b"folder/a.csv"])
+        self.assertEqual(self.load(), (True, [b"folder/a.csv"]))
 
 
 class InOneFolder(Workers):
