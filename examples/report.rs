@@ -3,12 +3,13 @@
 #![allow(clippy::disallowed_methods, reason = "the job takes real time")]
 
 use std::env;
+use std::io::{self, Write};
 use std::time::Duration;
 
 use leaselock::ErrorKind;
 
 #[tokio::main]
-async fn main() -> leaselock::Result<()> {
+async fn main() -> io::Result<()> {
     let has_flag = |flag: &str| env::args().any(|argument| argument == flag);
     let pages = if has_flag("--slow") { 600 } else { 1 };
     let url = env::var("LEASELOCK_STORE").unwrap_or_else(|_| "memory:///".to_owned());
@@ -24,22 +25,20 @@ async fn main() -> leaselock::Result<()> {
             eprintln!("no report: {error}");
             std::process::exit(1);
         }
-        Err(error) => return Err(error),
+        Err(error) => return Err(error.into()),
     };
 
-    println!("got the lock with token {}", guard.token());
+    eprintln!("got the lock with token {}", guard.token());
     if let Some(previous) = guard.previous() {
-        println!("the previous hold ended as: {}", previous.ended);
+        eprintln!("the previous hold ended as: {}", previous.ended);
     }
-    guard.run(write_report(pages)).await?;
-    guard.release().await?;
-    Ok(())
+    guard.with(async |_guard| write_report(pages).await).await
 }
 
 /// Stands for your real work. Each page takes a second.
-async fn write_report(pages: u32) {
+async fn write_report(pages: u32) -> io::Result<()> {
     for _ in 0..pages {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    println!("report finished");
+    writeln!(io::stdout(), "report finished")
 }

@@ -202,6 +202,13 @@ examples() {
         echo "-- $example"
         "target/debug/examples/$example"
     done
+    echo "-- report on a full disk, of which the next holder must learn"
+    (
+        LEASELOCK_STORE=file://$(mktemp -d "$PWD/target/report.XXXXXX")
+        export LEASELOCK_STORE
+        if target/debug/examples/report >/dev/full; then exit 1; fi
+        target/debug/examples/report --no-wait 2>&1 | grep "ended as: failed"
+    )
     target/debug/prometheus-example
     target/debug/examples/check_store
     target/debug/examples/counter
