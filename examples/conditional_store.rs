@@ -23,6 +23,7 @@ impl ConditionalStore for Table {
     }
 
     // In SQL: UPDATE objects SET … WHERE key = :key AND version = :expected
+    // Without an expected version, it is an INSERT, which fails if the key exists.
     async fn write(
         &self,
         key: &str,

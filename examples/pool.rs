@@ -38,7 +38,8 @@ async fn acquire_any(store: &Store, names: &[&str], limit: Duration) -> Result<L
             store.sleep(PAUSE.mul_f64(0.5 + store.random())).await?;
         }
     };
-    // A race keeps the limit even if a request hangs. Dropping an acquisition leaves nothing held.
+    // A race keeps the limit even if a request hangs. If the dropped acquisition has got its
+    // member, that is released in the background, or expires if the program exits first.
     tokio::select! {
         outcome = search => return outcome,
         slept = store.sleep(limit) => slept?,
