@@ -214,13 +214,20 @@ async def test_store_shows_each_holder_without_local_handoff(fake):
 @in_event_loop
 async def test_polling_sets_when_a_waiter_notices_a_release(fake, kind):
     rarely = leaselock.Polling(min_interval=LONG, max_interval=LONG)
-    has_found_it_busy = threading.Event()
+    found_it_busy = threading.Semaphore(0)
     with block(kind, fake.other_process, ttl=10 * LONG):
-        await start(kind, fake.store, ttl=10 * LONG, polling=rarely, dead_if=lambda _: has_found_it_busy.set())
-        assert has_found_it_busy.wait(PATIENCE)
+        options = {"ttl": 10 * LONG, "polling": rarely, "dead_if": lambda _: found_it_busy.release()}
+        acquired = await start(kind, fake.store, **options)
+        # `each` tries a busy item twice before its first pause, and `advance` does not wait for the second try.
+        for _ in range(2 if kind == "each" else 1):
+            assert found_it_busy.acquire(timeout=PATIENCE)
         fake.advance(60)
-    fake.advance(60)
-    assert record(fake)["holders"] == []
+
+    released_at = now(fake)
+    while not acquired.done():
+        fake.advance(LONG / 20)
+        await asyncio.wait([acquired], timeout=0.02)
+    assert seconds(record(fake)["holders"][0]["acquired_at"]) - released_at > LONG / 5
 
 
 # A release admits these waiters itself, so the record does not show how often they poll.
