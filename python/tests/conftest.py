@@ -130,3 +130,19 @@ def eventually(what, condition):
             return
         time.sleep(0.01)
     raise AssertionError(f"not in time: {what}")
+
+
+def in_a_child(work):
+    """Runs `work` in a forked child. Returns the exit code of the child, which is 0 unless `work` raises."""
+    pid = os.fork()
+    if pid == 0:
+        code = 1
+        try:
+            work()
+            code = 0
+        except SystemExit as end:
+            code = end.code
+        finally:
+            # Otherwise the child would go on to run the remaining tests.
+            os._exit(code)
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])

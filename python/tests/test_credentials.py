@@ -24,7 +24,7 @@ import botocore.exceptions
 import pytest
 
 import leaselock
-from conftest import FAST_RENEWAL, PATIENCE, eventually, unix_only, url_on
+from conftest import FAST_RENEWAL, PATIENCE, eventually, in_a_child, unix_only, url_on
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 
@@ -763,7 +763,7 @@ def test_forked_child_does_not_pass_over_the_source_of_its_parent(role_of_host, 
         file.write_text(USER)
         eventually("the keys are read again", lambda: can_read(lock))
 
-    assert passes_in_forked_child(child)
+    assert in_a_child(child) == 0
     assert set(bucket.signers) == {"user"}
 
 
@@ -782,7 +782,7 @@ def test_forked_child_does_not_pass_over_the_google_login_of_its_parent(serve, h
         with pytest.raises(leaselock.MissingCredentials, match="no longer exist"):
             lock.inspect()
 
-    assert passes_in_forked_child(child)
+    assert in_a_child(child) == 0
     assert not host.seen
 
 
@@ -795,7 +795,7 @@ def test_forked_child_keeps_the_variables_of_its_parents_store(role_of_host, ser
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
 
-    assert passes_in_forked_child(lock.inspect)
+    assert in_a_child(lock.inspect) == 0
     assert {key_of(request) for request in own.seen} == {"user"}
     assert not other.seen
 
@@ -816,7 +816,7 @@ def test_forked_child_refuses_another_server_than_its_parents(meanwhile, bucket,
         file.write_text(text)
         lock.inspect()
 
-    assert passes_in_forked_child(child)
+    assert in_a_child(child) == 0
     assert {urlsplit(request.url).hostname for request in bucket.seen} == {"own.test"}
 
 
@@ -835,7 +835,7 @@ def test_forked_child_refuses_another_directory_than_its_parents(tmp_path):
     with lock:
         link.unlink()
         link.symlink_to("new")
-        assert passes_in_forked_child(child)
+        assert in_a_child(child) == 0
 
 
 @pytest.mark.parametrize("make_copy", [copy.copy, copy.deepcopy])
@@ -848,19 +848,6 @@ def test_copy_of_a_store_keeps_its_server(make_copy, serve, export):
     make_copy(store).lock("x").inspect()
 
     assert own.seen and not other.seen
-
-
-def passes_in_forked_child(check):
-    pid = os.fork()
-    if pid == 0:
-        code = 1
-        try:
-            check()
-            code = 0
-        finally:
-            # Otherwise the child would go on to run the remaining tests.
-            os._exit(code)
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
 
 
 def can_read(lock):

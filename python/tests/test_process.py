@@ -14,7 +14,7 @@ import time
 import pytest
 
 import leaselock
-from conftest import BEYOND_STALL, PATIENCE, SHORT_TTL, eventually, unix_only
+from conftest import BEYOND_STALL, PATIENCE, SHORT_TTL, eventually, in_a_child, unix_only
 
 
 def python(code, *arguments, **more):
@@ -64,39 +64,19 @@ def test_held_gil_does_not_stop_renewal_with_a_waiter_in_asyncio(store):
 
 @unix_only
 def test_forked_child_gets_its_own_store_and_no_guards(store):
+    def work():
+        assert not guard.is_held and guard.remaining == 0
+        for call in [guard.check, guard.release, guard.renew]:
+            with pytest.raises(leaselock.Forked):
+                call()
+        assert store.lock("held").try_acquire() is None
+        with store.lock("of the child") as own:
+            assert own.is_held
+
     with store.lock("held") as guard:
-        pid = os.fork()
-        if pid == 0:
-            code = 1
-            try:
-                assert not guard.is_held and guard.remaining == 0
-                for call in [guard.check, guard.release, guard.renew]:
-                    with pytest.raises(leaselock.Forked):
-                        call()
-                assert store.lock("held").try_acquire() is None
-                with store.lock("of the child") as own:
-                    assert own.is_held
-                code = 0
-            finally:
-                os._exit(code)
-        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
+        assert in_a_child(work) == 0
         assert guard.is_held
         guard.renew()
-
-
-def in_a_child(work):
-    """Runs `work` in a forked child. Returns the exit code of the child, which is 0 unless `work` raises."""
-    pid = os.fork()
-    if pid == 0:
-        code = 1
-        try:
-            work()
-            code = 0
-        except SystemExit as end:
-            code = end.code
-        finally:
-            os._exit(code)
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
 @unix_only
