@@ -23,7 +23,8 @@ impl ConditionalStore for Table {
     }
 
     // In SQL: UPDATE objects SET … WHERE key = :key AND version = :expected
-    // Without an expected version, it is an INSERT, which fails if the key exists.
+    // That finds no row for a new key. So without an expected version, use an INSERT, which
+    // fails if another writer has created the key first.
     async fn write(
         &self,
         key: &str,

@@ -607,7 +607,9 @@ impl Store {
     }
 
     /// A digest of the server and the bucket, or of the directory. A store in memory and a client of
-    /// your own have none. It can be compared only within one program, and sends no request.
+    /// your own have none. It sends no request.
+    ///
+    /// Do not store the digest, because another build may use another hash function.
     pub fn address_digest(&self) -> Option<u64> {
         self.client.store.identity.map(|identity| identity.address)
     }

@@ -25,8 +25,10 @@ pub(crate) struct StoreHandle {
     /// It is free of credentials and options.
     #[pyo3(get)]
     url: String,
-    /// The environment variables with which it was opened. This field and the next are for opening it again.
+    /// The environment at `open`. A forked child or a copy opens the store again with these variables, because the
+    /// current ones may name another server.
     variables: Vec<(OsString, OsString)>,
+    /// The store's [`Store::address_digest`]. It is kept here because a forked child cannot use `store`.
     address: Option<u64>,
 }
 

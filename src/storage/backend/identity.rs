@@ -10,7 +10,7 @@
 //! - The detection of work that waits for itself compares the whole identity, or it would refuse
 //!   valid work for another tenant.
 //!
-//! An identity may be a reason to refuse a call, but never to grant a lock.
+//! Since an identity can be wrong, it may be a reason to refuse a call, but never to grant a lock.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
