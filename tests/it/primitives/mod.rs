@@ -38,6 +38,7 @@ mod polling;
 mod prune;
 mod queue_rwlock_semaphore;
 mod quorum;
+mod steady;
 mod tables_page;
 mod testing;
 mod testing_page;

@@ -41,6 +41,7 @@ mod in_flight;
 mod io;
 mod leases;
 mod op;
+mod others_turn;
 mod outbox;
 mod queueing;
 mod retry;
@@ -56,7 +57,7 @@ use std::time::Duration;
 
 use crate::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig, LeaseOp, ReleaseKind, ReleaseOutcome};
 use crate::machine::acquire::{
-    Acquirers, Earlier, Next, Resolution, Round, SentFor, View, Withdrawn,
+    Acquirers, Earlier, MAX_TRY_FAILURES, Next, Resolution, Round, SentFor, View, Withdrawn,
 };
 use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::cleanup::Cleanups;
@@ -74,6 +75,7 @@ pub use crate::machine::io::{
 };
 use crate::machine::leases::{HeldLease, Leases, UnacknowledgedWrite};
 pub use crate::machine::op::OpId;
+use crate::machine::others_turn::OthersTurn;
 use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Priority, Queue, Writer};
 pub use crate::machine::retry::MAX_CONFLICTS;
@@ -112,8 +114,7 @@ pub struct RecordMachine {
     /// The backoff of leases and cleanups, which share their writes.
     lease_retry: RetryState,
     updates: Updates,
-    /// Whether acquisitions and updates get the next request. See [`Self::poll_action`].
-    others_have_next_turn: bool,
+    others_turn: OthersTurn,
     outbox: Outbox,
 }
 
@@ -245,12 +246,15 @@ impl RecordMachine {
             return self.outbox.pop_background_action();
         }
 
-        // Leases normally go first. But a guard that calls `renew` in a loop would then starve
-        // everyone else, so after serving a guard's operation we give updates and acquisitions one
-        // turn. They cannot use it while a read is in flight, and keep it until then.
-        if self.others_have_next_turn && !self.in_flight.is_reading() {
-            self.others_have_next_turn = false;
-            if let Some(action) = self.poll_updates_and_acquirers(cx) {
+        // Updates and acquisitions cannot use their turn while a read is in flight, and keep it until
+        // then. A renewal that is due still goes first, because their write may stall for longer than
+        // the lease can wait.
+        if self.others_turn != OthersTurn::Over
+            && !self.in_flight.is_reading()
+            && !self.leases.poll_renewal_is_due(cx)
+        {
+            let turn = std::mem::take(&mut self.others_turn);
+            if let Some(action) = self.poll_updates_and_acquirers(turn, cx) {
                 return Some(action);
             }
         }
@@ -258,11 +262,14 @@ impl RecordMachine {
         // A renewal or a release does not wait for a read or a query, which may hang for longer
         // than the lease lasts.
         if let Some(action) = self.poll_leases(cx) {
-            self.others_have_next_turn = self.leases.has_ops();
+            // A guard's operation gives the others a turn whatever its outcome, since the guard may
+            // repeat it at once. Any other write only does if it is applied, so that it is retried first.
+            self.others_turn =
+                if self.leases.has_ops() { OthersTurn::FirstRound } else { OthersTurn::Over };
             return Some(action);
         }
 
-        if let Some(action) = self.poll_updates_and_acquirers(cx) {
+        if let Some(action) = self.poll_updates_and_acquirers(OthersTurn::Over, cx) {
             return Some(action);
         }
         self.outbox.pop_background_action()
@@ -412,9 +419,13 @@ impl RecordMachine {
         None
     }
 
-    /// The next request of an update, or else of the acquisitions. They only get a turn once no
-    /// update is left, since an update always has a read or a write to send until it is answered.
-    fn poll_updates_and_acquirers(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+    /// The next request of an update, or else of the acquisitions. They only decide once no update is
+    /// left, since an update always has a read or a write to send until it is answered.
+    fn poll_updates_and_acquirers(
+        &mut self,
+        turn: OthersTurn,
+        cx: &mut Context<'_>,
+    ) -> Option<Action> {
         // A write would make us discard the response to the read in flight, and a second read is
         // not allowed. Unlike a renewal, updates and acquisitions can afford to wait for that
         // response.
@@ -425,19 +436,20 @@ impl RecordMachine {
         match self.updates.poll_request(&self.snapshot, &mut self.outbox, cx) {
             Some(UpdateRequest::Read(mode)) => self.send_read(mode, cx),
             Some(UpdateRequest::Write(batch)) => self.send_write(WriteSource::Update, batch, cx),
-            None => self.poll_acquirers(cx),
+            None => self.poll_acquirers(turn, cx),
         }
     }
 
     /// Lets the acquisitions decide in their order of arrival. The result is one write for all that
     /// can acquire, or else the read or query that the first of them needs, or else a
     /// poll.
-    fn poll_acquirers(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+    fn poll_acquirers(&mut self, turn: OthersTurn, cx: &mut Context<'_>) -> Option<Action> {
         // Nobody decides if there is no acquisition, or while they wait for a query or back off.
         if !self.acquirers.begin_round(&self.snapshot, &self.in_flight, cx) {
             return None;
         }
 
+        let expects_release = self.expects_release();
         let mut batch = WriteBatch::default();
         let mut first_blocked = None;
         let mut earlier = Earlier::Nobody;
@@ -450,6 +462,7 @@ impl RecordMachine {
                 snapshot: &self.snapshot,
                 leases: &self.leases,
                 handoff: &self.handoff,
+                expects_release,
             };
             let round = Round {
                 batch: &mut batch,
@@ -482,7 +495,10 @@ impl RecordMachine {
                 // This acquisition has decided on the batch, which the store may yet refuse. It
                 // must not be answered from that, so we write what we have and it decides again
                 // afterwards.
-                Next::Read(_) | Next::Query(..) | Next::Finish(_) if !batch.is_empty() => break,
+                Next::Read(_) | Next::Query(..) | Next::Finish(_) if !batch.is_empty() => {
+                    self.others_turn = turn.after_unfinished_round();
+                    break;
+                }
 
                 Next::Read(mode) => return self.send_poll(mode, cx),
                 Next::Query(op, query) => {
@@ -505,6 +521,13 @@ impl RecordMachine {
             return self.send_poll(ReadMode::IfChanged, cx);
         }
         None
+    }
+
+    /// Whether an entry of ours is about to leave the record. If its write keeps failing, that can take a
+    /// whole TTL, so we count on it only for as many attempts as a call that does not wait would make.
+    fn expects_release(&self) -> bool {
+        let is_due = self.leases.is_releasing() || !self.cleanups.is_empty();
+        is_due && self.lease_retry.failures() < MAX_TRY_FAILURES
     }
 
     /// Begins a read for the acquisitions. They then look at the holders' tickets again too.
@@ -867,6 +890,10 @@ impl RecordMachine {
                 self.lease_retry.reset();
                 self.leases.on_write_applied(write, &mut self.outbox);
                 self.cleanups.on_write_applied(write);
+                self.acquirers.on_leases_written(write.start);
+                if self.leases.can_spare_a_write(cx.now.boot.since(write.start.at.boot)) {
+                    self.others_turn = OthersTurn::FirstRound;
+                }
                 return;
             }
 

@@ -556,6 +556,237 @@ fn broken_lease_stays_in_the_record_until_its_guard_ends() {
     assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Broken);
 }
 
+// Many tasks in one lock.
+
+/// A request for one of `limit` permits, under the id `number`.
+fn permit(number: u128, limit: u32, wait: Wait) -> AcquireRequest {
+    let mut request = fair_request(Mode::Shared);
+    request.access.limit = limit;
+    AcquireRequest { id: id(number), kind: Kind::Semaphore, wait, ..request }
+}
+
+impl Conversation {
+    /// A machine that holds `N` of `limit` permits, under the ids from 1. Returns it with their guards.
+    fn holding_permits<const N: usize>(limit: u32) -> (Self, [OpId; N]) {
+        let mut talk = Self::new();
+        let guards = std::array::from_fn(|index| {
+            talk.begin(permit(index as u128 + 1, limit, Wait::Forever))
+        });
+        talk.expect_read_and_return(&Record::free(Kind::Semaphore, limit, token(7)));
+        talk.expect_write_and_apply();
+        assert_eq!(talk.outcomes(), guards.map(|guard| (guard, true)));
+        (talk, guards)
+    }
+
+    fn release(&mut self, guard: OpId) {
+        self.machine.release(guard, ReleaseKind::Release).unwrap();
+    }
+
+    /// The acquisitions that the new events answer, each with whether it has got the lock.
+    fn outcomes(&mut self) -> Vec<(OpId, bool)> {
+        let outcome = |event| match event {
+            Event::Reply(op, Ok(Reply::Granted(_))) => Some((op, true)),
+            Event::Reply(op, Ok(Reply::Busy(..))) => Some((op, false)),
+            _ => None,
+        };
+        self.events().into_iter().filter_map(outcome).collect()
+    }
+}
+
+#[test]
+fn steady_releases_do_not_keep_out_a_caller_that_has_room() {
+    let (mut talk, [first, second]) = Conversation::holding_permits(4);
+    talk.release(first);
+    talk.expect_write();
+    let caller = talk.begin(permit(3, 4, Wait::Forever));
+    talk.release(second);
+    talk.acknowledge_write();
+
+    talk.expect_write_and_apply();
+
+    talk.expect_grant(caller);
+    assert!(talk.expect_write_and_apply().entry(id(2)).is_none(), "the release comes next");
+}
+
+#[test]
+fn steady_releases_do_not_keep_a_caller_waiting_that_has_no_room() {
+    let (mut talk, [first, second]) = Conversation::holding_permits(2);
+    talk.release(first);
+    let callers = [3, 4].map(|number| talk.begin(permit(number, 2, Wait::Try)));
+    talk.expect_write_and_apply();
+
+    // The first caller takes the permit, and another guard ends during its write.
+    talk.expect_write();
+    talk.release(second);
+    talk.acknowledge_write();
+
+    talk.expect_write();
+    assert_eq!(talk.outcomes(), [(callers[0], true), (callers[1], false)]);
+}
+
+#[test]
+fn steady_callers_do_not_keep_a_release_waiting() {
+    let (mut talk, [first, second]) = Conversation::holding_permits(4);
+    talk.release(first);
+    talk.expect_write();
+    talk.release(second);
+
+    // Two callers come during each write. One has room, and the wrong limit of the other cuts the round short.
+    let has_released = [10, 20, 30].map(|number| {
+        talk.begin(permit(number, 4, Wait::Try));
+        let mistaken = talk.begin(permit(number + 1, 5, Wait::Try));
+        talk.acknowledge_write();
+        let write = talk.expect_write();
+        talk.machine.cancel(mistaken, &Context::new(talk.now, &mut talk.env));
+        write.record.entry(id(2)).is_none()
+    });
+
+    assert_eq!(has_released, [false, false, true]);
+}
+
+#[test]
+fn renewal_that_is_due_goes_before_the_turn_of_a_caller() {
+    let (mut talk, [first, _]) = Conversation::holding_permits(4);
+    // The renewal of the second lease falls due during the release of the first.
+    let second = talk.machine.snapshot().record().unwrap().entry(id(2)).unwrap();
+    talk.pass(second.renews_in().unwrap().saturating_sub(SECOND / 2));
+    talk.release(first);
+    talk.expect_write();
+    let caller = talk.begin(permit(3, 4, Wait::Forever));
+    talk.pass(SECOND / 2);
+    talk.acknowledge_write();
+
+    assert_eq!(talk.expect_write_and_apply().entry(id(2)).unwrap().renewals, 1);
+
+    talk.expect_write_and_apply();
+    talk.expect_grant(caller);
+}
+
+#[test]
+fn callers_get_no_turn_while_writes_are_too_slow_for_the_leases() {
+    let (mut talk, [first, second]) = Conversation::holding_permits(4);
+    talk.release(first);
+    talk.expect_write();
+    talk.begin(permit(3, 4, Wait::Forever));
+    talk.release(second);
+    talk.pass(TTL / 10);
+    talk.acknowledge_write();
+
+    assert!(talk.expect_write_and_apply().holders.is_empty());
+}
+
+#[test]
+fn manual_renewal_goes_before_the_turn_of_a_caller_but_only_once() {
+    let (mut talk, [first, second]) = Conversation::holding_permits(4);
+    talk.release(first);
+    talk.expect_write();
+    let caller = talk.begin(permit(3, 4, Wait::Forever));
+    talk.machine.submit(second, LeaseOp::Renew(None)).unwrap();
+    talk.acknowledge_write();
+
+    assert_eq!(talk.expect_write_and_apply().entry(id(2)).unwrap().renewals, 1);
+
+    talk.machine.submit(second, LeaseOp::Renew(None)).unwrap();
+    talk.expect_write_and_apply();
+    talk.expect_grant(caller);
+}
+
+#[test]
+fn task_that_drops_its_permit_and_tries_again_does_not_find_it_in_its_way() {
+    let (mut talk, [first, second]) = Conversation::holding_permits(2);
+    talk.release(first);
+    let first_again = talk.begin(permit(3, 2, Wait::Try));
+    talk.expect_write();
+    talk.release(second);
+    let second_again = talk.begin(permit(4, 2, Wait::Try));
+    talk.acknowledge_write();
+
+    // After this write, the record is full and newer than the second call.
+    assert_eq!(talk.expect_write_and_apply().holders.len(), 2);
+    talk.expect_write_and_apply();
+    talk.expect_write_and_apply();
+
+    assert_eq!(talk.outcomes(), [(first_again, true), (second_again, true)]);
+}
+
+#[test]
+fn caller_gets_a_permit_that_was_released_just_before_its_deadline() {
+    let (mut talk, [first, second]) = Conversation::holding_permits(2);
+    talk.release(first);
+    let earlier = talk.begin(permit(3, 2, Wait::Forever));
+    let caller = talk.begin(permit(4, 2, Wait::Until(later(SECOND / 2).boot)));
+    talk.expect_write();
+    talk.release(second);
+    talk.pass(SECOND / 2);
+    talk.acknowledge_write();
+
+    for _ in 0..3 {
+        talk.expect_write_and_apply();
+    }
+
+    assert_eq!(talk.outcomes(), [(earlier, true), (caller, true)]);
+}
+
+#[test]
+fn caller_waits_for_a_failing_release_of_its_process_but_not_for_long() {
+    let (mut talk, [guard]) = Conversation::holding_permits(1);
+    talk.release(guard);
+    let caller = talk.begin(permit(2, 1, Wait::Try));
+
+    let mut failures = 0;
+    while talk.outcomes() != [(caller, false)] {
+        match talk.next_action() {
+            Some(Action::Write(_)) => {
+                talk.respond(Response::Write(WriteOutcome::Failed(unavailable())));
+                failures += 1;
+            }
+            Some(Action::Read { .. }) => talk.respond(talk.not_modified()),
+            Some(other) => panic!("{other:?}"),
+            None => talk.pass(talk.timeout.expect("a timer is set").since(talk.now.boot)),
+        }
+    }
+
+    assert_eq!(failures, 4);
+}
+
+/// Lets the store answer six reads with `error`, while a caller that waits for ever raises the backoff
+/// to its cap. Returns the machine, and a second caller whose timeout ends a second after the next failure.
+fn caller_late_in_an_outage(error: &Error) -> (Conversation, OpId) {
+    let mut talk = Conversation::new();
+    talk.env = TestEnv::with_longest_delays();
+    talk.acquire(1, Wait::Forever);
+    for _ in 0..6 {
+        talk.expect_read();
+        talk.respond(Response::Read(Err(error.clone())));
+        talk.sleep_until_timeout();
+    }
+    let caller = talk.begin(permit(2, 1, Wait::Until(talk.now.boot.plus(SECOND))));
+    talk.expect_read();
+    talk.respond(Response::Read(Err(error.clone())));
+    (talk, caller)
+}
+
+#[test]
+fn backoff_of_others_does_not_fail_a_caller_long_before_its_timeout() {
+    let (mut talk, caller) = caller_late_in_an_outage(&unavailable());
+    let failed_at = talk.now.boot;
+
+    assert!(talk.reply_to(caller).is_none());
+    talk.sleep_until_timeout();
+    assert_eq!(talk.now.boot.since(failed_at).as_millis(), 250);
+    talk.expect_read();
+}
+
+#[test]
+fn backoff_is_not_shortened_while_the_store_throttles() {
+    let (mut talk, _) = caller_late_in_an_outage(&unavailable().with_detail(Throttled));
+    let failed_at = talk.now.boot;
+
+    talk.sleep_until_timeout();
+
+    assert_eq!(talk.now.boot.since(failed_at), SECOND * 2);
+}
+
 // Waiting in the queue.
 
 /// A waiter that is first in the queue, and has set `wanted_since`.

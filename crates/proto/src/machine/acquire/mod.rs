@@ -38,16 +38,15 @@ use std::time::Duration;
 use crate::lease::{LeaseConfig, PollPolicy};
 use crate::machine::acquire::decide::Decider;
 pub(super) use crate::machine::acquire::decide::{Earlier, Next, View};
-use crate::machine::acquire::outage::{
-    FailureStreak, MAX_TRY_FAILURES, THROTTLED_FAILURES_TO_REPORT,
-};
+pub(super) use crate::machine::acquire::outage::MAX_TRY_FAILURES;
+use crate::machine::acquire::outage::{FailureStreak, THROTTLED_FAILURES_TO_REPORT};
 use crate::machine::acquire::pending::PendingAcquire;
 pub(super) use crate::machine::acquire::pending::{OwnEntryInRecord, Resolution, Withdrawn};
 use crate::machine::acquire::ticket_cache::TicketCache;
 use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::cleanup::Cleanup;
 use crate::machine::context::Context;
-use crate::machine::in_flight::{InFlight, PendingWrite};
+use crate::machine::in_flight::{InFlight, PendingWrite, RequestStart};
 use crate::machine::io::{AcquireRequest, Event, Role, TicketState, Wait};
 use crate::machine::leases::{HeldLease, is_same_config};
 use crate::machine::op::OpId;
@@ -62,8 +61,8 @@ use crate::types::error::Error;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
 
-/// The longest backoff after a conflict if somebody's wait is about to be over, unless two round trips
-/// take longer. That caller expects its answer within moments.
+/// The longest backoff if somebody's wait is about to be over, unless two round trips take longer. That
+/// caller expects its answer within moments.
 const BRIEF_BACKOFF: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default)]
@@ -435,6 +434,13 @@ impl Acquirers {
         }
     }
 
+    /// Takes an applied write of leases, with the releases that were due at its `start`.
+    pub(super) fn on_leases_written(&mut self, start: RequestStart) {
+        for acquire in &mut self.pending {
+            acquire.on_leases_written(start);
+        }
+    }
+
     /// Takes any write of this process over `snapshot` that has lost against `winner`.
     pub(super) fn on_lost_race(&mut self, snapshot: &Snapshot, winner: &Record, now: BootTime) {
         for acquire in &mut self.pending {
@@ -460,10 +466,9 @@ impl Acquirers {
         let conflicts = self.retry.on_conflict();
         if conflicts >= 2 && !self.pending.iter().all(PendingAcquire::is_beaten) {
             let pause = RETRYING.pause(conflicts - 2, cx.env.rng());
-            let brief = BRIEF_BACKOFF.max(cx.env.store().round_trip * 2);
             let is_too_long = |it: &PendingAcquire| it.request().wait.is_over(cx.after(pause));
-            let is_hurried = pause > brief && self.pending.iter().any(is_too_long);
-            self.retry.back_off(if is_hurried { cx.env.rng().up_to(brief) } else { pause }, cx);
+            let is_hurried = self.pending.iter().any(is_too_long);
+            self.retry.back_off(if is_hurried { shortened(pause, cx) } else { pause }, cx);
             self.require_read(outbox);
         }
     }
@@ -500,7 +505,7 @@ impl Acquirers {
         cx: &Context<'_>,
     ) -> Vec<GivingUp> {
         debug_assert!(!self.is_empty(), "a backoff for nobody would delay the next caller");
-        let retry_at = self.retry.on_failure(cx);
+        let retry_at = self.back_off_after(error, cx);
         // A write that has failed may have been applied, and the snapshot ages during the backoff.
         self.require_read(outbox);
 
@@ -521,6 +526,25 @@ impl Acquirers {
             }
         }
         giving_up
+    }
+
+    /// Counts a failure and begins its backoff. Returns the end of that.
+    ///
+    /// A caller fails at once if no attempt is left before its deadline. With a steady stream of callers,
+    /// the shared backoff reaches its cap within moments, and would fail them long before their timeouts.
+    /// So we shorten it for them. But not if the store throttles, because more requests would prolong
+    /// that, and would take the few writes that it allows from the holders' renewals.
+    fn back_off_after(&mut self, error: &Error, cx: &Context<'_>) -> BootTime {
+        let now = cx.now.boot;
+        let retry_at = self.retry.on_failure(cx);
+        let ends_during_backoff = |acquire: &PendingAcquire| {
+            let wait = acquire.request().wait;
+            !wait.is_over(now) && wait.is_over(retry_at)
+        };
+        if !is_throttled(error) && self.pending.iter().any(ends_during_backoff) {
+            return self.retry.back_off(shortened(retry_at.since(now), cx), cx);
+        }
+        retry_at
     }
 
     /// Whether this is the moment to warn that acquisitions go on despite an outage. It comes once
@@ -571,6 +595,12 @@ impl Acquirers {
         acquire.on_ticket_failed();
         Some(acquire.op())
     }
+}
+
+/// `pause` if it is brief, and otherwise a new one that is. See [`BRIEF_BACKOFF`].
+fn shortened(pause: Duration, cx: &Context<'_>) -> Duration {
+    let brief = BRIEF_BACKOFF.max(cx.env.store().round_trip * 2);
+    if pause > brief { cx.env.rng().up_to(brief) } else { pause }
 }
 
 impl SentFor<'_> {

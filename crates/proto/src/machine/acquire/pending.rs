@@ -24,7 +24,7 @@ use std::time::Duration;
 use crate::machine::acquire::outage::{FailureStreak, tolerated_outage};
 use crate::machine::cleanup::{Cleanup, SideEffects};
 use crate::machine::context::Context;
-use crate::machine::in_flight::InFlight;
+use crate::machine::in_flight::{InFlight, RequestStart};
 use crate::machine::io::{AcquireRequest, Event, Grant, Reply, Role, Wait};
 use crate::machine::leases::HeldLease;
 use crate::machine::op::OpId;
@@ -62,6 +62,8 @@ pub(in crate::machine) struct PendingAcquire {
     lost_races: u32,
     /// Whether it has lost a race after which it must not write again, because its wait is over.
     is_beaten: bool,
+    /// Whether its wait is over, and the releases that this process had begun by then have been written.
+    has_seen_all_releases: bool,
     waiter: Waiter,
 }
 
@@ -123,6 +125,7 @@ impl PendingAcquire {
             failures: None,
             lost_races: 0,
             is_beaten: false,
+            has_seen_all_releases: false,
             waiter: Waiter::default(),
             request,
         }
@@ -246,6 +249,16 @@ impl PendingAcquire {
         if self.request.wait.is_over(now) && (was_busy || self.lost_races >= MAX_CONFLICTS) {
             self.is_beaten = true;
         }
+    }
+
+    pub(super) fn has_seen_all_releases(&self) -> bool {
+        self.has_seen_all_releases
+    }
+
+    /// Takes an applied write of leases, with the releases that were due at its `start`.
+    pub(super) fn on_leases_written(&mut self, start: RequestStart) {
+        self.has_seen_all_releases =
+            self.op <= start.last_op && self.request.wait.is_over(start.at.boot);
     }
 
     /// The store has passed a check that began at `began`, which does not count as waiting.

@@ -32,6 +32,11 @@ use crate::storage::{WriteOutcome, is_throttled};
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
 
+/// Leases let others go first only if their TTL lasts for this many writes. It is the number of round trips
+/// that a holder needs to be sure of its lease on a busy record (`docs/reference/bounds.md`). On a simulated
+/// store that takes one write a second, holders with a TTL of 10 or 18 s otherwise lost their leases more often.
+const MIN_WRITES_PER_TTL: u32 = 40;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     leases: Vec<HeldLease>,
@@ -90,10 +95,22 @@ impl Leases {
         self.leases.iter().map(|lease| lease.config().request_timeout)
     }
 
-    /// Whether a guard waits for one of its operations. The machine then lets updates and
-    /// acquisitions have the next turn, so that a guard which renews in a loop cannot starve them.
+    /// Whether a guard waits for one of its operations.
     pub(super) fn has_ops(&self) -> bool {
         self.leases.iter().any(HeldLease::has_ops)
+    }
+
+    /// Whether the next write may be left to updates and acquisitions, if writes take `write_time`. It may
+    /// not if a guard waits for an operation, which could be a manual renewal, or if a lease is too short
+    /// for such slow writes.
+    pub(super) fn can_spare_a_write(&self, write_time: Duration) -> bool {
+        let has_time = |lease: &HeldLease| write_time <= lease.config().ttl / MIN_WRITES_PER_TTL;
+        !self.has_ops() && self.leases.iter().all(has_time)
+    }
+
+    /// Returns whether an automatic renewal is due, and otherwise sets the timer.
+    pub(super) fn poll_renewal_is_due(&self, cx: &mut Context<'_>) -> bool {
+        self.leases.iter().any(|lease| lease.poll_mutation(cx) == Some(Mutation::Renew))
     }
 
     /// Whether a guard has ended and its lease is still here. A shutdown waits for that, or the

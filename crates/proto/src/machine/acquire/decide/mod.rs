@@ -57,7 +57,7 @@ const STORE_CHECK_TIME: Duration = Duration::from_secs(30);
 pub(in crate::machine) enum Next {
     /// It has added a mutation to the batch.
     Batched,
-    /// Nothing for now. A timer, or the outcome of the batch, will make it decide again.
+    /// Nothing for now. A timer, or the outcome of a write, will make it decide again.
     Sleep,
     /// Others are ahead of it, so it has to poll. Unless they renew, they expire at this time.
     Blocked(BootTime),
@@ -88,6 +88,8 @@ pub(in crate::machine) struct View<'a> {
     pub(in crate::machine) snapshot: &'a Snapshot,
     pub(in crate::machine) leases: &'a Leases,
     pub(in crate::machine) handoff: &'a HandoffQueues,
+    /// Whether an entry of this process is about to leave the record.
+    pub(in crate::machine) expects_release: bool,
 }
 
 /// Borrows all that one decision needs.
@@ -474,6 +476,12 @@ impl Decider<'_> {
 
     /// The wait is over, and the lock is busy until `until`.
     fn report_busy(&self, until: BootTime) -> Next {
+        // A task that drops its guard and tries again must not find its own permit in the way. But releases
+        // that began after the end of its wait do not count, since in a busy process there always are some.
+        if self.view.expects_release && !self.acquire.has_seen_all_releases() {
+            return Next::Sleep;
+        }
+
         // The last poll may have been seconds ago. A caller who is told that the lock stayed busy
         // until the deadline should be able to rely on that, so a wait ends with one more read.
         let snapshot = self.view.snapshot;
