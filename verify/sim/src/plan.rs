@@ -83,6 +83,8 @@ pub(crate) enum SceneKind {
     DeadWaiters,
     /// Its holder dies, and newcomers keep going to the front of its queue.
     Newcomers,
+    /// One process has many readers or permits, which keep coming and going.
+    Service,
 }
 
 /// What the users of a process do in a scene.
@@ -94,6 +96,8 @@ pub(crate) enum Part {
     Busy,
     /// They wait for less than a TTL.
     Newcomer,
+    /// They are so many that one of them releases during nearly every write.
+    Service,
 }
 
 /// Work that runs once.

@@ -14,6 +14,7 @@ mod primitives;
 mod python;
 mod queue;
 mod recipes;
+mod steady;
 mod storage;
 
 use crate::check::Check;
@@ -32,6 +33,7 @@ pub(crate) const AREAS: &[(&str, &[Mutant])] = &[
     ("once", once::MUTANTS),
     ("handoff", handoff::MUTANTS),
     ("queue", queue::MUTANTS),
+    ("steady", steady::MUTANTS),
     ("primitives", primitives::MUTANTS),
     ("command", command::MUTANTS),
     ("python", python::MUTANTS),

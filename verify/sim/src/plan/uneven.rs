@@ -16,6 +16,8 @@ use crate::rng::{Draw, number, stream};
 
 const NEAREST: Duration = Duration::from_millis(10);
 const HOUR: i64 = 3_600_000_000;
+/// The releases of fewer users would end before the time that the checker allows a call.
+const SERVICE_USERS: usize = 120;
 
 /// What has to be known of an uneven run before the rest of its plan is drawn.
 pub(super) struct Uneven {
@@ -36,10 +38,13 @@ impl Uneven {
             0..=9 => (Some(SceneKind::SteadyTraffic), Some(rng.one_of(&[8, 10, 10, 20, 30]))),
             10..=13 => (Some(SceneKind::DeadWaiters), Some(rng.one_of(&[8, 10, 30, 30, 90]))),
             14..=15 => (Some(SceneKind::Newcomers), Some(rng.one_of(&[10, 30]))),
+            16..=18 => (Some(SceneKind::Service), Some(rng.one_of(&[10, 20, 20, 30]))),
             // A lease may be longer than the 60 s of a ticket.
             _ => (None, rng.chance(15).then_some(90)),
         };
-        let scene = kind.map(|kind| Scene { kind, lock: rng.one_of(&QueueLock::ALL) });
+        let locks: &[_] =
+            if kind == Some(SceneKind::Service) { &QueueLock::SHARED } else { &QueueLock::ALL };
+        let scene = kind.map(|kind| Scene { kind, lock: rng.one_of(locks) });
         Some(Self { scene, ttl, rng })
     }
 
@@ -60,6 +65,7 @@ impl Uneven {
             Some(SceneKind::SteadyTraffic) => plan.add_steady_traffic(rng),
             Some(SceneKind::DeadWaiters) => plan.add_dead_waiters(rng),
             Some(SceneKind::Newcomers) => plan.add_newcomers(rng),
+            Some(SceneKind::Service) => plan.add_service(rng),
             None => {}
         }
         // Other faults would hide what the stalls alone do.
@@ -88,6 +94,7 @@ impl Plan {
             SceneKind::SteadyTraffic => rng.one_of(&[2, 3, 3, 4]),
             SceneKind::DeadWaiters => rng.one_of(&[4, 5, 7]),
             SceneKind::Newcomers => 3,
+            SceneKind::Service => rng.one_of(&[1, 1, 2, 3]),
         };
         self.processes = self.processes.iter().cycle().take(count).cloned().collect();
         for process in &mut self.processes {
@@ -113,6 +120,7 @@ impl Plan {
         // The cost of steady traffic grows with the number of round trips in a TTL.
         let nearest = match self.scene {
             Some(Scene { kind: SceneKind::SteadyTraffic, .. }) => NEAREST.max(self.ttl / 500),
+            Some(Scene { kind: SceneKind::Service, .. }) => farthest / rng.one_of(&[1, 1, 2]),
             _ => NEAREST,
         };
 
@@ -147,6 +155,18 @@ impl Plan {
             let kind = FaultKind::Break { process, lock, force: rng.chance(70) };
             self.faults.push(Fault { time: FaultTime::At(rng.up_to(self.length)), kind });
         }
+    }
+
+    /// Gives one process more users than the semaphore has permits. Other processes may hold the lock for
+    /// longer than a TTL, so they have to renew their leases beside that traffic.
+    fn add_service(&mut self, rng: &mut SmallRng) {
+        self.length = self.ttl * 3 / 2;
+        self.habits.hold = self.ttl * 2;
+        self.queue_locks = Some(QueueLocksPlan { permits: 8, has_crowd: true });
+
+        let number = rng.below(self.processes.len());
+        self.processes[number].part = Part::Service;
+        self.processes[number].users = SERVICE_USERS;
     }
 
     /// Lets all processes but one die together, while one of them holds the lock and the others wait.
@@ -193,7 +213,7 @@ impl Plan {
         let brief = Habits { hold, check_interval: hold, max_hold: 0, ..self.habits };
         match self.processes[process].part {
             Part::Usual => self.habits,
-            Part::Busy => Habits { idle: Duration::ZERO, ..brief },
+            Part::Busy | Part::Service => Habits { idle: Duration::ZERO, ..brief },
             Part::Newcomer => brief,
         }
     }

@@ -25,21 +25,39 @@ impl User {
     }
 
     async fn play_part(&mut self, scene: Scene) {
-        let mode = match self.plan.processes[self.process].part {
+        let part = self.plan.processes[self.process].part;
+        let mode = match part {
             Part::Usual => return self.queue_lock_round().await,
             Part::Busy => Mode::Forever,
             Part::Newcomer => Mode::Until,
+            Part::Service => self.draw_mode(),
         };
         let request = self.smallest_request(scene.lock);
         let which = self.plan.number_of(scene.lock);
         match self.acquire_watched(&request, which, (mode, false)).await {
             Some(held) => {
+                if part == Part::Service {
+                    self.pause(self.staggered_hold(scene.lock)).await;
+                }
                 let time = self.rng.up_to(self.habits.hold);
                 self.hold_watched(held, time).await;
             }
             // A call that fails without a request would otherwise be repeated in the same instant.
             None => self.pause(Duration::from_millis(10)).await,
         }
+    }
+
+    /// A time for which a user of the service holds `lock`. Those who have acquired it together release
+    /// it a little less than a round trip apart, whereas random times would soon leave a gap.
+    fn staggered_hold(&self, lock: QueueLock) -> Duration {
+        let process = &self.plan.processes[self.process];
+        let step = process.latency.unwrap_or(self.plan.latency).least * 7 / 4;
+        let together = match lock {
+            // The other half is held by those of the write before.
+            QueueLock::Semaphore => self.permits as usize / 2,
+            _ => process.users,
+        };
+        step * (1 + self.number % together) as u32
     }
 
     /// Asks for as little of `lock` as there is, so that others can hold it too.

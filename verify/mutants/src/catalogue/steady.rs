@@ -1,0 +1,83 @@
+//! Mistakes that only show when many tasks of one process keep using a lock.
+
+use super::Mutant;
+use crate::check::Check::{Simulation, Unit};
+use crate::edit::{replace, skip};
+
+const MACHINE: &str = "crates/proto/src/machine/mod.rs";
+const ACQUIRERS: &str = "crates/proto/src/machine/acquire/mod.rs";
+const PROTO: &str = "crates/proto/src/lib.rs";
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "releases-always-first",
+        mistake: "steady releases keep out the other callers of their process",
+        caught_by: Simulation,
+        edits: &[skip(MACHINE, "self.others_turn = OthersTurn::FirstRound")],
+    },
+    Mutant {
+        name: "no-second-round",
+        mistake: "a full semaphore turns nobody away while its holders keep releasing",
+        caught_by: Simulation,
+        edits: &[replace(MACHINE, "turn.after_unfinished_round()", "OthersTurn::Over")],
+    },
+    Mutant {
+        name: "endless-rounds",
+        mistake: "steady callers keep the releases of their process waiting",
+        caught_by: Unit(PROTO, "machine::tests::steady_callers_do_not_keep_a_release_waiting"),
+        edits: &[replace(
+            "crates/proto/src/machine/others_turn.rs",
+            "Self::Over => «Self::Over»",
+            "self",
+        )],
+    },
+    Mutant {
+        name: "turn-before-renewal",
+        mistake: "a renewal that is due waits for the write of a caller",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::renewal_that_is_due_goes_before_the_turn_of_a_caller",
+        ),
+        edits: &[replace(MACHINE, "self.leases.poll_renewal_is_due(cx)", "false")],
+    },
+    Mutant {
+        name: "turn-despite-slow-writes",
+        mistake: "callers get a turn although writes are so slow that the leases need them all",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::callers_get_no_turn_while_writes_are_too_slow_for_the_leases",
+        ),
+        edits: &[replace(
+            "crates/proto/src/machine/leases/mod.rs",
+            "self.leases.iter().all(has_time)",
+            "true",
+        )],
+    },
+    Mutant {
+        name: "busy-before-release",
+        mistake: "a caller is told that the lock is busy while the release of its own permit waits",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::task_that_drops_its_permit_and_tries_again_does_not_find_it_in_its_way",
+        ),
+        edits: &[replace(MACHINE, "self.expects_release()", "false")],
+    },
+    Mutant {
+        name: "backoff-outlasts-timeouts",
+        mistake: "in a brief outage, the shared backoff fails callers long before their timeouts",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::backoff_of_others_does_not_fail_a_caller_long_before_its_timeout",
+        ),
+        edits: &[replace(ACQUIRERS, "self.pending.iter().any(ends_during_backoff)", "false")],
+    },
+    Mutant {
+        name: "hurried-while-throttled",
+        mistake: "callers with a timeout retry sooner although the store throttles",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::backoff_is_not_shortened_while_the_store_throttles",
+        ),
+        edits: &[replace(ACQUIRERS, "if !«is_throttled(error)» &&", "false")],
+    },
+];
