@@ -7,6 +7,7 @@ use crate::options::{at_least, list};
 use crate::runner::Runner;
 use crate::simulation::batch::{Batch, Shape};
 use crate::simulation::measurement::Measurement;
+use crate::simulation::service::Service;
 use crate::simulation::traffic::{Experiment, Holds, Traffic};
 use crate::table::print_cells;
 
@@ -178,6 +179,36 @@ const SCENES: &[Scene] = &[
         traffic: Traffic::Batch(Batch::Run(Shape { items: 10_000, calls: 4, jobs: 4, ..FAN_OUT })),
         has_stalls: false,
     },
+    Scene {
+        name: "among-releases",
+        description: "writes until a reader has the lock, while 60 others of its process release it",
+        traffic: Traffic::Service(Service::AmongReleases),
+        has_stalls: false,
+    },
+    Scene {
+        name: "steady-readers",
+        description: "mean wait of 50 readers a second in one process, which hold for 1 s",
+        traffic: Traffic::Service(Service::Readers { rate: 50.0 }),
+        has_stalls: false,
+    },
+    Scene {
+        name: "permits-in-use",
+        description: "permits in use if 100 tasks of one process share 50, for 1 s each",
+        traffic: Traffic::Service(Service::Workers { tasks: 100, permits: 50 }),
+        has_stalls: false,
+    },
+    Scene {
+        name: "overload",
+        description: "longest call with a timeout of 2 s, if 130 a second ask for 100 permits of 1 s",
+        traffic: Traffic::Service(Service::Overload { rate: 130.0, permits: 100 }),
+        has_stalls: false,
+    },
+    Scene {
+        name: "outage",
+        description: "of 30 readers a second with a timeout of 2 s, those that fail in an outage of 1 s",
+        traffic: Traffic::Service(Service::Outage { rate: 30.0 }),
+        has_stalls: false,
+    },
 ];
 
 /// These take minutes, so they only run if `--scenes` names them.
@@ -247,7 +278,7 @@ pub(crate) fn compare(arguments: &[&str]) -> Result<()> {
         if let Some(baseline) = &mut baseline {
             row.baseline = Some(scene.measure(baseline, true, options.seeds)?);
         }
-        if scene.sends_requests() && !matches!(scene.traffic, Traffic::Batch(_)) {
+        if scene.suits_create_delete() {
             row.create_delete = Some(scene.measure(&mut current, false, options.seeds)?);
         }
         row.print();
@@ -267,7 +298,10 @@ impl Scene {
     fn measure(&self, runner: &mut Runner, uses_library: bool, seeds: u64) -> Result<Measurement> {
         let Self { traffic, has_stalls, .. } = *self;
         let mut run = |seed| runner.measure(Experiment { traffic, uses_library, has_stalls, seed });
-        let worse = if matches!(traffic, Traffic::Throughput { .. }) { f64::min } else { f64::max };
+        let worse = match traffic {
+            Traffic::Throughput { .. } | Traffic::Service(Service::Workers { .. }) => f64::min,
+            _ => f64::max,
+        };
 
         let mut worst = run(1)?;
         for seed in 2..=seeds {
@@ -287,12 +321,19 @@ impl Scene {
         !matches!(self.traffic, Traffic::HeldLeases)
     }
 
+    /// The create/delete lock has no batches, readers or permits.
+    fn suits_create_delete(&self) -> bool {
+        self.sends_requests() && !matches!(self.traffic, Traffic::Batch(_) | Traffic::Service(_))
+    }
+
     fn unit(&self) -> &'static str {
         match self.traffic {
             Traffic::Throughput { .. } => "per s",
             Traffic::HeldLeases => "bytes",
             Traffic::Standby => "$",
             Traffic::Batch(Batch::Run(_)) => "times",
+            Traffic::Service(Service::AmongReleases | Service::Outage { .. }) => "count",
+            Traffic::Service(Service::Workers { .. }) => "%",
             _ => "s",
         }
     }

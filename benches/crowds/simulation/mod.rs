@@ -12,6 +12,7 @@ mod heap;
 pub(crate) mod measurement;
 mod observer;
 mod process;
+pub(crate) mod service;
 pub(crate) mod traffic;
 
 use std::cell::{Cell, RefCell};

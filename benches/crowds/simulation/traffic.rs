@@ -17,6 +17,7 @@ use super::batch::{self, Batch};
 use super::clock::{self, now, sleep};
 use super::cloud::{self, StoreModel};
 use super::measurement::Measurement;
+use super::service::{self, Service};
 use super::{create_delete, heap};
 use crate::Result;
 
@@ -59,6 +60,8 @@ pub(crate) enum Traffic {
     HeldLeases,
     /// A figure of a [batch](super::batch) of `each`.
     Batch(Batch),
+    /// A figure of a [service](super::service) with many tasks in one lock.
+    Service(Service),
 }
 
 /// The range of the time for which a holder works. Its logarithm is evenly distributed.
@@ -84,6 +87,11 @@ pub(crate) fn measure(experiment: Experiment) -> Result<Measurement> {
     if let Traffic::Batch(scene) = experiment.traffic {
         return Ok(clock::block_on(batch::measure(scene)));
     }
+    // The arrivals and holds have their own random numbers, so that all locks meet the same ones.
+    let rng = Rng::with_seed(!experiment.seed);
+    if let Traffic::Service(scene) = experiment.traffic {
+        return Ok(clock::block_on(service::measure(scene, rng)));
+    }
     clock::block_on(async {
         let world = World {
             experiment,
@@ -93,7 +101,7 @@ pub(crate) fn measure(experiment: Experiment) -> Result<Measurement> {
             calls: Cell::new(0),
             failures: Cell::new(0),
         };
-        let measurement = tokio::time::timeout(TIME_LIMIT, world.measure()).await;
+        let measurement = tokio::time::timeout(TIME_LIMIT, world.measure(rng)).await;
         measurement.map_err(|_| "the scene has not ended".into())
     })
 }
@@ -110,9 +118,7 @@ struct World {
 }
 
 impl World {
-    async fn measure(&self) -> Measurement {
-        // The arrivals and holds have their own random numbers, so that all locks meet the same ones.
-        let rng = Rng::with_seed(!self.experiment.seed);
+    async fn measure(&self, rng: Rng) -> Measurement {
         let figure = match self.experiment.traffic {
             Traffic::Payments => {
                 let process = self.start().await;
@@ -140,7 +146,7 @@ impl World {
                 self.duplicates(keys, duplicates, holds, rng).await
             }
             Traffic::Standby => return self.standbys().await,
-            Traffic::HeldLeases | Traffic::Batch(_) => {
+            Traffic::HeldLeases | Traffic::Batch(_) | Traffic::Service(_) => {
                 unreachable!("these have worlds of their own")
             }
         };
