@@ -268,6 +268,10 @@ class Lock:
         renewal. So that two holders never overlap, the lock stays busy until
         that holder has released it or the lease has expired.
 
+        Break a busy lock from another process, such as the CLI. If other
+        threads or tasks of this process keep acquiring it, their writes can
+        make the break fail with `Unavailable`.
+
         - expect: the fencing token (`Guard.token`) of the holder that you mean.
           If a different holder has the lock by now, nothing is changed.
         - force: take the lock from whoever holds it. You must pass either this

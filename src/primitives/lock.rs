@@ -334,6 +334,9 @@ impl Lock {
     /// It works on every lock, read-write lock and semaphore with this name. The token counter
     /// stays, and the history shows the operator, the time and the reason.
     ///
+    /// Break a busy lock from another process, such as the CLI. If other tasks of this process keep
+    /// acquiring it, their writes can make the break fail with `Unavailable`.
+    ///
     /// A new record in place of a corrupt one continues from the largest known token: the one that
     /// is parseable there, the one that this process knows, or the store's time.
     ///
