@@ -223,6 +223,12 @@ measurements() {
     # The package is outside the workspace, so no other step looks at it.
     cargo fmt --check --manifest-path benches/Cargo.toml
     cargo clippy -q "${package[@]}" --all-targets -- -D warnings
+    echo "-- the clients of the lock servers, which are only compiled"
+    (
+        # The client of etcd is generated with protoc.
+        from_conda protoc libprotobuf==7.35.1
+        cargo clippy -q "${package[@]}" --features servers --all-targets -- -D warnings
+    )
     cargo test -q "${package[@]}" --bin peers
     echo "-- crowds, only small ones"
     cargo run -q "${package[@]}" --bin crowds -- crowds --max-size 128 --spreads 1 --seeds 1
