@@ -37,7 +37,6 @@ from google.auth.credentials import AnonymousCredentials
 from google.cloud import storage
 from markdown_blocks import blocks_of, blocks_tested_by
 from slow_link import slow_link
-from stores import S3
 
 import leaselock
 from checks import PATIENCE, ROOT, changed, wait_for
@@ -47,7 +46,7 @@ PAGE = ROOT / "docs/tools/fences.md"
 MANIFEST = blocks_of(PAGE)[0].code
 #: Its first lines open the store, which the later blocks use too.
 BEGINNING = MANIFEST.partition("with store")[0]
-DATA_FILE, CLEAN_UP, UPLOAD_FIRST, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
+DATA_FILE, UPLOAD_FIRST, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
     block.code for block in blocks_tested_by(__file__, "tools/fences.md")
 ]
 #: The line of `IN_PYTHON` that publishes the draft, and what the page's text puts in its place for other clouds.
@@ -322,107 +321,25 @@ class DataFiles(Lake):
         return {path.partition("/")[2] for path in self.files.glob(f"{self.bucket}/orders/**/*.parquet")}
 
 
-def before(step, statement, code=DATA_FILE):
-    """The recipe with a further statement before the line that begins with `step`."""
-    return changed(code, rf"(?m)^( +){step}", rf"\g<1>{statement}\n\g<0>")
+class TestUploadsUnderTheLock(DataFiles):
+    def test_writer_that_freezes_before_its_commit_leaves_only_an_orphaned_file(self):
+        def take_over():
+            self.store.lock("tables/orders").break_lease(force=True, now=True)
+            # In this thread, the next holder would get `Deadlock`.
+            with ThreadPoolExecutor() as pool:
+                pool.submit(self.write, DATA_FILE, ROWS).result()
 
+        code = changed(DATA_FILE, r"orders\.write_parquet.*", r"\g<0>; freeze()")
+        code = changed(code, '"tables/orders"', r"\g<0>, ttl=3600")
+        with pytest.raises((leaselock.Fenced, leaselock.Lost)):
+            self.write(code, ROWS[:1], freeze=take_over)
 
-#: Two steps of the writer.
-UPLOAD, COMMIT = r"orders\.write_parquet", r'state\["unneeded"\]\.remove'
-
-
-class TestCleanup(DataFiles):
-    """Each test begins with a table that has two committed files and an orphaned one."""
-
-    def prepare(self):
-        super().prepare()
-        self.manifest = f"{self.bucket}/orders/manifest.json"
-        self.die_before(COMMIT)
-        [self.orphan] = self.parts()
-        for rows in ROWS[:500], ROWS[500:]:
-            self.write(DATA_FILE, rows)
-        self.committed = self.parts() - {self.orphan}
-
-    def die_before(self, step):
-        with pytest.raises(ZeroDivisionError):
-            self.write(before(step, "1 / 0"), ROWS)
-
-    def clean_up(self, code=CLEAN_UP, **names):
-        exec(self.placed(BEGINNING + code), {"lake": self.lake, **names})
-
-    def state(self):
-        return json.loads(self.files.cat_file(self.manifest))
-
-    def restore(self, state):
-        self.files.pipe_file(self.manifest, json.dumps(state).encode())
-
-    def take_over(self, job, *arguments):
-        self.store.lock("tables/orders").break_lease(force=True, now=True)
-        # In this thread, the next holder would get `Deadlock`.
-        with ThreadPoolExecutor() as pool:
-            pool.submit(job, *arguments).result()
-
-    def expect_refusal(self, message, code=CLEAN_UP):
-        parts = set(self.files.glob(f"{self.bucket}/**/*.parquet"))
-        # The second run finds the blank manifest that the claim of the first may have left.
-        for _ in range(2):
-            with pytest.raises(RuntimeError, match=message):
-                self.clean_up(code)
-        assert set(self.files.glob(f"{self.bucket}/**/*.parquet")) == parts
-
-    def test_only_the_orphaned_file_is_deleted(self):
-        self.write(UPLOAD_FIRST, ROWS)
-        self.die_before(UPLOAD)
-        self.files.pipe({f"{self.bucket}/orders/{name}.parquet": b"" for name in ("2026", "20270104", uuid.uuid4())})
-        parts = self.parts()
-
-        self.clean_up()
-
-        assert self.parts() == parts - {self.orphan}
-        assert "unneeded" not in self.state()
-        self.expect_rows(self.files_in("orders/manifest.json"), "parquet", ROWS * 2)
-
-    @pytest.mark.parametrize(("emulator", "protocol"), [("GCS", "gs"), ("AZURITE", "az")])
-    def test_file_that_was_never_uploaded_in_other_clouds(self, emulator, protocol):
-        files, root = emulated_file_system(protocol), f"locks/{self.bucket}"
-        lake = leaselock.open(f"{protocol}://{root}", storage_options=settings_of(emulator), check=False)
-        state = {"files": ["orders/committed"], "unneeded": ["orders/never", "orders/orphan"]}
-        lake.objects().put_new("orders/manifest.json", json.dumps(state).encode())
-        files.pipe({f"{root}/orders/{name}": b"rows" for name in ("committed", "orphan")})
-
-        self.clean_up(changed(CLEAN_UP, r"s3fs\.S3FileSystem.*", "files"), lake=lake, files=files)
-
-        assert files.find(root) == [f"{root}/orders/committed", f"{root}/orders/manifest.json"]
-
-    @pytest.mark.parametrize("field", ["files", "replaced"])
-    def test_name_that_is_still_in_use_stays(self, field):
-        self.restore({"files": [], field: sorted(self.committed), "unneeded": [self.orphan, *self.committed]})
-
-        self.clean_up()
-
-        assert self.parts() == self.committed
-
-    def test_name_that_is_in_use_without_its_folder_stays(self):
-        names = [key.removeprefix("orders/") for key in self.committed]
-        self.restore({"files": names, "unneeded": [self.orphan, *self.committed]})
-
-        self.clean_up()
-
-        assert self.parts() == self.committed
-
-    @pytest.mark.parametrize("name", [r"\g<0>", "guard.token"], ids=["random name", "token"])
-    def test_writer_that_starts_over_under_the_same_guard(self, name):
-        head, line, attempt = changed(DATA_FILE, r"uuid\.uuid4\(\)", name).partition("as guard:\n")
-        self.write(head + line + attempt[: re.search(COMMIT, attempt).start()] + "\n" + attempt, ROWS)
-        assert len(self.state()["unneeded"]) == 2
-
-        self.clean_up()
-
-        assert self.parts() == set(self.state()["files"])
-        self.expect_rows(self.state()["files"], "parquet", ROWS * 2)
+        assert len(self.parts()) == 2
+        self.expect_rows(self.files_in("orders/manifest.json"), "parquet", ROWS)
 
     @pytest.mark.parametrize("has_random_names", [True, False], ids=["the recipe", "control"])
     def test_token_that_comes_again_overwrites_no_file(self, has_random_names):
+        self.write(DATA_FILE, ROWS)
         record = self.request("GET", "locks/tables/orders.lock")
         code = DATA_FILE if has_random_names else changed(DATA_FILE, r"uuid\.uuid4\(\)", "guard.token")
         self.write(code, ROWS[:1])
@@ -431,100 +348,7 @@ class TestCleanup(DataFiles):
         self.write(code, ROWS[1:2])
 
         first = ROWS[0] if has_random_names else ROWS[1]
-        self.expect_rows(self.state()["files"], "parquet", [*ROWS, first, ROWS[1]])
-
-    @pytest.mark.parametrize("folder", ["sales", "order", "orders/backup"])
-    def test_copy_that_is_made_during_an_upload(self, folder):
-        self.clean_up()
-
-        def copy():
-            for path in self.files.find(f"{self.bucket}/orders"):
-                self.files.cp_file(path, path.replace("/orders/", f"/{folder}/"))
-
-        self.write(before(COMMIT, "copy()"), ROWS, copy=copy)
-
-        self.expect_refusal(f"is not directly in {folder}/", changed(CLEAN_UP, '"orders"', f'"{folder}"'))
-
-    def test_copy_in_another_store_deletes_only_its_own_files(self):
-        for path in self.files.find(f"{self.bucket}/orders"):
-            self.files.cp_file(path, path.replace("/orders/", "/staging/orders/"))
-
-        self.clean_up(lake=leaselock.open(f"s3://{self.bucket}/staging", check=False))
-
-        assert self.orphan in self.parts()
-        assert not self.files.exists(f"{self.bucket}/staging/{self.orphan}")
-
-    def test_copy_on_another_server_deletes_no_file_of_the_original(self):
-        """The copy has the same bucket name, and was made during an upload. Only `lake` is pointed at it."""
-        settings = settings_of("MINISTACK")
-        assert S3(self.bucket, settings).make_bucket() == 200
-        staging = leaselock.open(f"s3://{self.bucket}", storage_options=settings, check=False)
-
-        def copy_and_clean_up():
-            staging.objects().put_new("orders/manifest.json", json.dumps(self.state()).encode())
-            with pytest.raises(RuntimeError, match="check their endpoints"):
-                self.clean_up(changed(CLEAN_UP, r"store\.lock", "lake.lock"), lake=staging)
-
-        self.write(before(COMMIT, "copy_and_clean_up()"), ROWS, copy_and_clean_up=copy_and_clean_up)
-
-        self.expect_rows(self.state()["files"], "parquet", ROWS * 2)
-
-    @pytest.mark.parametrize("key", ["orders/eu/7.parquet", "orders/../7.parquet", "7.parquet"])
-    def test_name_outside_the_folder(self, key):
-        self.restore({"files": [], "unneeded": [key]})
-        self.expect_refusal("is not directly in orders/")
-
-        self.restore({**self.state(), "unneeded": []})
-        self.clean_up()
-        assert self.state() == {"files": []}
-
-    def test_lost_manifest(self):
-        self.files.rm_file(self.manifest)
-        self.expect_refusal("is missing")
-        self.write(DATA_FILE, ROWS)
-
-        self.clean_up()
-
-        assert self.committed < self.parts()
-
-    def test_older_manifest(self):
-        older = self.state()
-        self.write(DATA_FILE, ROWS)
-        parts = self.parts()
-        self.restore(older)
-
-        self.clean_up()
-
-        assert self.parts() == parts - {self.orphan}
-
-    def test_cleanup_that_freezes_after_its_claim(self):
-        code = changed(before("for key", "freeze()", CLEAN_UP), r'"tables/\{table\}"', r"\g<0>, ttl=3600")
-
-        with pytest.raises((leaselock.Fenced, leaselock.Lost)):
-            self.clean_up(code, freeze=lambda: self.take_over(self.write, DATA_FILE, ROWS))
-
-        assert self.parts() == set(self.state()["files"])
-        self.expect_rows(self.state()["files"], "parquet", ROWS * 2)
-
-    @pytest.mark.parametrize(("step", "left_behind"), [(UPLOAD, 1), (COMMIT, 0)], ids=["upload", "commit"])
-    def test_writer_that_freezes_during_a_cleanup_commits_nothing(self, step, left_behind):
-        code = changed(before(step, "freeze()"), '"tables/orders"', r"\g<0>, ttl=3600")
-
-        with pytest.raises((leaselock.Fenced, leaselock.Lost)):
-            self.write(code, ROWS, freeze=lambda: self.take_over(self.clean_up))
-        self.clean_up()
-
-        assert set(self.state()["files"]) == self.committed
-        assert len(self.parts() - self.committed) == left_behind
-
-    def test_manifest_from_between_the_two_writes_loses_that_file(self):
-        versions = []
-        self.write(before(COMMIT, "back_up()"), ROWS, back_up=lambda: versions.append(self.state()))
-        self.restore(versions[0])
-
-        self.clean_up()
-
-        assert self.parts() == self.committed
+        self.expect_rows(self.files_in("orders/manifest.json"), "parquet", [*ROWS, first, ROWS[1]])
 
 
 class TestUploadsBeforeTheLock(DataFiles):
@@ -731,6 +555,26 @@ class DraftsInTheShell(Drafts):
     @pytest.mark.parametrize("options", ["--once-per=1d --timezone=UTC", "--once reports/1 -- leaselock run"])
     def test_under_once(self, options):
         assert self.start(self.first, self.CODE, REPORT, *options.split()).code() == 0
+        assert self.published() == REPORT
+
+    def test_later_calls_give_up_behind_a_job_that_hangs(self):
+        [alone] = re.findall("# Start this as: (.*)", self.CODE)
+        [under_once] = re.findall(r"`(leaselock run [^`]*\./publish)`", PAGE.read_text())
+
+        def call(line):
+            return self.second.start(*line.replace("10m", "1s").split())
+
+        self.writer = f"#!/bin/sh\n./freeze\n{self.writer}"
+        hanging = self.start(self.first, self.CODE, REPORT)
+        hanging.runs_until("its freeze", (self.first.folder / "frozen").exists)
+        assert [call(line).code() for line in (alone, under_once)] == [75, 75]
+        # An earlier call for this key still waits for the lock.
+        self.first.start(*under_once.split())
+        wait_for("the claim of the key", lambda: self.store.once("KEY").inspect()["holders"])
+        assert call(under_once).code() == 75
+
+        (self.first.folder / "thawed").touch()
+        assert hanging.code() == 0
         assert self.published() == REPORT
 
 
