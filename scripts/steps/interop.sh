@@ -111,14 +111,14 @@ data-tools() {
 }
 
 step pipeline "Kills, stops and freezes the loader of docs/tasks/pipelines.md, and reads its table in DuckDB" \
-    suite=interop emulators="minio azurite"
+    suite=interop emulators="minio azurite gcs"
 pipeline() {
     build_targets --example loader --bin leaselock
     await_emulators
     (
-        from_pypi pipeline-readers adlfs==2026.8.0 duckdb==2.0.1 psutil==7.2.2 "$pinned_pytest" "$pinned_xdist" \
-            s3fs==2026.9.0
-        run_interop test_pipeline.py -n 3 --dist worksteal
+        from_pypi pipeline-readers adlfs==2026.8.0 duckdb==2.0.1 gcsfs==2026.12.0 psutil==7.2.2 pyarrow==26.0.1 \
+            "$pinned_pytest" "$pinned_xdist" s3fs==2026.9.0
+        run_interop test_pipeline.py -n 4 --dist worksteal
     )
 }
 

@@ -197,11 +197,13 @@ examples() {
     await_emulators
     for example in examples/*.rs examples/*/main.rs; do
         example=$(basename "${example%/main.rs}" .rs)
-        # It needs inputs and a bucket, which the step `pipeline` gives it.
+        # It needs arguments, which it gets below.
         [[ $example != loader ]] || continue
         echo "-- $example"
         "target/debug/examples/$example"
     done
+    echo "-- loader, on a directory"
+    target/debug/examples/loader "file://$(mktemp -d "$PWD/target/loader.XXXXXX")" README.md
     echo "-- report on a full disk, of which the next holder must learn"
     (
         LEASELOCK_STORE=file://$(mktemp -d "$PWD/target/report.XXXXXX")
