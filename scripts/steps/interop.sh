@@ -89,9 +89,9 @@ changing-files() {
     )
 }
 
-step data-tools "Runs the recipes for Airflow, dlt, five table formats and files, and reads fenced objects in other tools" \
+step data-tools "Runs the recipes for Airflow, five table formats and files, and reads fenced objects in other tools" \
     suite=interop emulators="$all_emulators" prepare=prepare_data_tools
-data_tools=(Airflow Delta Iceberg Icechunk Lance Zarr dlt)
+data_tools=(Airflow Delta Iceberg Icechunk Lance Zarr)
 prepare_data_tools() { python/check.sh --install "${data_tools[@]}"; }
 data-tools() {
     build

@@ -7,7 +7,6 @@ shows that the scene has reached the harmful order, and that the precaution is s
 import contextlib
 import http.client
 import io
-import json
 import multiprocessing
 import re
 import signal
@@ -746,70 +745,6 @@ class Scenes:
         expect(rows_after(by_variable, "by-variable"), [(1, 500), (1, 500)], "rows by the name of their variable")
         expect(rows_after(code, "by-name"), [(1, 500), (2, 700)], "registered rows by name")
 
-    def dlt_ids(self, folder, table="new_orders"):
-        """The ids in a table of Delta Lake, or else in plain files."""
-        import fsspec
-        from deltalake import DeltaTable
-
-        files = fsspec.filesystem("s3", use_listings_cache=False)
-        [path] = files.glob(f"{self.lake}/{folder}/*/{table}")
-        if DeltaTable.is_deltatable(f"s3://{path}"):
-            return sorted(DeltaTable(f"s3://{path}").to_pyarrow_table(engine="datafusion")["id"].to_pylist())
-        with fsspec.open_files(f"s3://{path}/*", "rt", compression="gzip") as opened:
-            return sorted(json.loads(line)["id"] for file in opened for line in file)
-
-    def dlt_kept_pipelines(self, code):
-        def ids_after(code, folder):
-            code = DLT_SOURCE + without_merge(code).replace("raw", folder)
-            self.take_turns(code, [{"newest": newest} for newest in (1, 2, 3)])
-            return self.dlt_ids(folder)
-
-        # Each worker creates its pipeline at its first job, and keeps it with its directory.
-        naive = changed(code, r", TemporaryDirectory\(\) as directory", "")
-        naive = changed(naive, r"(?=pipeline = )", 'if "pipeline" not in globals(): directory = mkdtemp(dir=share); ')
-        naive = f"from tempfile import mkdtemp\nshare = {self.share!r}\n{naive}"
-        expect(ids_after(naive, "kept"), [1, 2, 2, 3], "kept pipelines")
-        expect(ids_after(code, "new"), [1, 2, 3], "new pipelines")
-
-    def dlt_killed_load(self, code):
-        def ids_after(code, folder, upload):
-            code = DLT_SOURCE + code.replace("raw", folder)
-            self.take_turns(code, [{"newest": 2}])
-            # A killed job cannot remove its temporary directory.
-            in_share = f"import tempfile; tempfile.tempdir = {self.share!r}\n"
-            self.kill_at_upload(in_share + code, upload, "orders", {"newest": 4})
-            self.take_turns(code, [{"newest": 4}])
-            return self.dlt_ids(folder)
-
-        state = "/_dlt_pipeline_state/"
-        expect(ids_after(without_merge(code), "appended", state), [1, 2, 3, 3, 4, 4], "an append")
-        for number, upload in enumerate(["/_delta_log/", "/_dlt_loads/", state]):
-            expect(ids_after(code, f"merged-{number}", upload), [1, 2, 3, 4], f"a merge that is killed at {upload}")
-
-    def dlt_two_tables(self, code):
-        """A copy of the recipe loads the customers. During one of its jobs, a job for the orders runs."""
-
-        def ids_after(code, folder):
-            orders = DLT_SOURCE + without_merge(code).replace("raw", folder)
-            customers = orders.replace("orders", "customers")
-            overtaken = changed(customers, "    yield", "    load_the_other_table()\n    yield")
-
-            self.take_turns(customers, [{"newest": 1}])
-            self.take_turns(orders, [{"newest": 1}])
-            job(overtaken, {"newest": 2, "load_the_other_table": lambda: self.take_turns(orders, [{"newest": 2}])})
-            self.take_turns(customers, [{"newest": 3}])
-            self.take_turns(orders, [{"newest": 3}])
-            return sorted(self.dlt_ids(folder, table) for table in ("new_orders", "new_customers"))
-
-        naive = changed(code, r'pipeline\("orders"', 'pipeline("shop"')
-        expect(ids_after(naive, "one-state"), [[1, 2, 2, 3], [1, 2, 3]], "one pipeline under two locks")
-        expect(ids_after(code, "two-states"), [[1, 2, 3], [1, 2, 3]], "a pipeline for each lock")
-
-
-def without_merge(code):
-    """Lets the recipe for dlt append to plain files, so that the table shows each row that was loaded twice."""
-    return changed(code, r", table_format=.*", ")")
-
 
 #: The kernel kills the job when it has written 1,000 bytes to a file.
 DIE_IN_A_WRITE = """
@@ -819,13 +754,4 @@ sys.dont_write_bytecode = True
 signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 resource.setrlimit(resource.RLIMIT_FSIZE, (1000, 1000))
-"""
-
-#: The source has the orders from 1 to `newest`.
-DLT_SOURCE = """
-import dlt
-
-@dlt.resource
-def new_orders(cursor=dlt.sources.incremental("id", initial_value=0)):
-    yield [{"id": number} for number in range(cursor.start_value + 1, newest + 1)]
 """

@@ -64,7 +64,6 @@ SCENES = {
         (Scenes.lance_empty_first_input, 2),
     ],
     "Zarr": [(Scenes.zarr_chunks_of_one_shard, 0), (Scenes.zarr_remembered_listing, 0)],
-    "dlt": [(Scenes.dlt_kept_pipelines, 0), (Scenes.dlt_killed_load, 0), (Scenes.dlt_two_tables, 0)],
     "polars": [(Scenes.polars_killed_write, 0)],
 }
 #: The recipes that work with a path in place of their URL.
@@ -182,9 +181,7 @@ def table(title, blocks, lake, share, relay, subtests):
                 for job in [worker.submit(work, code, number) for number, worker in enumerate(workers)]:
                     job.result()
 
-        # dlt gets its data from a source, which only its scene has.
-        if title != "dlt":
-            run_at_once(blocks[0], lake, share)
+        run_at_once(blocks[0], lake, share)
         if title in IN_A_DIRECTORY:
             folder = stack.enter_context(tempfile.TemporaryDirectory())
             os.mkdir(f"{folder}/locks")
@@ -227,13 +224,10 @@ def test_recipe(title, subtests):
         os.environ.update({key.upper(): value for key, value in settings.items()})
         os.environ.update(
             AWS_ENDPOINT_URL=relay.url,
-            # dlt needs this name of the variable for a table in Delta Lake.
-            AWS_DEFAULT_REGION=settings["aws_region"],
             AIRFLOW_HOME=share,
             AIRFLOW__CORE__LOAD_EXAMPLES="false",
             AIRFLOW__CORE__DEFAULT_TASK_RETRY_DELAY="1",
             AIRFLOW__LOGGING__LOGGING_LEVEL="WARNING",
-            DLT_DATA_DIR=share,
             DO_NOT_TRACK="1",
             PYICEBERG_CATALOG__DEFAULT__TYPE="sql",
             PYICEBERG_CATALOG__DEFAULT__URI=f"sqlite:///{share}/catalog",
@@ -248,7 +242,6 @@ def test_recipe(title, subtests):
             PYICEBERG_CATALOG__GLUE__S3__ENDPOINT=endpoint,
             PYICEBERG_CATALOG__GLUE__S3__REGION=settings["aws_region"],
             PYTHONWARNINGS="ignore:Delete operation did not match",
-            RUNTIME__DLTHUB_TELEMETRY="false",
         )
         lake = f"s3://{bucket}"
 
