@@ -74,7 +74,7 @@ class TestDeliveries(TwoHosts):
         expect(self.table()[name], "new" if recipe == RECIPE else "old", "the rows")
         assert not (self.home / "read-same").exists()
 
-    @recipe_and_control(r"leaselock run \S+ escape \S+ -- ", "")
+    @recipe_and_control(r"leaselock run --wait 1m \S+ escape \S+ -- ", "")
     def test_slow_load_of_the_old_version_does_not_finish_last(self, recipe):
         slow = self.start_stalled_load(recipe, "old")
         self.deliver("new")
@@ -90,8 +90,29 @@ class TestDeliveries(TwoHosts):
         self.start_stalled_load(RECIPE, "rows")
         self.first.die()
         (self.home / "stall-rows").unlink()
-        self.rerun(RECIPE)
+        wait_for("a call after the end of the lease", lambda: self.start(RECIPE).code() == 0, every=3)
         expect(self.table(), {"a.csv": "rows"}, "the table")
+
+    def test_calls_behind_a_load_that_hangs_load_new_files_and_end_as_incomplete(self):
+        hung = self.start_stalled_load(RECIPE, "hung")
+        self.deliver("new", "b.csv")
+        expect((self.start(RECIPE).code(), self.table()), (75, {"b.csv": "new"}), "the exit code and the table")
+
+        (self.home / "stall-hung").unlink()
+        expect(hung.code(), 0, "the exit code of the slow call")
+        self.rerun(RECIPE)
+        expect(self.table(), {"a.csv": "hung", "b.csv": "new"}, "the table")
+
+    def test_new_version_behind_a_load_that_hangs_fails_and_is_loaded_later(self):
+        hung = self.start_stalled_load(RECIPE, "old")
+        self.deliver("new")
+        impatient = changed(RECIPE, "--wait 1m", "--wait 1s")
+        expect((self.start(impatient).code(), self.table()), (123, {}), "the exit code and the table")
+
+        (self.home / "stall-old").unlink()
+        expect(hung.code(), 0, "the exit code of the slow call")
+        self.rerun(RECIPE)
+        expect(self.table(), {"a.csv": "new"}, "the table")
 
     @recipe_and_control("%C@", "%T@")
     def test_last_good_file_is_delivered_again(self, recipe):

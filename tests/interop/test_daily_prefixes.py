@@ -126,15 +126,25 @@ def test_call_without_the_store_loads_nothing(inbox):
     assert inbox.rerun(code=78) == []
 
 
-def test_run_that_overlaps_a_stuck_one_loads_the_next_day_and_repeats_nothing(inbox):
+def test_run_that_overlaps_a_stuck_one_loads_the_other_days_and_ends_as_incomplete(inbox):
     inbox.deliver("2027-01-04.csv")
     first = inbox.start_until_stuck_in("2027-01-04.csv")
-    inbox.deliver("2027-01-05.csv")
-    second = inbox.start().runs_until("the next day", lambda: lines(inbox.folder / "loaded"))
+    # The older day comes after the stuck one, so its success must not replace the 75.
+    inbox.deliver("2027-01-03.csv", "2027-01-05.csv")
+    assert inbox.rerun(code=75) == ["2027-01-03.csv", "2027-01-05.csv"]
 
     (inbox.folder / "slow-2027-01-04.csv").unlink()
-    assert (first.code(), second.code()) == (0, 0)
-    assert inbox.rerun() == ["2027-01-04.csv", "2027-01-05.csv"]
+    assert first.code() == 0
+    assert inbox.rerun() == ["2027-01-04.csv"]
+
+
+@pytest.mark.parametrize("bad", ["2027-01-03.csv", "2027-01-04-b.csv", "2027-01-05.csv"])
+def test_stuck_file_hides_no_failure(inbox, bad):
+    inbox.deliver("2027-01-04.csv")
+    inbox.start_until_stuck_in("2027-01-04.csv")
+    inbox.deliver(bad)
+    (inbox.folder / f"bad-{bad}").touch()
+    assert inbox.rerun(code=123) == []
 
 
 def test_file_of_a_killed_run_is_loaded_on_a_later_day(inbox, clock):

@@ -95,6 +95,15 @@ class Nights(unittest.TestCase):
         self.expect(host, f"{FORGET_JOB} --force", 0)
         self.expect(host, NIGHTLY, 0, "3")
 
+    def test_items_that_are_forgotten_after_a_restore_run_once_their_job_is_forgotten(self):
+        host = self.host("a")
+        self.expect(host, NIGHTLY, 0, "123")
+        self.expect(host, f"leaselock forget --force import/{PAGE_NIGHT}/2", 0)
+        self.expect(host, NIGHTLY, 0)
+
+        self.expect(host, f"{FORGET_JOB} --force", 0)
+        self.expect(host, NIGHTLY, 0, "2")
+
     def test_hosts_with_job_names_of_their_own_work_at_once(self):
         work = "touch began; until [ -e ../a/began ] && [ -e ../b/began ]; do sleep 0.1; done"
         calls = [self.start(self.host(name, work), NIGHTLY.replace("nightly", f"nightly/{name}")) for name in "ab"]

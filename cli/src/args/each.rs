@@ -38,7 +38,7 @@ pub(crate) struct EachArgs {
 
     /// Exit with 75 if others run all remaining items
     ///
-    /// At least one call has to wait, or nobody takes over from a worker that dies.
+    /// Unless a call waits or is repeated, nobody takes over from a worker that dies.
     #[arg(long)]
     pub(crate) no_wait: bool,
 
