@@ -7,7 +7,6 @@ The recipes keep their TTLs, so the tests wait side by side.
 import contextlib
 import json
 import os
-import re
 import signal
 import time
 import uuid
@@ -21,7 +20,6 @@ from host import Job, lives
 from two_hosts import ENDPOINT, Postgres, TwoHosts
 
 RECIPES = ROOT / "docs/recipes"
-PAGE = (ROOT / "docs/tasks/programs.md").read_text()
 BACKUP, RESYNC, MIGRATE = (
     block.code.replace("\\\n", "").split() for block in blocks_tested_by(__file__, "tasks/programs.md")
 )
@@ -337,13 +335,37 @@ class TestDbmate(Migration):
         wait_for("the end of the old statement", lambda: not self.database.is_busy())
         self.expect_price(50000)
 
-    def test_option_ends_the_statement_of_a_stopped_replica(self):
-        self.write_migration("transaction:false")
-        self.export(PGOPTIONS=re.search("PGOPTIONS='(.*?)'", PAGE)[1])
+    def stop_the_build_of_an_index(self, option=""):
+        """The build waits at the gate. It ends there, as one does that the server notices to have lost its client."""
+        self.database.sql(
+            "create function gated(price int) returns int immutable language plpgsql"
+            " as 'begin perform from public.gate; return price; end'"
+        )
+        index = f"create unique index concurrently {option} one_price on prices (gated(price))"
+        self.write("migrations/7_cents.sql", f"-- migrate:up transaction:false\n{index};\n-- migrate:down\n")
         self.stop_in_the_statement()
+        self.database.sql("select pg_terminate_backend(pid) from pg_stat_activity where wait_event_type = 'Lock'")
         wait_for("the end of the old statement", lambda: not self.database.is_busy())
-        expect(self.follow(self.recipe), 0, "the exit code of the next replica")
-        self.expect_price(500)
+        self.database.open_gate()
+
+    def expect_index(self, is_valid, is_recorded):
+        validity = self.database.sql("select indisvalid from pg_index where indexrelid = 'one_price'::regclass")
+        expect(validity == ["t"], is_valid, "whether the index is valid")
+        expect(self.database.sql("table schema_migrations") == ["7"], is_recorded, "whether the migration is recorded")
+
+    def test_stopped_index_fails_the_replicas_until_it_is_dropped(self):
+        self.stop_the_build_of_an_index()
+        assert self.second.start(*self.recipe).code() != 0, "a replica starts with an invalid index"
+        self.expect_index(is_valid=False, is_recorded=False)
+
+        self.database.sql("drop index one_price")
+        self.second.run(*self.recipe)
+        self.expect_index(is_valid=True, is_recorded=True)
+
+    def test_control_with_if_not_exists(self):
+        self.stop_the_build_of_an_index("if not exists")
+        self.second.run(*self.recipe)
+        self.expect_index(is_valid=False, is_recorded=True)
 
 
 class TestKnex(Migration):

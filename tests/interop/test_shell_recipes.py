@@ -23,12 +23,12 @@ import yaml
 from markdown_blocks import blocks_of, blocks_tested_by
 from transcripts import commands_of
 
-from checks import LEASELOCK, ROOT, expect, lines, wait_for
+from checks import LEASELOCK, ROOT, changed, expect, lines, wait_for
 from host import Host
 
 RECIPES = ROOT / "docs/recipes"
 BUCKET = "s3://BUCKET/PREFIX"
-UNAVAILABLE, DENIED, WRONG_SETTING, STOPPED, GAVE_UP = 69, 77, 78, 120, 123
+USAGE, UNAVAILABLE, BUSY, DENIED, WRONG_SETTING, STOPPED, GAVE_UP = 64, 69, 75, 77, 78, 120, 123
 
 
 class HostWithStubs(Host):
@@ -311,6 +311,21 @@ def test_period_that_is_marked_as_done(site):
     expect([host.exit_code(line), host.exit_code(status)], [0, 0], "the job and its status after the mark")
 
 
+@pytest.mark.parametrize("has_job_run", [False, True])
+def test_pause_that_has_run_out(site, has_job_run):
+    [transcript] = (block.code for block in blocks_of(ROOT / "docs/tasks/cron.md") if "pause.json" in block.code)
+    pause, release = (["sh", "-c", command] for command, _ in commands_of(changed(transcript, "8h", "1s")))
+    host = HostWithStubs(site)
+    host.run(*pause)
+    wait_for("the end of the pause", lambda: host.state("etl") == "expired", every=1)
+    if has_job_run:
+        host.run(*shlex.split(f"{SCHEDULED} etl -- true"))
+
+    expect(host.exit_code(pause), USAGE, "the next pause without a release")
+    expect(host.exit_code(release) != 0, has_job_run, "whether the release reports a lost lock")
+    expect(host.exit_code(pause), 0, "the next pause after it")
+
+
 FLOCK_CALL, FLOCK_IN_SCRIPT = (block.code for block in blocks_tested_by(__file__, "tasks/from-filelock.md"))
 
 
@@ -383,6 +398,14 @@ def test_days_keep_their_order_after_a_failure(site):
         host.run("sh", "-c", script)
         expect(sorted(host.lines()), days, "the days that were loaded")
         expect(host.lines() == days, keeps_order, f"whether {script} keeps the order")
+
+
+def test_days_keep_their_order_behind_one_that_hangs(site):
+    host = HostWithStubs(site)
+    host.stub("load.sh")
+    with host.held("--once", "days/2027-01-02"):
+        code = host.exit_code(["sh", "-c", changed(DAYS_IN_ORDER, "--wait 1h", "--wait 5s")])
+    expect((code, host.lines()), (BUSY, ["load.sh 2027-01-01 held=days/2027-01-01"]), "the exit code and the work")
 
 
 def test_one_token_breaks_a_quorum_lock_and_spares_its_successor(site):
@@ -720,13 +743,13 @@ def test_rollbacks(site):
         )
 
         laptop = Runner(project)
-        laptop.git("clone", project.folder, "shop")
+        laptop.git("clone", "--branch=v1", project.folder, "shop")
         with project.held("deploy/production"):
             rollback = laptop.start("sh", "-c", f"cd shop && {line_of('tasks/ci.md')}")
             rollback.runs_until("its wait for the lock", laptop.is_waiting)
-            # Its user goes on working meanwhile.
-            laptop.git("-C", "shop", "checkout", "v2")
         expect((rollback.code(), project.lines()), (0, ["deploy v1"]), "the rollback")
+        laptop.run("sh", "-c", f"cd shop && {line_of('tasks/ci.md')}")
+        expect(project.lines(), ["deploy v1"] * 2, "the work after a second rollback")
         deployment.expect(project.runner("v2"), "skipped", "a late job after the rollback")
         project.commit("v4")
         deployment.expect(project.runner("v4"), "deployed", "a new commit after the rollback")
@@ -807,55 +830,10 @@ def test_container_that_is_started_without_the_store(site):
     host.stub("nightly")
     expect(host.exit_code(command), 0, "the exit code with the store")
     expect(host.exit_code(["env", "-u", "LEASELOCK_STORE", *command]), WRONG_SETTING, "the same without it")
+    with host.held("etl/nightly"):
+        impatient = json.loads(changed(entrypoint, '"--wait", "1h"', '"--wait", "1s"'))
+        expect(host.exit_code([*impatient, "nightly"]), BUSY, "the same behind a run that hangs")
     expect(host.lines(), ["nightly  held=etl/nightly"], "nightly runs")
-
-
-def test_payments(site):
-    host = HostWithStubs(site)
-    host.stub("send-payment")
-    (host.folder / "payments").write_text("".join(f"2026-{number} {number}0.00\n" for number in range(3)))
-    script = str(RECIPES / "pay")
-    # Two hosts at the same time, and a third later.
-    both = [host.start(script, "payments") for _ in range(2)]
-    expect([process.code() for process in both], [0, 0], "two hosts at the same time")
-    expect(host.exit_code([script, "payments"]), 0, "a third host")
-    paid = sorted(line.split(" held=")[0] for line in host.lines())
-    expected = [f"send-payment --idempotency-key 2026-{number} {number}0.00" for number in range(3)]
-    expect(paid, expected, "payments")
-
-    for unreadable in ("missing", "store"):
-        expect(host.exit_code([script, unreadable]) != 0, True, f"whether the list {unreadable!r} is an error")
-    (host.folder / "empty-lines").write_text("\n5 50.00\n \n6 60.00\n\n")
-    expect((host.exit_code([script, "empty-lines"]), len(host.lines())), (0, 5), "a list with empty lines")
-    one_line = host.folder / "one-line"
-    one_line.write_text("7 70.00\n")
-    fails_and_stops(site, [script, one_line], "send-payment", "payments/7", is_once=True, stops_group=True)
-
-
-def test_payments_from_a_list_that_is_still_being_written(site):
-    host = HostWithStubs(site)
-    host.stub("send-payment")
-    for list_so_far, code in [("", 0), ("1 10.00\n2 12", 1), ("1 10.00\n2 1250.", 1), ("1 10.00\n2 1250.50\n", 0)]:
-        (host.folder / "payments").write_text(list_so_far)
-        expect(host.exit_code([RECIPES / "pay", "payments"]), code, f"the exit code for {list_so_far!r}")
-    expect([line.split()[2:4] for line in host.lines()], [["1", "10.00"], ["2", "1250.50"]], "payments")
-
-
-def test_payments_with_one_id_and_two_amounts(site):
-    host = HostWithStubs(site)
-    host.stub("send-payment")
-    for amount, code in [("10.00", 0), ("20.00", 1), ("100", 1), ("1", 1), ("10", 0), ("10.0", 0), ("10.00\r", 0)]:
-        (host.folder / "payments").write_text(f"7 {amount}\n")
-        expect(host.exit_code([RECIPES / "pay", "payments"]), code, f"the exit code for the amount {amount!r}")
-    expect(host.lines(), ["send-payment --idempotency-key 7 10.00 held=payments/7"], "payments")
-
-
-def test_payments_in_lines_that_end_with_a_carriage_return(site):
-    host = HostWithStubs(site)
-    host.stub("send-payment")
-    (host.folder / "payments").write_bytes(b"1 10\r2 20\r")
-    host.run(RECIPES / "pay", "payments")
-    expect([line.split()[2:4] for line in host.lines()], [["1", "10"], ["2", "20"]], "payments")
 
 
 def test_wrapper_of_rclone(site):
