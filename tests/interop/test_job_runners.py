@@ -13,6 +13,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 import psutil
+import pytest
 from markdown_blocks import blocks_of
 from stores import S3
 
@@ -176,6 +177,13 @@ class TestDbt(Runner):
         job.runs_until("its insert", self.database.clients_at_the_gate).terminate()
         assert job.code() != 0, "dbt exits with 0 in the middle of a model"
 
+    @pytest.mark.parametrize("option", ["--wait 1s", "--no-wait"])
+    def test_a_call_behind_a_run_that_hangs_gives_up(self, option):
+        self.change_recipe("--wait 1h", option)
+        self.database.close_gate()
+        self.first.start("sh", "-c", self.recipe).runs_until("its insert", self.database.clients_at_the_gate)
+        expect(self.second.start("sh", "-c", self.recipe).code(), 75, "the exit code")
+
     def test_two_runs_insert_each_key_once(self):
         expect(self.keys_after_two_runs(), [1, 2, 3], "keys")
 
@@ -205,30 +213,55 @@ class TestSnakemake(Runner):
         super().prepare()
         self.write("Snakefile", SNAKEFILE)
 
-    def start(self, host):
-        return host.start("env", "--chdir", self.project, *shlex.split(self.recipe, comments=True))
+    def start(self, host, *options):
+        return host.start("env", "--chdir", self.project, *shlex.split(self.recipe, comments=True), *options)
 
-    def start_two_runs(self):
-        first = self.await_notes(self.start(self.first), "runs", 1)
-        return first, self.start(self.second)
+    def begin(self):
+        """Starts a run on the first host, and returns it in the middle of its job."""
+        return self.await_notes(self.start(self.first), "runs", 1)
 
-    def run_after_a_kill(self):
-        first, second = self.start_two_runs()
-        second.runs_until("its wait", lambda: "held by" in second.output())
+    def job_outlives_a_kill(self):
+        run = self.begin()
         job = psutil.Process(int(self.notes("job")[0]))
-        # Processes that Snakemake has forked have its name too, but come later.
-        next(each for each in psutil.Process(first.pid).children(recursive=True) if each.name() == "snakemake").kill()
-        first.code()
-        assert not lives(job), "the job has outlived the lock"
-        self.finish()
-        return second
+        # Processes that Snakemake has forked have its name too, but are further down.
+        next(each for each in reversed(job.parents()) if each.name() == "snakemake").kill()
+        run.code()
+        return lives(job)
 
-    def test_a_run_waits_and_repairs_a_killed_one(self):
-        expect(self.run_after_a_kill().code(), 0, "the exit code")
+    def expect_refusal(self, run):
+        expect(run.code(), 1, "the exit code")
+        assert re.search("LockException|IncompleteFilesException", run.output()), run.output()
+
+    def test_a_second_run_waits(self):
+        first = self.begin()
+        second = self.start(self.second)
+        second.runs_until("its wait", lambda: "held by" in second.output())
+        self.finish()
+        expect([first.code(), second.code()], [0, 0], "exit codes")
+        expect(self.notes("runs"), ["first"], "runs of the job")
+
+    def test_a_call_behind_a_run_that_hangs_gives_up(self):
+        self.change_recipe("--wait 1h", "--wait 1s")
+        self.begin()
+        expect(self.start(self.second).code(), 75, "the exit code")
+
+    def test_a_plain_snakemake_is_refused(self):
+        self.begin()
+        self.change_recipe("leaselock .* -- ")
+        self.expect_refusal(self.start(self.second))
+
+    def test_repair_after_a_kill(self):
+        assert not self.job_outlives_a_kill(), "the job has outlived the lock"
+        self.finish()
+        self.expect_refusal(self.start(self.second))
+
+        for option in ("--unlock", "--rerun-incomplete"):
+            expect(self.start(self.second, option).code(), 0, f"the exit code with {option}")
         expect(lines(self.project / "orders"), ["begun", "second"], "the output")
+        expect(self.start(self.first).code(), 0, "the exit code after the repair")
 
     def test_a_stopped_run_finishes_its_running_job_and_fails(self):
-        job = self.await_notes(self.start(self.first), "runs", 1)
+        job = self.begin()
         job.terminate()
         job.runs_until("its notice", lambda: "Will exit after finishing" in job.output())
         self.finish()
@@ -246,15 +279,9 @@ class TestSnakemake(Runner):
         self.second.run(*command)
         expect(lines(output), ["begun"], "the output")
 
-    def test_control_with_its_own_lock(self):
-        self.change_recipe("--nolock")
-        second = self.run_after_a_kill()
-        expect((second.code(), "LockException" in second.output()), (1, True), "a refusal")
-
     def test_control_without_leaselock(self):
         self.change_recipe("leaselock .* -- ")
-        _, second = self.start_two_runs()
-        self.await_notes(second, "runs", 2)
+        assert self.job_outlives_a_kill(), "Snakemake's jobs end with it by now"
 
 
 #: The second block of the recipe for beat.
@@ -309,11 +336,15 @@ class TestBeat(Runner):
         self.await_a_task(candidate)
         assert not self.has_repeated()
 
-    def test_takeover_from_a_leader_that_cannot_reach_the_broker(self):
+    def test_a_leader_that_cannot_reach_the_broker_leads_until_it_is_stopped(self):
         command = shlex.split(self.recipe, comments=True)
         leader = self.first.start(*command, CELERY_BROKER_URL=f"redis+socket://{self.folder}/missing")
         leader.runs_until("its first attempt", lambda: "Connection error" in leader.output())
-        self.await_a_task(self.start(self.second))
+        candidate = self.start(self.second)
+        leader.runs_until("more attempts", lambda: leader.output().count("Connection error") >= 5)
+        assert "task sent" not in candidate.output(), "both hosts run beat"
+        leader.terminate()
+        self.await_a_task(candidate)
 
     def test_a_returning_leader_repeats_nothing(self):
         self.lead_in_turns()
