@@ -14,6 +14,7 @@ from urllib.parse import unquote, urlencode
 import leaselock
 import pytest
 from markdown_blocks import blocks_of, blocks_tested_by
+from transcripts import commands_of
 
 from checks import ROOT, changed, expect, lines, wait_for
 from shifted_clock import ShiftedClock
@@ -22,8 +23,10 @@ from two_hosts import ENDPOINT, MINIO, TwoHosts
 DELETE_RESTORED, FORGET_LOST_WORK, COPY_DIRECTORY, COPY_BUCKET, REPEAT_SUCCESSES = (
     block.code for block in blocks_tested_by(__file__, "operate/incidents.md")
 )
-ERASE_PAYMENTS, ERASE_JOBS = (
-    block.code for block in blocks_of(ROOT / "docs/operate/cleaning-up.md") if block.language == "bash"
+FIND_CUSTOMER, ERASE_PAYMENTS, ERASE_JOBS, PRUNE_CUSTOMER = (
+    block.code
+    for block in blocks_of(ROOT / "docs/operate/cleaning-up.md")
+    if block.heading.startswith("Erase") and block.language in ("console", "bash")
 )
 
 #: Each kind of work that a store remembers. It writes its name into the file `ran`.
@@ -228,6 +231,19 @@ class TestRepairs(TwoHostsWithCopyingPrograms):
             self.first.run("sh", "-c", re.sub("LOCK|KEY", "pay", command))
         expect(self.first.run(*pay), "", "a retry after the repair")
 
+    @pytest.mark.parametrize("is_copied", [True, False], ids=["recipe", "control"])
+    def test_item_whose_record_was_replaced_needs_its_escaped_key(self, is_copied):
+        load = ["sh", "-c", "echo in/a.csv | leaselock each import -- echo"]
+        self.first.run(*load)
+        self.request("PUT", "locks/import/in%3D2Fa.csv.lock", b"damaged")
+
+        break_lock, mark_as_done, list_names = commands_in("A lock record is unreadable or deleted")
+        [stored] = self.first.run("sh", "-c", list_names).split()
+        key = stored if is_copied else "import/in/a.csv"
+        self.first.run("sh", "-c", break_lock.replace("LOCK", stored))
+        self.first.run("sh", "-c", mark_as_done.replace("KEY", key))
+        expect(self.first.run(*load), "" if is_copied else "in/a.csv\n", "a rerun after the repair")
+
     def test_run_that_has_crashed_while_the_clock_of_the_store_was_ahead(self):
         clock = ShiftedClock(self.folder / "clock")
         self.export(LEASELOCK_STORE=f"file://{self.first.folder}/store", **clock.environment)
@@ -394,6 +410,33 @@ class TestLoops(TwoHosts):
         # The third failure leaves a job that is retired, but not forgotten.
         self.expect_failures(ERASE_JOBS, "* ls *", "* retire */1", "* forget */1")
         expect(self.successes(self.old), [], "the successes")
+
+    @pytest.mark.parametrize("is_escaped", [True, False], ids=["recipe", "control"])
+    def test_erasing_a_customer_whose_id_is_escaped(self, is_escaped):
+        clock = ShiftedClock(self.folder / "clock")
+        self.export(**clock.environment)
+        customer = "ana+shop@example.com"
+        stored = leaselock.escape(customer)
+        self.first.run("leaselock", "run", f"users/{stored}", "--", "true")
+        self.first.run("leaselock", "run", "--once", f"payments/user-{stored}/1", "--", "true")
+        self.first.run(
+            "leaselock", "run", "--once-per", "3650d", "--timezone", "UTC", f"users/{stored}/1", "--", "true"
+        )
+
+        [(list_payments, _)] = commands_of(FIND_CUSTOMER)
+        typed = self.first.run("leaselock", "escape", customer).strip() if is_escaped else customer
+
+        def run_for_her(script):
+            return self.first.run("bash", "-c", script.replace("ana", typed))
+
+        expect(bool(run_for_her(list_payments)), is_escaped, "whether the first listing shows her payments")
+        run_for_her(ERASE_PAYMENTS)
+        run_for_her(ERASE_JOBS)
+        clock.skip(timedelta(hours=2))
+        for prune, _ in commands_of(PRUNE_CUSTOMER):
+            assert "kept 0 objects" in run_for_her(prune)
+        records = [path for path in (self.first.folder / "old").rglob("*.lock#") if "shop" in str(path)]
+        expect(len(records), 0 if is_escaped else 4, "her records")
 
     def test_deleting_restored_records(self):
         for name, kind in [("a", "lock"), ("b", "lock"), ("paid", "once")]:
