@@ -111,7 +111,7 @@ const targets = [
 
 // These runs do not count. They fill the page cache, and leaselock checks each store at its first use.
 for (const each of competitors) await measure(each, 1);
-// A released lock keeps its record, and on MinIO a new name costs a listing, which must not grow with the others.
+// A released lock keeps its record, and the time for a new name must not grow with the others.
 await measure(lockOnMinio, NEIGHBOURS);
 
 for (let round = 0; round < rounds; round++) {

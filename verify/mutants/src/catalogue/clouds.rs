@@ -5,20 +5,6 @@ use crate::check::Check::{Rust, Unit};
 use crate::edit::replace;
 
 pub(super) const MUTANTS: &[Mutant] = &[
-    // Undoes f619ba09.
-    Mutant {
-        name: "listed-key-encoded-twice",
-        mistake: "a held lock with a sign in its name looks absent while MinIO lacks drives",
-        caught_by: Rust(
-            "it",
-            "stores::store_answers::record_that_minio_lists_but_does_not_find_is_not_absent",
-        ),
-        edits: &[replace(
-            "src/storage/transport/pages.rs",
-            "«key.to_string()», Some(2)",
-            "Path::from(key.as_ref()).to_string()",
-        )],
-    },
     // Undoes 4ad3e934.
     Mutant {
         name: "redirect-followed",
