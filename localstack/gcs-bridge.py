@@ -11,8 +11,10 @@ upload into
 and answers as the XML API does: with ETag and x-goog-generation, or with 412.
 
 fake-gcs-server also ignores that header in a `DELETE`. There the bridge compares the
-generation itself, while it keeps other changes of the object waiting. It forwards all
-other requests unchanged.
+generation itself, while it keeps other changes of the object waiting.
+
+Its 404 has no error code, so a client could not tell it from a proxy's. The bridge
+answers as Google does instead. It forwards everything else unchanged.
 
     gcs-bridge.py --port 4444 --upstream 127.0.0.1:4443
 """
@@ -50,6 +52,11 @@ OBJECT_LOCKS = [threading.Lock() for _ in range(256)]
 def text(value):
     """Decodes the value of a header as UTF-8. http.server has decoded it as Latin-1."""
     return value.encode("latin-1").decode("utf-8", "replace")
+
+
+def error(status, code):
+    """Returns an answer with an error of the XML API."""
+    return status, [("Content-Type", "application/xml")], f"<Error><Code>{code}</Code></Error>".encode()
 
 
 class Upstream(http.client.HTTPConnection):
@@ -145,6 +152,9 @@ class Bridge(BaseHTTPRequestHandler):
                     answer = self.upload(body) or self.refused_delete() or self.forward(body)
             else:
                 answer = self.forward(body)
+            if answer[0] == 404 and not JSON_API.match(self.path):
+                # An upload needs no object, so it can only miss its bucket.
+                answer = error(404, "NoSuchBucket" if self.command == "PUT" else "NoSuchKey")
             self.answer(*answer)
         except (OSError, http.client.HTTPException) as e:
             self.refuse(502, f"upstream: {type(e).__name__}: {e}\n")
@@ -173,7 +183,7 @@ class Bridge(BaseHTTPRequestHandler):
         generation = {name.lower(): value for name, value in headers}.get("x-goog-generation")
         if generation == expected:
             return None
-        return 412, [("Content-Type", "application/xml")], b"<Error><Code>PreconditionFailed</Code></Error>"
+        return error(412, "PreconditionFailed")
 
     def upload(self, body):
         """Returns the answer to an XML upload, or None for any other request."""
