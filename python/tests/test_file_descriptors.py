@@ -72,6 +72,7 @@ def empty_bucket(directory, before_handshake=lambda: None, before_response=lambd
         def do_GET(self):
             before_response()
             self.send_response_only(404)
+            self.send_header("x-amz-request-id", "1")
             self.send_header("Content-Length", "0")
             self.end_headers()
 

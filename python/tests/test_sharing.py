@@ -33,7 +33,7 @@ class Handler(BaseHTTPRequestHandler):
         else:
             self.server.ports.append(self.client_address[1])
             self.server.key_ids.append(re.search("Credential=([^/]*)", self.headers["Authorization"])[1])
-            status, body = 404, b""
+            status, body = 404, b"<Error><Code>NoSuchKey</Code></Error>"
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()

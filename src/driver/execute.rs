@@ -25,7 +25,7 @@ use crate::driver::store_time::initial_token;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
 use crate::driver::{list, tickets};
 use crate::runtime::tasks::Spawn;
-use crate::storage::Priority;
+use crate::storage::{OnAbsence, Priority};
 
 /// After this many actions, a task leaves the next one to a new task. A store in memory responds
 /// without ever yielding, so one busy record could otherwise keep the thread to itself. The value
@@ -170,10 +170,11 @@ async fn send_read(
     // If we have a version, the record has existed, and a 404 deserves suspicion (hazard H30). One
     // that comes from a proxy would make a held lock look deleted.
     let expect_present = expect_present || if_none_match.is_some();
+    let on_absence = if expect_present { OnAbsence::Act } else { OnAbsence::Create };
 
     // The store's first read also fetches the cached result of its check, which saves the first
     // acquisition a round trip.
-    let read = store.read(record.key(), if_none_match, expect_present, timeout);
+    let read = store.read(record.key(), if_none_match, on_absence, timeout);
     Response::Read(store.with_cache_prefetch(timeout, read).await.map(Box::new))
 }
 

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use crate::driver::services::Services;
 use crate::inspect::{ListedName, LockInfo, LockState};
 use crate::storage::key;
-use crate::storage::{ListedRecord, OnOutage, RecordStore};
+use crate::storage::{ListedRecord, OnAbsence, OnOutage, RecordStore};
 
 /// How many tickets of one record we read at a time.
 const CONCURRENT_TICKET_READS: usize = 16;
@@ -144,9 +144,7 @@ pub(crate) async fn read(
 }
 
 async fn read_record(store: &RecordStore, key: &Path, on_outage: OnOutage) -> Result<Read> {
-    // An absent record is an ordinary answer here, so a 404 needs no second look.
-    let expect_present = false;
-    let read = || store.read(key, None, expect_present, DEFAULT_REQUEST_TIMEOUT);
+    let read = || store.read(key, None, OnAbsence::Report, DEFAULT_REQUEST_TIMEOUT);
     store.retrier().read(on_outage, read).await
 }
 
@@ -175,10 +173,9 @@ async fn deleted_tickets(
     let unlisted: BTreeSet<_> = tickets.filter(|ticket| !listed.contains(&ticket.id)).collect();
 
     let id_if_deleted = |ticket: Ticket| async move {
-        // A proxy's 404 would make a held lock look free (hazard H67).
-        let expect_present = true;
         let key = key::ticket_key(&store.prefix, key, &ticket);
-        let read = || store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT);
+        // A proxy's 404 would make a held lock look free (hazard H67).
+        let read = || store.read(&key, None, OnAbsence::Act, DEFAULT_REQUEST_TIMEOUT);
         match store.retrier().read(on_outage, read).await {
             Ok(read) => Ok(if read.version.is_none() { Some(ticket.id) } else { None }),
             // A reader that may only read records sees the holder as the record has it.

@@ -48,8 +48,8 @@ use crate::lease::state::{LeaseState, Occupancy};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
-use crate::storage::RecordStore;
 use crate::storage::key;
+use crate::storage::{OnAbsence, RecordStore};
 
 /// Starts a task that performs an action, and gives the response to the record. It is a callback
 /// because performing an action may drive other records, such as that of a ticket.
@@ -445,20 +445,18 @@ impl RecordHandle {
     /// machine, where acquisitions and a shutdown would have to wait for it.
     pub(crate) async fn poll(&self, snapshot: &mut Snapshot, timeout: Duration) -> Result<()> {
         let version = snapshot.version_for_conditional_read();
-        // If we have seen the record, a 404 may come from a proxy, and must not simply be believed
+        // A record that we have seen is rarely deleted, so its absence deserves more suspicion
         // (hazard H30). The observer would report a free lock.
-        let expect_present = version.is_some();
+        let on_absence = if version.is_some() { OnAbsence::Act } else { OnAbsence::Report };
 
-        let read = self.store().read(self.key(), version, expect_present, timeout).await?;
+        let read = self.store().read(self.key(), version, on_absence, timeout).await?;
         *snapshot = std::mem::take(snapshot).after_read(read);
         Ok(())
     }
 
     /// Reads the record from the store, for an operator.
     pub(crate) async fn load(&self) -> Result<Snapshot> {
-        // A ticket that is absent counts as ended, so a proxy's 404 must not pass (hazard H67).
-        let expect_present = key::kind_of(self.key()) == Kind::Ticket;
-        self.read(Update { expect_present, ..Update::DEFAULT }).await
+        self.read(Update::DEFAULT).await
     }
 
     /// Writes `record` over the version of `expected`. Returns false if there is another version,

@@ -181,7 +181,6 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
 /// Ends our ticket in its `record`, unless it has ended or is gone.
 async fn close_by_write(record: &RecordHandle, timeout: Duration) -> Result<()> {
     let update = Update {
-        expect_present: true,
         request_timeout: timeout,
         total_timeout: timeout,
         may_take_priority: false,

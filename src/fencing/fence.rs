@@ -26,7 +26,7 @@ use crate::lease::guard::{LockGuard, lost_or_ended};
 use crate::lease::state::{LeaseState, LeaseWatch};
 use crate::storage::key::object_path;
 use crate::storage::objects::{FencedObject, NewObject};
-use crate::storage::to_condition;
+use crate::storage::{OnAbsence, to_condition};
 
 /// Writes objects with a guard's fencing token: see [`LockGuard::fence`]. Cheap to clone.
 ///
@@ -124,7 +124,7 @@ impl Fence {
         loop {
             // A conflict shows us the object too, but that is out of date after the backoff. We would
             // then only get past a former holder once it has stopped writing.
-            let current = requests.read().await?;
+            let current = requests.read(OnAbsence::Create).await?;
             let old_metadata = current.as_ref().and_then(|object| object.fence_metadata.as_ref());
             let metadata =
                 match claim(old_metadata, current.is_some(), self.token, requests.new_write_id()) {
@@ -190,7 +190,9 @@ impl Fence {
 
     fn overwrite(&self, path: Path, content: Bytes) -> BoxFuture<'_, Result<Option<Bytes>>> {
         let change = move |_: Option<&Bytes>| ready(Some(content.clone()));
-        self.objects.replace(path, self.token(), &self.attributes, change).boxed()
+        self.objects
+            .replace(path, self.token(), &self.attributes, OnAbsence::Create, change)
+            .boxed()
     }
 
     /// Writes an object that must not exist yet, such as an immutable data file:

@@ -22,9 +22,9 @@ use crate::driver::client::Client;
 use crate::fencing::errors::fenced;
 use crate::fencing::inheritance::next_attributes;
 use crate::fencing::requests::{ObjectAccess, ObjectRequests, WriteResult};
-use crate::storage::RecordStore;
 use crate::storage::key::object_path;
 use crate::storage::objects::{FencedObject, NewObject};
+use crate::storage::{OnAbsence, RecordStore};
 
 /// The token of a writer without a lock. No holder has it. Such a writer is never fenced out, and
 /// leaves the object's token as it is.
@@ -138,7 +138,8 @@ impl Objects {
     /// Cancel safe.
     pub async fn read(&self, path: impl AsRef<str>) -> Result<Option<Object>> {
         let path = object_path(path.as_ref())?;
-        let current = ObjectRequests::for_reading(&self.access, &path).read().await?;
+        let current =
+            ObjectRequests::for_reading(&self.access, &path).read(OnAbsence::Report).await?;
         Ok(current
             .filter(|stored| !is_empty(stored.fence_metadata.as_ref()))
             .map(|stored| Object { stored }))
@@ -184,7 +185,8 @@ impl Objects {
                 ready(None)
             }
         };
-        let written = self.replace(path, NO_TOKEN, &Attributes::new(), change).await;
+        let written =
+            self.replace(path, NO_TOKEN, &Attributes::new(), OnAbsence::Report, change).await;
         match failure {
             Some(error) => Err(error),
             None => Ok(written?),
@@ -200,7 +202,7 @@ impl Objects {
         change: impl FnMut(Option<&Bytes>) -> F,
     ) -> Result<Option<Bytes>> {
         let path = object_path(path.as_ref())?;
-        self.replace(path, NO_TOKEN, &Attributes::new(), change).await
+        self.replace(path, NO_TOKEN, &Attributes::new(), OnAbsence::Report, change).await
     }
 
     /// Writes an object that must not exist yet, such as an immutable data file under a unique
@@ -230,19 +232,21 @@ impl Objects {
     }
 
     /// Replaces the object's content with what `change` makes of it, and starts over after each
-    /// conflict. Only a new object gets these `attributes`.
+    /// conflict. Only a new object gets these `attributes`. `on_absence` may only be `Create` if `change`
+    /// always returns content.
     pub(super) async fn replace<F: Future<Output = Option<Bytes>>>(
         &self,
         path: Path,
         token: FencingToken,
         attributes: &Attributes,
+        on_absence: OnAbsence,
         mut change: impl FnMut(Option<&Bytes>) -> F,
     ) -> Result<Option<Bytes>> {
         let mut requests = self.begin_write(&path).await?;
         loop {
             // A conflict shows us the object too, but that is out of date after the backoff. A write
             // over it would mostly lose again, and be unconfirmed once its list of ids has moved on.
-            let current = requests.read().await?;
+            let current = requests.read(on_absence).await?;
 
             // The write is conditional on the version that we check here, so a later holder cannot
             // claim the object in between.

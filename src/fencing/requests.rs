@@ -21,7 +21,7 @@ use crate::driver::client::Client;
 use crate::fencing::errors::{conflict, erased};
 use crate::storage::key;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, Padding};
-use crate::storage::{RecordStore, Transfers};
+use crate::storage::{OnAbsence, RecordStore, Transfers};
 
 /// How long an operation retries, not counting the transfer of a large object.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -139,7 +139,10 @@ impl<'a> ObjectRequests<'a> {
         WriteId::from_random(self.access.store.rng.bits())
     }
 
-    pub(super) fn read(&self) -> BoxFuture<'_, Result<Option<FencedObject>>> {
+    pub(super) fn read(
+        &self,
+        on_absence: OnAbsence,
+    ) -> BoxFuture<'_, Result<Option<FencedObject>>> {
         let store = Arc::clone(&self.access.store);
         let key = self.key.clone();
         let retry = self.retry;
@@ -151,7 +154,7 @@ impl<'a> ObjectRequests<'a> {
                 tokio::select! {
                     biased;
                     _ = caller_gone => Err(Error::new(ErrorKind::Internal, "the reader has gone")),
-                    object = store.read_object(&key, retry, &transfers) => object,
+                    object = store.read_object(&key, on_absence, retry, &transfers) => object,
                 }
             };
             self.access.client.call(read).await

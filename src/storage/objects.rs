@@ -22,7 +22,7 @@ use proto::types::error::{Error, ErrorKind, Result};
 use crate::storage::backend::version::version_of;
 use crate::storage::backend::{Backend, Delivery};
 use crate::storage::check::verifier::Verifier;
-use crate::storage::transport::error::RequestError;
+use crate::storage::transport::error::OnAbsence;
 use crate::storage::transport::transfers::Transfers;
 use crate::storage::transport::{FetchedObject, Transport};
 use crate::storage::write::attempt::ConditionalWrite;
@@ -118,10 +118,11 @@ pub(crate) struct ConflictingObject {
 pub(super) async fn read(
     transport: &Transport,
     path: &Path,
+    on_absence: OnAbsence,
     policy: RetryPolicy,
     transfers: &Transfers,
 ) -> Result<Option<FencedObject>> {
-    let read = |timeout| read_once(transport, path, timeout, transfers);
+    let read = |timeout| read_once(transport, path, on_absence, timeout, transfers);
     // Only an outage can end by itself. A denial or corrupt metadata would fail again.
     Retries::new(transport, policy).with_transfers(transfers).read(read, Error::is_transient).await
 }
@@ -131,15 +132,13 @@ pub(super) async fn read(
 async fn read_once(
     transport: &Transport,
     path: &Path,
+    on_absence: OnAbsence,
     timeout: Duration,
     transfers: &Transfers,
 ) -> Result<Option<FencedObject>> {
     match transport.get_with(path, None, usize::MAX, timeout, Some(transfers)).await {
         Ok(fetched) => FencedObject::from_fetched(path, fetched).map(Some),
-        // Unlike the read of a record, this believes even a 404 that looks like a proxy's. A false
-        // one can mislead a reader, but cannot let a former holder write: a write that relies on it
-        // is a creation, which the store refuses if the object exists.
-        Err(RequestError::NotFound { .. }) => Ok(None),
+        Err(error) if error.shows_absence(on_absence) => Ok(None),
         Err(error) => Err(error.into_error(path)),
     }
 }
@@ -192,7 +191,8 @@ impl ObjectWrite<'_> {
         };
 
         let our_id = self.new.fence_metadata.last_write();
-        let read = |timeout| read_once(transport, self.path, timeout, transfers);
+        let read =
+            |timeout| read_once(transport, self.path, write.on_absence(), timeout, transfers);
         let mut retries = Retries::new(transport, policy).with_transfers(transfers);
         let outcome = retries.resolve(verifier, &write, error, read, |found| match found {
             None => Found::Nothing,

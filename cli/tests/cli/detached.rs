@@ -5,6 +5,8 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::proxy::Fault;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -40,6 +42,24 @@ fn acquire_into(sandbox: &Sandbox, file: &str) -> Value {
 
 fn renewals(sandbox: &Sandbox) -> Value {
     json(&sandbox.record("a").text())["holders"][0]["renewals"].clone()
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn proxy_without_a_route_is_an_outage_and_the_handle_stays() {
+    let (proxy, url) = Backend::Minio.fresh_url().proxied();
+    let mut sandbox = Sandbox::new();
+    sandbox.url = url;
+    acquire_into(&sandbox, "handle");
+
+    proxy.plan(|_| Fault::NoRoute);
+    for command in ["renew", "release"] {
+        assert_code(&sandbox.output(&[command, "--handle", "handle"]), 69);
+    }
+
+    proxy.pass();
+    assert_code(&sandbox.output(&["release", "--handle", "handle"]), 0);
+    assert_eq!(sandbox.state("a"), "free");
 }
 
 #[test]

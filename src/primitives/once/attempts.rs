@@ -131,7 +131,9 @@ pub(super) async fn look(
 ) -> Result<Snapshot> {
     let request_timeout = target.lease_config(options)?.request_timeout;
     let handle = target.record()?;
-    let read = || handle.read(Update { request_timeout, ..Update::DEFAULT });
+    // If there is no record, our caller creates it.
+    let update = Update { request_timeout, expect_present: false, ..Update::DEFAULT };
+    let read = || handle.read(update);
     let snapshot = retrying(target, wait, read).await?;
     snapshot.readable(&target.name)?;
     Ok(snapshot)

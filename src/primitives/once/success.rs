@@ -239,7 +239,7 @@ impl Success {
 
         // The first attempt needs no read, because the machine still knows the record. It keeps
         // the lease's timeout, so that a request which hangs is repeated before that lease ends.
-        let later = Update { expect_present: true, ..Update::DEFAULT };
+        let later = Update::DEFAULT;
         let mut update =
             Update { needs_fresh_read: false, request_timeout: self.request_timeout, ..later };
 

@@ -30,7 +30,7 @@ use crate::runtime::clock::WallTime;
 use crate::storage::backend::Backend;
 use crate::storage::backend::version::{to_condition, version_of};
 use crate::storage::check::proof::Proof;
-use crate::storage::transport::error::RequestError;
+use crate::storage::transport::error::{OnAbsence, RequestError};
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 
 /// The `tracing` target of the events which say that the store may not deserve our trust. No call
@@ -177,7 +177,7 @@ pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<
 /// The proofs in the cache that concern other origins than `ours`, each after its origin. There are
 /// none if the read fails.
 pub(super) async fn other_proofs(transport: &Transport, ours: &str) -> Vec<(String, Proof)> {
-    let Ok(cache) = Snapshot::read(transport).await else { return Vec::new() };
+    let Ok(cache) = Snapshot::read(transport, OnAbsence::Create).await else { return Vec::new() };
     let others = lines(&cache.text).filter(|line| line.origin != ours);
     others.filter_map(|line| Some((printable(line.origin), Proof::parse(line.check)?))).collect()
 }
@@ -211,10 +211,14 @@ pub(super) async fn update(
     update: CacheUpdate<'_>,
     dialect: Dialect,
 ) -> Result<Option<Proof>> {
+    let on_absence = match update {
+        CacheUpdate::Insert { .. } => OnAbsence::Create,
+        CacheUpdate::Remove => OnAbsence::Report,
+    };
     let mut failures: Vec<RequestError> = Vec::new();
     loop {
         // We also read after the last attempt, because it may have lost against a proof.
-        let old = match Snapshot::read(transport).await {
+        let old = match Snapshot::read(transport, on_absence).await {
             Ok(old) => old,
             // S3 gives this answer about a cache that does not exist, to a user who may not list. Such
             // a user could never get a lock if we insisted.
@@ -267,7 +271,7 @@ pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proo
     // it. One that appears after our first read is as new as ours, and serves as well.
     let mut first_read: Option<Option<Proof>> = None;
     for attempts_left in (0..=PROOF_ATTEMPTS).rev() {
-        if let Ok(old) = Snapshot::read(transport).await {
+        if let Ok(old) = Snapshot::read(transport, OnAbsence::Create).await {
             let found = old.proof_of(origin);
             let earlier = first_read.get_or_insert_with(|| found.clone());
             if found.is_some() && found != *earlier {
@@ -296,13 +300,14 @@ struct Snapshot {
 
 impl Snapshot {
     /// Reads the cache, and tries once more after a transient error.
-    async fn read(transport: &Transport) -> Result<Self> {
+    async fn read(transport: &Transport, on_absence: OnAbsence) -> Result<Self> {
         let key = key(transport);
         let get = || transport.get(&key, None, MAX_BYTES, CHECK_REQUEST_TIMEOUT);
         let mut answer = get().await;
-        if answer.as_ref().is_err_and(|error| {
-            !matches!(error, RequestError::NotFound { .. }) && error.is_transient()
-        }) {
+        if answer
+            .as_ref()
+            .is_err_and(|error| !error.shows_absence(on_absence) && error.is_transient())
+        {
             pause(transport).await;
             answer = get().await;
         }
@@ -313,11 +318,13 @@ impl Snapshot {
                 version: Some(version_of(&object.meta)),
                 read_at: current_time(transport, object.now),
             }),
-            Err(RequestError::NotFound { now, .. }) => Ok(Self {
-                text: String::new(),
-                version: None,
-                read_at: current_time(transport, now),
-            }),
+            Err(error @ RequestError::NotFound { now, .. }) if error.shows_absence(on_absence) => {
+                Ok(Self {
+                    text: String::new(),
+                    version: None,
+                    read_at: current_time(transport, now),
+                })
+            }
             Err(error) => Err(error.into_error(&key)),
         }
     }

@@ -6,6 +6,7 @@
 // the same timeouts, the same classification of errors, and the same defences against login pages.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -158,6 +159,8 @@ struct CheckedStore<'a> {
     transport: &'a Transport,
     /// Who answered the first successful read.
     server: OnceLock<Server>,
+    /// Whether a 404 of the store itself has reached us.
+    has_seen_own_404: AtomicBool,
 }
 
 struct Server {
@@ -169,7 +172,22 @@ struct Server {
 
 impl<'a> CheckedStore<'a> {
     fn new(transport: &'a Transport) -> Self {
-        Self { transport, server: OnceLock::new() }
+        Self { transport, server: OnceLock::new(), has_seen_own_404: AtomicBool::new(false) }
+    }
+
+    /// Makes a proxy's 404 an unclear response, or a short loss of its route would fail the store for
+    /// having lost an object (hazard H30).
+    ///
+    /// A proxy that replaces every 404 leaves us nothing else to go by, so there we believe it. The
+    /// check begins with the read of a missing object, which tells the two apart.
+    fn doubt_bare_404(&self, error: RequestError) -> RequestError {
+        let RequestError::NotFound { is_bare, .. } = error else { return error };
+        if !is_bare {
+            self.has_seen_own_404.store(true, Ordering::Relaxed);
+        } else if self.has_seen_own_404.load(Ordering::Relaxed) {
+            return RequestError::not_from_the_store();
+        }
+        error
     }
 }
 
@@ -191,7 +209,7 @@ impl Subject<Error> for CheckedStore<'_> {
         let write = self.transport.put(key, body, mode, attributes, CHECK_REQUEST_TIMEOUT);
         match Priority::Check.scope(write).await {
             Ok(version) => Ok(to_condition(&version)),
-            Err(error) => Err(to_check_failure(error, key)),
+            Err(error) => Err(to_check_failure(self.doubt_bare_404(error), key)),
         }
     }
 
@@ -205,7 +223,7 @@ impl Subject<Error> for CheckedStore<'_> {
         let to_failure = if if_none_match.is_some() { to_poll_failure } else { to_check_failure };
         let read = self.transport.get(key, if_none_match, MAX_BODY_BYTES, CHECK_REQUEST_TIMEOUT);
         let read = Priority::Check.scope(read);
-        let object = read.await.map_err(|error| to_failure(error, key))?;
+        let object = read.await.map_err(|error| to_failure(self.doubt_bare_404(error), key))?;
         self.server.get_or_init(|| Server {
             origin: cache::origin(self.transport, &object),
             is_known_atomic: object.response.as_ref().is_some_and(|response| {

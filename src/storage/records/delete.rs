@@ -19,7 +19,7 @@ use crate::storage::backend::delete::DeleteTarget;
 use crate::storage::backend::version::{to_condition, version_of};
 use crate::storage::key;
 use crate::storage::records::store::RecordStore;
-use crate::storage::transport::error::RequestError;
+use crate::storage::transport::error::{OnAbsence, RequestError};
 use crate::storage::write::read_back::Retries;
 
 /// The timeout of each request. No lease depends on these requests, so they can be patient.
@@ -48,7 +48,7 @@ impl RecordStore {
     /// that is no record is reported as corrupt, with its times.
     ///
     /// # Errors
-    /// As [`read`](Self::read) of a record that has existed.
+    /// As [`read`](Self::read).
     pub(crate) async fn read_candidate(&self, key: &Path) -> Result<Option<Candidate>> {
         self.with_retries(|timeout| self.read_candidate_once(key, timeout)).await
     }
@@ -63,10 +63,7 @@ impl RecordStore {
             Ok(object) => object,
             // An absent ticket frees the records under it, so a proxy's 404 must not pass (hazard
             // H30).
-            Err(RequestError::NotFound { is_suspect: true, .. }) => {
-                return Err(RequestError::not_from_the_store().into_error(key));
-            }
-            Err(RequestError::NotFound { .. }) => return Ok(None),
+            Err(error) if error.shows_absence(OnAbsence::Act) => return Ok(None),
             Err(error) => return Err(error.into_error(key)),
         };
         let read = self.interpret_object(key, None, &object, self.transport.now(), timeout).await?;

@@ -119,7 +119,7 @@ impl RecordStore {
         nonce: Nonce,
         timeout: Duration,
     ) -> Option<WriteOutcome> {
-        let read = self.read(write.key, None, write.expected.is_some(), timeout).await.ok()?;
+        let read = self.read(write.key, None, write.on_absence(), timeout).await.ok()?;
         match Found::in_read(&read, nonce) {
             Found::OurWrite(version) => {
                 self.verifier.on_write_read_back(&self.transport, version);

@@ -49,7 +49,7 @@ use crate::storage::objects::{
 use crate::storage::records::listing::ListedRecord;
 use crate::storage::records::{codec, listing, tickets};
 use crate::storage::time::store_clock::{self, StoreClock};
-use crate::storage::transport::error::RequestError;
+use crate::storage::transport::error::{OnAbsence, RequestError};
 use crate::storage::transport::hedge::Class;
 use crate::storage::transport::retry::{OnOutage, ReadRetrier};
 use crate::storage::transport::transfers::Transfers;
@@ -128,9 +128,6 @@ impl RecordStore {
 
     /// Reads the record at `key`, or only confirms that it still has the version `cached`.
     ///
-    /// `existed` says that the caller has reason to believe that there is a record. We are then
-    /// more careful before we report that there is none.
-    ///
     /// # Errors
     /// The request failed, or the response does not seem to come from the store. A corrupt record
     /// is not an error, but is reported in [`Read::corruption`].
@@ -138,7 +135,7 @@ impl RecordStore {
         &self,
         key: &Path,
         cached: Option<&Version>,
-        existed: bool,
+        on_absence: OnAbsence,
         timeout: Duration,
     ) -> Result<Read> {
         let if_none_match = cached.and_then(Version::e_tag);
@@ -162,15 +159,9 @@ impl RecordStore {
                 let message = "the store responded to an unconditional read with 304 Not Modified";
                 Err(Error::new(ErrorKind::UnfitStore, message))
             }
-            // A proxy or a login page may answer 404 to everything. If we believed it, a holder
-            // would conclude that its record was deleted, and give up a valid lease (hazard H30).
-            Err(RequestError::NotFound { is_suspect: true, .. }) if existed => {
-                Err(RequestError::not_from_the_store().into_error(key))
+            Err(error @ RequestError::NotFound { now, .. }) if error.shows_absence(on_absence) => {
+                Ok(Read::absent(received, now))
             }
-            // If no record is known, we believe even an odd 404, or a new lock could never be
-            // acquired at a store whose 404s look unusual. A write that follows is a creation,
-            // which fails if there is a record after all.
-            Err(RequestError::NotFound { now, .. }) => Ok(Read::absent(received, now)),
             Err(error) => Err(error.into_error(key)),
         }
     }
@@ -285,9 +276,8 @@ impl RecordStore {
         error: RequestError,
         policy: RetryPolicy,
     ) -> WriteOutcome {
-        // If the write replaces a record, then a proxy's 404 must not pass for its deletion.
-        let existed = write.expected.is_some();
-        let read = |timeout| self.read(write.key, None, existed, timeout).map_ok(Box::new);
+        let read =
+            |timeout| self.read(write.key, None, write.on_absence(), timeout).map_ok(Box::new);
 
         let mut retries = Retries::new(&self.transport, policy);
         let outcome =
@@ -321,10 +311,11 @@ impl RecordStore {
     pub(crate) async fn read_object(
         &self,
         path: &Path,
+        on_absence: OnAbsence,
         policy: RetryPolicy,
         transfers: &Transfers,
     ) -> Result<Option<FencedObject>> {
-        objects::read(&self.transport, path, policy, transfers).await
+        objects::read(&self.transport, path, on_absence, policy, transfers).await
     }
 
     /// Writes one of the user's fenced objects if it still has the `expected` version, or is absent
@@ -486,7 +477,7 @@ impl RecordStore {
         }
 
         // The refusal may be that of a duplicate, whose original has created the object (hazard H1).
-        let read = |timeout| self.read(missing, None, true, timeout);
+        let read = |timeout| self.read(missing, None, OnAbsence::Act, timeout);
         let found = retries.read(read, Error::is_transient).await?;
         Ok(matches!(Found::in_read(&found, record.nonce), Found::OurWrite(_)))
     }
@@ -702,14 +693,15 @@ mod tests {
         let (store, _) = open::object_store(objects.clone(), Default::default()).unwrap();
         let key = Path::from("x.lock");
 
-        let absent = store.read(&key, None, false, TIMEOUT).await.unwrap();
+        let absent = store.read(&key, None, OnAbsence::Report, TIMEOUT).await.unwrap();
         assert!(absent.version.is_none() && absent.corruption.is_none());
 
         objects.put(&key, "not a record".into()).await.unwrap();
-        let corrupt = store.read(&key, None, false, TIMEOUT).await.unwrap();
+        let corrupt = store.read(&key, None, OnAbsence::Report, TIMEOUT).await.unwrap();
         assert!(corrupt.record.is_none() && corrupt.corruption.is_some());
 
-        let again = store.read(&key, corrupt.version.as_ref(), true, TIMEOUT).await.unwrap();
+        let again =
+            store.read(&key, corrupt.version.as_ref(), OnAbsence::Act, TIMEOUT).await.unwrap();
         assert!(again.is_unchanged);
     }
 }

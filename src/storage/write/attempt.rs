@@ -10,7 +10,7 @@ use proto::storage::{RetryPolicy, Version};
 use crate::storage::backend::version::to_condition;
 use crate::storage::check::verifier::Verifier;
 use crate::storage::transport::Transport;
-use crate::storage::transport::error::RequestError;
+use crate::storage::transport::error::{OnAbsence, RequestError};
 use crate::storage::transport::transfers::Transfers;
 
 /// A write that may safely be sent any number of times.
@@ -28,6 +28,12 @@ pub(in crate::storage) struct ConditionalWrite<'a> {
 }
 
 impl ConditionalWrite<'_> {
+    /// What follows if the read-back of this write finds nothing. A creation is sent again, but the
+    /// writer of an update concludes that its object was deleted.
+    pub(in crate::storage) fn on_absence(&self) -> OnAbsence {
+        if self.expected.is_some() { OnAbsence::Act } else { OnAbsence::Create }
+    }
+
     /// Sends the write once, and returns the version that it has created.
     ///
     /// If the store has lately throttled writes of this object, we first wait until the pacer

@@ -89,14 +89,18 @@ async fn server<F: Future<Output = ()> + Send + 'static>(
     address
 }
 
+fn absent() -> http::Response<()> {
+    let response = http::Response::builder().status(404).header("x-amz-request-id", "1");
+    response.body(()).expect("is valid")
+}
+
 /// An empty bucket over HTTP/2. The bodies on its first `stalled` connections never come.
 async fn empty_bucket(stalled: usize) -> SocketAddr {
     server(move |number, client| async move {
         let mut connection = h2::server::handshake(client).await.expect("speaks HTTP/2");
         let mut bodies = Vec::new();
         while let Some(Ok((_, mut reply))) = connection.accept().await {
-            let absent = http::Response::builder().status(404).body(()).expect("is valid");
-            bodies.push(reply.send_response(absent, number >= stalled));
+            bodies.push(reply.send_response(absent(), number >= stalled));
         }
     })
     .await
@@ -139,8 +143,7 @@ async fn request_that_its_copy_has_overtaken_does_not_replace_the_connections() 
             let _unanswered = if number == 0 { connection.accept().await } else { None };
             while let Some(Ok((request, mut reply))) = connection.accept().await {
                 copies.fetch_add(request.headers().contains_key(HEDGE_HEADER).into(), SeqCst);
-                let absent = http::Response::builder().status(404).body(()).expect("is valid");
-                let _ = reply.send_response(absent, true);
+                let _ = reply.send_response(absent(), true);
             }
         }
     });
@@ -167,7 +170,7 @@ async fn credentials_come_over_a_new_connection() {
             while let Ok(Some(line)) = lines.next_line().await {
                 let (status, body) = match line.strip_prefix("GET /") {
                     Some(path) if path.starts_with("credentials") => (200, BODY),
-                    Some(_) => (404, ""),
+                    Some(_) => (404, "<Error><Code>NoSuchKey</Code></Error>"),
                     None => continue,
                 };
                 counter.fetch_add(usize::from(status == 200), SeqCst);

@@ -41,6 +41,7 @@ impl Server {
 }
 
 async fn serve(client: TcpStream, seen: Arc<Mutex<String>>) -> std::io::Result<()> {
+    const ABSENT: &str = "<Error><Code>NoSuchKey</Code></Error>";
     const TOKEN: &str = r#"{"access_token":"issued","expires_in":3600,"expires_on":"4000000000"}"#;
     let mut lines = BufReader::new(client).lines();
     let mut asks_for_token = false;
@@ -49,7 +50,7 @@ async fn serve(client: TcpStream, seen: Arc<Mutex<String>>) -> std::io::Result<(
         if line.starts_with("GET ") {
             asks_for_token = line.contains("/token");
         } else if line.is_empty() {
-            let (status, body) = if asks_for_token { (200, TOKEN) } else { (404, "") };
+            let (status, body) = if asks_for_token { (200, TOKEN) } else { (404, ABSENT) };
             let head = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n", body.len());
             lines.get_mut().write_all((head + body).as_bytes()).await?;
         }

@@ -13,6 +13,7 @@ mod own_client;
 mod policies;
 mod profiles;
 mod proofs;
+mod proxy_404;
 mod request_queue;
 mod s3_dialects;
 mod shared_clients;

@@ -52,7 +52,8 @@ async fn serve(client: TcpStream, connections: Arc<AtomicUsize>) -> std::io::Res
     let mut lines = BufReader::new(client).lines();
     while let Some(line) = lines.next_line().await? {
         if line.starts_with("GET /") {
-            lines.get_mut().write_all(b"HTTP/1.1 404 X\r\ncontent-length: 0\r\n\r\n").await?;
+            let absent = b"HTTP/1.1 404 X\r\nx-amz-request-id: 1\r\ncontent-length: 0\r\n\r\n";
+            lines.get_mut().write_all(absent).await?;
         }
     }
     Ok(())

@@ -154,7 +154,8 @@ pub struct Update {
     /// needed if it may decide to write nothing, because then no compare-and-swap would reveal that
     /// the snapshot was stale.
     pub needs_fresh_read: bool,
-    /// Whether the caller knows that the record has existed. See [`Action::Read`].
+    /// False only if the caller creates the record when it finds none, since the store then judges
+    /// whether it was absent. See [`Action::Read`].
     pub expect_present: bool,
     /// Whether it asks the users of a lock to pause, by a priority ticket, if its write keeps
     /// conflicting with theirs.
@@ -169,7 +170,7 @@ impl Update {
     /// Generous timeouts, for an update that has no lease's deadline to meet.
     pub const DEFAULT: Self = Self {
         needs_fresh_read: true,
-        expect_present: false,
+        expect_present: true,
         may_take_priority: true,
         request_timeout: DEFAULT_REQUEST_TIMEOUT,
         total_timeout: DEFAULT_TTL,

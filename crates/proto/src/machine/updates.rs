@@ -55,7 +55,7 @@ impl Updates {
         self.queue.iter().map(|pending| pending.update.request_timeout)
     }
 
-    /// Whether the caller of an update knows that the record has existed. A read then believes a
+    /// Whether an update would act on the absence of the record, and not create it. A read then believes a
     /// 404 only if it looks like the store's. One from a proxy would make the update decide on a
     /// record that seems to be gone.
     pub(super) fn expect_record(&self) -> bool {

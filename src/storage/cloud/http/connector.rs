@@ -151,8 +151,7 @@ impl HttpService for ObservingClient {
         // to have deleted would hold up its queue until it expires (hazard H30).
         let is_deleted = request.method() == Method::DELETE && response.status().is_success();
         if is_deleted && is_html_page(&response) {
-            let cause = std::io::Error::other(NOT_FROM_THE_STORE);
-            return Err(HttpError::new(HttpErrorKind::Unknown, cause));
+            return Err(not_from_the_store());
         }
 
         let responded_before = self.has_responded.load(Ordering::Relaxed);
@@ -169,6 +168,9 @@ impl ObservingClient {
     /// A creation and a listing need no object, so a 404 means that the address is wrong, as does a
     /// 501 without an error code. The check of the store would otherwise tell a user with a wrong
     /// path in the endpoint that the store is unsafe.
+    ///
+    /// For other requests, a 404 with neither an error code nor a request id is probably that of a
+    /// proxy without a route to the store (hazard H30). Their callers decide whether to believe it.
     async fn refuse_other_server(
         &self,
         request: &HttpRequest,
@@ -201,6 +203,18 @@ impl ObservingClient {
                 return Err(HttpError::new(HttpErrorKind::Unknown, error));
             }
         }
+        let has_request_id = head.headers.keys().any(is_request_id);
+        if status == StatusCode::NOT_FOUND && !has_error_code && !has_request_id {
+            // A ticket that we took for deleted would keep its locks until it expires.
+            if request.method() == Method::DELETE {
+                return Err(not_from_the_store());
+            }
+            if let Some(exchange) = request.extensions().get::<SharedExchange>()
+                && let Some(observed) = &mut exchange.lock().response
+            {
+                observed.is_bare_404 = true;
+            }
+        }
         if has_error_code || !is_creation_or_listing(request) {
             return Ok(HttpResponse::from_parts(head, body.into()));
         }
@@ -210,7 +224,7 @@ impl ObservingClient {
             Err(HttpError::new(HttpErrorKind::Unknown, error))
         } else if status == StatusCode::NOT_FOUND {
             // The address is right. A gateway says this while the store behind it restarts.
-            Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(NOT_FROM_THE_STORE)))
+            Err(not_from_the_store())
         } else {
             Ok(HttpResponse::from_parts(head, body.into()))
         }
@@ -312,6 +326,8 @@ impl ObservingClient {
             shape,
             usual: Arc::clone(usual),
             is_html_page: is_html_page(response),
+            // That depends on the body, so `refuse_other_server` decides it.
+            is_bare_404: false,
             is_from_cache: is_from_cache(headers),
             is_replica: is_replica(headers),
             server: text(SERVER).unwrap_or_default().to_owned(),
@@ -399,6 +415,10 @@ fn is_creation_or_listing(request: &HttpRequest) -> bool {
         Method::GET => request.extensions().get::<SharedExchange>().is_none(),
         _ => false,
     }
+}
+
+fn not_from_the_store() -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(NOT_FROM_THE_STORE))
 }
 
 /// Explains that a server which is no object store has answered a request for `uri` with `status`.
