@@ -39,6 +39,17 @@ refused-servers() {
     tests/interop/unfit.sh "$leaselock"
 }
 
+step reverse-proxy "Runs doctor, a counter and a detached lease behind nginx, set up as docs/operate/minio.md says" \
+    suite=interop emulators=minio
+reverse-proxy() {
+    build
+    await_emulators
+    (
+        from_conda nginx nginx==1.30.0
+        run_interop test_nginx.py
+    )
+}
+
 step programs "Runs the recipes for restic, rclone and migrations in these programs" \
     suite=interop emulators="ministack minio"
 programs() {

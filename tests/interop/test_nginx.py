@@ -1,0 +1,118 @@
+"""Runs the CLI behind the real nginx, with the `location` block of docs/operate/minio.md.
+
+`./test reverse-proxy` installs nginx, and starts MinIO.
+"""
+
+import json
+import socket
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.request import urlopen
+
+from markdown_blocks import blocks_tested_by
+from stores import S3
+
+from checks import changed, expect
+from host import Host
+from two_hosts import ENDPOINT, MINIO, TwoHosts
+
+[LOCATION] = (block.code for block in blocks_tested_by(__file__, "operate/minio.md"))
+
+#: While the file `no-route` exists, nginx responds with its own 404.
+CONFIGURATION = """
+daemon off;
+master_process off;
+pid nginx.pid;
+events {{}}
+http {{
+    access_log off;
+    client_body_temp_path temp;
+    proxy_temp_path temp;
+    fastcgi_temp_path temp;
+    scgi_temp_path temp;
+    uwsgi_temp_path temp;
+    server {{
+        listen 127.0.0.1:{port};
+        if (-e {folder}/no-route) {{ return 404; }}
+        {location}
+    }}
+}}
+"""
+#: It loses increments unless a lock keeps its runs apart.
+INCREMENT = 'n=$(cat "$0"); sleep 0.02; echo $((n + 1)) >"$0"'
+
+
+def accepts_connections(port):
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", port)) == 0
+
+
+def start_nginx(host, upstream):
+    """Returns its URL."""
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    location = changed(LOCATION, r"http://127\.0\.0\.1:9000", upstream)
+    (host.folder / "nginx.conf").write_text(CONFIGURATION.format(port=port, folder=host.folder, location=location))
+    nginx = host.start("nginx", "-p", host.folder, "-c", "nginx.conf", "-e", "stderr")
+    nginx.runs_until("it listens", lambda: accepts_connections(port))
+    return f"http://127.0.0.1:{port}"
+
+
+def test_date_and_server_are_those_of_the_store(host):
+    sent = {"Date": "Mon, 01 Jan 2001 00:00:00 GMT", "Server": "MinIO"}
+
+    class Store(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response_only(204)
+            for name, value in sent.items():
+                self.send_header(name, value)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Store) as store:
+        threading.Thread(target=store.handle_request, daemon=True).start()
+        with urlopen(start_nginx(host, f"http://127.0.0.1:{store.server_port}")) as response:
+            expect({name: response.headers[name] for name in sent}, sent, "the headers")
+
+
+class TestBehindNginx(TwoHosts):
+    def prepare(self):
+        proxy = Host(self.site, "proxy")
+        self.no_route = proxy.folder / "no-route"
+        self.endpoint = start_nginx(proxy, ENDPOINT)
+        self.export(AWS_ENDPOINT=self.endpoint)
+
+    def state(self, name):
+        return json.loads(self.second.run("leaselock", "show", "--json", name))["state"]
+
+    def test_doctor_passes_and_warns_of_restarts(self):
+        report = json.loads(self.first.run("leaselock", "doctor", "--json"))
+        assert report["fit"], report
+        assert any("MinIO" in (finding["consequence"] or "") for finding in report["findings"]), report
+
+    def test_counter_loses_no_increment(self):
+        counter = self.folder / "counter"
+        counter.write_text("0")
+        # The key of this name has escapes, which nginx must not decode.
+        loop = 'for _ in 1 2 3; do leaselock run "day #1" -- sh -c "$0" "$1" || exit; done'
+        jobs = [host.start("sh", "-c", loop, INCREMENT, counter) for host in self.hosts * 4]
+        expect([job.code() for job in jobs], [0] * 8, "the exit codes")
+        expect(int(counter.read_text()), 24, "the counter")
+
+    def test_detached_lease_outlasts_a_missing_route(self):
+        expect(self.state("deploy"), "absent", "a new lock")
+        self.first.run("leaselock", "acquire", "deploy", "--ttl", "30m", "--handle", "handle")
+
+        self.no_route.touch()
+        for command in ("renew --handle handle", "release --handle handle", "show deploy"):
+            expect(self.first.start("leaselock", *command.split()).code(), 69, f"the exit code of {command}")
+        self.no_route.unlink()
+
+        self.first.run("leaselock", "renew", "--handle", "handle")
+        expect(self.state("deploy"), "held", "the renewed lock")
+        self.first.run("leaselock", "release", "--handle", "handle")
+        expect(self.state("deploy"), "free", "the released lock")
+
+    def test_large_upload_passes(self):
+        bucket = S3(self.bucket, MINIO | {"aws_endpoint": self.endpoint})
+        status, _ = bucket.request("PUT", f"/{self.bucket}/large", body=bytes(2_000_000))
+        expect(status, 200, "the status of the upload")
