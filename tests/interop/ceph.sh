@@ -90,6 +90,8 @@ url_of() { # bucket
 
 ceph-mon --version
 "$leaselock" --store "$(url_of locks)" doctor
+# This fails unless Ceph's 404 can be told from a proxy's.
+"$leaselock" --store "$(url_of locks)" show never-used
 
 echo 0 >"$work/counter"
 loops=()

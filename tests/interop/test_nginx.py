@@ -22,6 +22,8 @@ from two_hosts import ENDPOINT, MINIO, TwoHosts
 CONFIGURATION = """
 daemon off;
 master_process off;
+# Under root, nginx would look for a group `nobody`, which Debian lacks. Other users only get a warning.
+user root;
 pid nginx.pid;
 events {{}}
 http {{
