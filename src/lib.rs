@@ -17,7 +17,8 @@
 //!    can repeat after somebody deletes the record.
 //! 3. **A holder learns that it lost its lease before another process gets the lock.** For this, the
 //!    hosts' clocks must run at rates within 13 % of each other, and keep running while a host is
-//!    suspended or paused. It can fail if the store's clock and a host's clock are both wrong. If you
+//!    suspended or paused. It can fail if the store's clock and a host's clock are both wrong. They
+//!    are one clock if the store, or a proxy that writes its own `Date` header, runs on that host. If you
 //!    turn on [late renewals](StoreBuilder::late_renewals), [`LockGuard::is_held`] still turns false
 //!    in time, but [`LockGuard::lost`] can complete too late. A process can also freeze just after
 //!    `is_held` returns true, and write when it wakes up.

@@ -239,9 +239,11 @@ impl Success {
 
         // The first attempt needs no read, because the machine still knows the record. It keeps
         // the lease's timeout, so that a request which hangs is repeated before that lease ends.
-        let later = Update::DEFAULT;
-        let mut update =
-            Update { needs_fresh_read: false, request_timeout: self.request_timeout, ..later };
+        let mut update = Update {
+            needs_fresh_read: false,
+            request_timeout: self.request_timeout,
+            ..Update::DEFAULT
+        };
 
         unrecorded.tasks.fetch_add(1, Ordering::SeqCst);
         let outcome = loop {
@@ -266,7 +268,7 @@ impl Success {
                 break Err(not_recorded_error(&target.name, error));
             }
             warnings.on_failure(&target.name, &error);
-            update = later;
+            update = Update::DEFAULT;
             store.clock.sleep_until(now.plus(backoff.next_delay())).await;
         };
         unrecorded.tasks.fetch_sub(1, Ordering::SeqCst);

@@ -177,7 +177,7 @@ pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<
 /// The proofs in the cache that concern other origins than `ours`, each after its origin. There are
 /// none if the read fails.
 pub(super) async fn other_proofs(transport: &Transport, ours: &str) -> Vec<(String, Proof)> {
-    let Ok(cache) = Snapshot::read(transport, OnAbsence::Create).await else { return Vec::new() };
+    let Ok(cache) = Snapshot::read(transport, OnAbsence::Report).await else { return Vec::new() };
     let others = lines(&cache.text).filter(|line| line.origin != ours);
     others.filter_map(|line| Some((printable(line.origin), Proof::parse(line.check)?))).collect()
 }

@@ -170,7 +170,8 @@ impl ObservingClient {
     /// path in the endpoint that the store is unsafe.
     ///
     /// For other requests, a 404 with neither an error code nor a request id is probably that of a
-    /// proxy without a route to the store (hazard H30). Their callers decide whether to believe it.
+    /// proxy without a route to the store (hazard H30). It fails a deletion, and for a read or an
+    /// update we mark it in the exchange.
     async fn refuse_other_server(
         &self,
         request: &HttpRequest,
