@@ -109,7 +109,7 @@ echo "none of 32 increments is lost"
 
 code=0
 "$leaselock" -q --store "$(url_of versions)" run x -- true 2>"$work/output" || code=$?
-if [[ $code != 78 ]] || ! grep -q 'keeps versions' "$work/output"; then
+if [[ $code != 78 ]] || ! grep -q 'because of versioning' "$work/output"; then
     echo "a bucket with versions: exit code $code, not 78:" && cat "$work/output" && exit 1
 fi
 echo "a bucket with versions: refused"
