@@ -57,7 +57,7 @@ use std::time::Duration;
 
 use crate::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig, LeaseOp, ReleaseKind, ReleaseOutcome};
 use crate::machine::acquire::{
-    Acquirers, Earlier, MAX_TRY_FAILURES, Next, Resolution, Round, SentFor, View, Withdrawn,
+    Acquirers, Earlier, Next, Resolution, Round, SentFor, View, Withdrawn,
 };
 use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::cleanup::Cleanups;
@@ -93,6 +93,10 @@ use crate::types::time::BootTime;
 /// How often the driver sends the write of an update while it gets no clear answer. More attempts
 /// outlast a longer fault of the store, but its caller hears of the failure later.
 const UPDATE_ATTEMPTS: u32 = 5;
+
+/// For how long acquisitions wait for a release of their process whose write fails. That is enough for a
+/// few retries on S3. The release itself goes on for up to a TTL, which would break their timeouts.
+const RELEASE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The state machine of one record in one process.
 #[derive(Clone, Debug, Default)]
@@ -262,8 +266,9 @@ impl RecordMachine {
         // A renewal or a release does not wait for a read or a query, which may hang for longer
         // than the lease lasts.
         if let Some(action) = self.poll_leases(cx) {
-            // A guard's operation gives the others a turn whatever its outcome, since the guard may
-            // repeat it at once. Any other write only does if it is applied, so that it is retried first.
+            // A guard may repeat its operation at once, so the others get a turn even if this request
+            // fails. A renewal or a release that conflicts has to be retried first, so after those they
+            // get one only from `on_leases_write_finished`.
             self.others_turn =
                 if self.leases.has_ops() { OthersTurn::FirstRound } else { OthersTurn::Over };
             return Some(action);
@@ -449,7 +454,7 @@ impl RecordMachine {
             return None;
         }
 
-        let expects_release = self.expects_release();
+        let expects_release = self.poll_expects_release(cx);
         let mut batch = WriteBatch::default();
         let mut first_blocked = None;
         let mut earlier = Earlier::Nobody;
@@ -523,11 +528,14 @@ impl RecordMachine {
         None
     }
 
-    /// Whether an entry of ours is about to leave the record. If its write keeps failing, that can take a
-    /// whole TTL, so we count on it only for as many attempts as a call that does not wait would make.
-    fn expects_release(&self) -> bool {
-        let is_due = self.leases.is_releasing() || !self.cleanups.is_empty();
-        is_due && self.lease_retry.failures() < MAX_TRY_FAILURES
+    /// Returns whether an entry of ours is about to leave the record. If its write is failing, this sets
+    /// the timer for when we stop counting on it.
+    fn poll_expects_release(&self, cx: &mut Context<'_>) -> bool {
+        if !self.leases.is_releasing() && self.cleanups.is_empty() {
+            return false;
+        }
+        let failing_since = self.lease_retry.first_failed_write();
+        failing_since.is_none_or(|since| !cx.poll_deadline(since.plus(RELEASE_PATIENCE)))
     }
 
     /// Begins a read for the acquisitions. They then look at the holders' tickets again too.
@@ -921,7 +929,7 @@ impl RecordMachine {
 
         // Every outcome that gets here has an error, except for a conflict that is retried at once.
         if error.is_some() {
-            self.lease_retry.on_failure(cx);
+            self.lease_retry.on_write_failed(write, cx);
         }
 
         let cleanups = self.leases.on_write_unacknowledged(

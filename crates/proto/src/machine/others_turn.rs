@@ -2,18 +2,19 @@
 //!
 //! Only one write is in flight at a time, and that for leases normally goes first. But in a busy service
 //! some guard ends during every write, and a guard may also call `renew` in a loop. Updates and
-//! acquisitions would then never get a request. So they get a turn after each write of leases, unless
-//! that would put a lease at risk:
+//! acquisitions would then never get a request. So they get a turn after each operation of a guard, and
+//! after any other applied write of leases if the leases can spare the time:
 //!
 //! ```text
 //!  leases write ──► first round ──► acquisitions write ──► second round ──► leases write ──► …
 //! ```
 //!
-//! A *round* lets the acquisitions decide in their order. It is cut short at the first one that needs
-//! more than a place in the write, such as a caller that has to be told "busy". If releases came next,
-//! earlier callers would take their room, the next round would be cut short too, and nobody would ever be
-//! turned away. So a round that was cut short is repeated on the outcome of its write. That happens only
-//! once, or the releases would starve instead.
+//! In a *round*, the acquisitions decide in their order, and those that have room join one write. Nobody is
+//! answered from a write that may yet fail, so the round stops at the first caller that is to be told "busy",
+//! or that needs a read or a query. If releases came next, that caller would take a freed permit after its
+//! deadline, the next round would stop at a later one, and an overloaded semaphore would never turn anybody
+//! away. So an unfinished round is repeated on the outcome of its write. That happens only once, or the
+//! releases would starve instead.
 //!
 //! A turn only changes the order of requests that are allowed anyway, so a mistake here cannot give the
 //! lock a second holder.

@@ -21,6 +21,8 @@ pub const MAX_CONFLICTS: u32 = 8;
 pub(super) struct RetryState {
     failures: u32,
     conflicts: u32,
+    /// When the first write was sent that [`Self::on_write_failed`] has counted.
+    first_failed_write: Option<BootTime>,
     /// The end of the current backoff.
     retry_at: Option<BootTime>,
     /// Whether each mutation is sent in a write of its own. See [`Self::disable_batching_after`].
@@ -71,6 +73,16 @@ impl RetryState {
         let delay = range.pause(self.failures, cx.env.rng());
         self.failures = self.failures.saturating_add(1);
         self.back_off(delay, cx)
+    }
+
+    /// As [`on_failure`](Self::on_failure), and remembers since when writes have been failing.
+    pub(super) fn on_write_failed(&mut self, write: &PendingWrite, cx: &Context<'_>) {
+        self.first_failed_write.get_or_insert(write.start.at.boot);
+        self.on_failure(cx);
+    }
+
+    pub(super) fn first_failed_write(&self) -> Option<BootTime> {
+        self.first_failed_write
     }
 
     /// Counts a conflict, and returns how many there have been in a row. It begins no backoff. The

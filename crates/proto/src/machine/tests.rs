@@ -558,6 +558,10 @@ fn broken_lease_stays_in_the_record_until_its_guard_ends() {
 
 // Many tasks in one lock.
 
+fn reader(number: u128) -> AcquireRequest {
+    AcquireRequest { id: id(number), ..fair_request(Mode::Shared) }
+}
+
 /// A request for one of `limit` permits, under the id `number`.
 fn permit(number: u128, limit: u32, wait: Wait) -> AcquireRequest {
     let mut request = fair_request(Mode::Shared);
@@ -566,16 +570,21 @@ fn permit(number: u128, limit: u32, wait: Wait) -> AcquireRequest {
 }
 
 impl Conversation {
-    /// A machine that holds `N` of `limit` permits, under the ids from 1. Returns it with their guards.
-    fn holding_permits<const N: usize>(limit: u32) -> (Self, [OpId; N]) {
+    /// A machine that holds `N` leases of one lock, under the ids from 1. Returns it with their guards.
+    fn holding_shared<const N: usize>(
+        request: impl Fn(u128) -> AcquireRequest,
+    ) -> (Self, [OpId; N]) {
         let mut talk = Self::new();
-        let guards = std::array::from_fn(|index| {
-            talk.begin(permit(index as u128 + 1, limit, Wait::Forever))
-        });
-        talk.expect_read_and_return(&Record::free(Kind::Semaphore, limit, token(7)));
+        let guards = std::array::from_fn(|index| talk.begin(request(index as u128 + 1)));
+        let AcquireRequest { kind, access, .. } = request(1);
+        talk.expect_read_and_return(&Record::free(kind, access.limit, token(7)));
         talk.expect_write_and_apply();
         assert_eq!(talk.outcomes(), guards.map(|guard| (guard, true)));
         (talk, guards)
+    }
+
+    fn holding_permits<const N: usize>(limit: u32) -> (Self, [OpId; N]) {
+        Self::holding_shared(|number| permit(number, limit, Wait::Forever))
     }
 
     fn release(&mut self, guard: OpId) {
@@ -594,18 +603,36 @@ impl Conversation {
 }
 
 #[test]
-fn steady_releases_do_not_keep_out_a_caller_that_has_room() {
-    let (mut talk, [first, second]) = Conversation::holding_permits(4);
+fn steady_releases_do_not_keep_out_a_reader() {
+    let (mut talk, [first, second]) = Conversation::holding_shared(reader);
     talk.release(first);
     talk.expect_write();
-    let caller = talk.begin(permit(3, 4, Wait::Forever));
     talk.release(second);
+    let caller = talk.begin(reader(3));
     talk.acknowledge_write();
 
     talk.expect_write_and_apply();
 
     talk.expect_grant(caller);
     assert!(talk.expect_write_and_apply().entry(id(2)).is_none(), "the release comes next");
+}
+
+#[test]
+fn permit_overtakes_later_releases_but_not_earlier_ones() {
+    let (mut talk, [first, second, third]) = Conversation::holding_permits(4);
+    talk.release(first);
+    talk.expect_write();
+    talk.release(second);
+    let caller = talk.begin(permit(4, 4, Wait::Forever));
+    talk.acknowledge_write();
+
+    let write = talk.expect_write();
+    assert!(write.record.entry(id(2)).is_none(), "its task would occupy two permits");
+    talk.release(third);
+    talk.acknowledge_write();
+
+    assert!(talk.expect_write_and_apply().entry(id(3)).is_some());
+    talk.expect_grant(caller);
 }
 
 #[test]
@@ -626,15 +653,15 @@ fn steady_releases_do_not_keep_a_caller_waiting_that_has_no_room() {
 
 #[test]
 fn steady_callers_do_not_keep_a_release_waiting() {
-    let (mut talk, [first, second]) = Conversation::holding_permits(4);
+    let (mut talk, [first, second]) = Conversation::holding_shared(reader);
     talk.release(first);
     talk.expect_write();
     talk.release(second);
 
-    // Two callers come during each write. One has room, and the wrong limit of the other cuts the round short.
+    // Two callers come during each write. One has room, and the round stops at the other, which asks for a plain lock.
     let has_released = [10, 20, 30].map(|number| {
-        talk.begin(permit(number, 4, Wait::Try));
-        let mistaken = talk.begin(permit(number + 1, 5, Wait::Try));
+        talk.begin(reader(number));
+        let mistaken = talk.begin(request(number + 1, Wait::Try));
         talk.acknowledge_write();
         let write = talk.expect_write();
         talk.machine.cancel(mistaken, &Context::new(talk.now, &mut talk.env));
@@ -646,13 +673,13 @@ fn steady_callers_do_not_keep_a_release_waiting() {
 
 #[test]
 fn renewal_that_is_due_goes_before_the_turn_of_a_caller() {
-    let (mut talk, [first, _]) = Conversation::holding_permits(4);
+    let (mut talk, [first, _]) = Conversation::holding_shared(reader);
     // The renewal of the second lease falls due during the release of the first.
     let second = talk.machine.snapshot().record().unwrap().entry(id(2)).unwrap();
     talk.pass(second.renews_in().unwrap().saturating_sub(SECOND / 2));
     talk.release(first);
     talk.expect_write();
-    let caller = talk.begin(permit(3, 4, Wait::Forever));
+    let caller = talk.begin(reader(3));
     talk.pass(SECOND / 2);
     talk.acknowledge_write();
 
@@ -664,10 +691,10 @@ fn renewal_that_is_due_goes_before_the_turn_of_a_caller() {
 
 #[test]
 fn callers_get_no_turn_while_writes_are_too_slow_for_the_leases() {
-    let (mut talk, [first, second]) = Conversation::holding_permits(4);
+    let (mut talk, [first, second]) = Conversation::holding_shared(reader);
     talk.release(first);
     talk.expect_write();
-    talk.begin(permit(3, 4, Wait::Forever));
+    talk.begin(reader(3));
     talk.release(second);
     talk.pass(TTL / 10);
     talk.acknowledge_write();
@@ -677,10 +704,10 @@ fn callers_get_no_turn_while_writes_are_too_slow_for_the_leases() {
 
 #[test]
 fn manual_renewal_goes_before_the_turn_of_a_caller_but_only_once() {
-    let (mut talk, [first, second]) = Conversation::holding_permits(4);
+    let (mut talk, [first, second]) = Conversation::holding_shared(reader);
     talk.release(first);
     talk.expect_write();
-    let caller = talk.begin(permit(3, 4, Wait::Forever));
+    let caller = talk.begin(reader(3));
     talk.machine.submit(second, LeaseOp::Renew(None)).unwrap();
     talk.acknowledge_write();
 
@@ -692,21 +719,19 @@ fn manual_renewal_goes_before_the_turn_of_a_caller_but_only_once() {
 }
 
 #[test]
-fn task_that_drops_its_permit_and_tries_again_does_not_find_it_in_its_way() {
-    let (mut talk, [first, second]) = Conversation::holding_permits(2);
+fn reader_that_drops_its_guard_and_tries_to_write_does_not_find_it_in_its_way() {
+    let (mut talk, [first, second]) = Conversation::holding_shared(reader);
     talk.release(first);
-    let first_again = talk.begin(permit(3, 2, Wait::Try));
     talk.expect_write();
     talk.release(second);
-    let second_again = talk.begin(permit(4, 2, Wait::Try));
+    let writer =
+        talk.begin(AcquireRequest { id: id(3), wait: Wait::Try, ..fair_request(Mode::Exclusive) });
     talk.acknowledge_write();
 
-    // After this write, the record is full and newer than the second call.
-    assert_eq!(talk.expect_write_and_apply().holders.len(), 2);
-    talk.expect_write_and_apply();
+    assert!(talk.expect_write_and_apply().holders.is_empty());
     talk.expect_write_and_apply();
 
-    assert_eq!(talk.outcomes(), [(first_again, true), (second_again, true)]);
+    talk.expect_grant(writer);
 }
 
 #[test]
@@ -727,26 +752,34 @@ fn caller_gets_a_permit_that_was_released_just_before_its_deadline() {
     assert_eq!(talk.outcomes(), [(earlier, true), (caller, true)]);
 }
 
-#[test]
-fn caller_waits_for_a_failing_release_of_its_process_but_not_for_long() {
+/// How long a caller that does not wait takes to hear "busy", if the only permit is being released by its
+/// process, and each write of that release fails after `write_time`.
+fn time_until_busy(write_time: Duration) -> Duration {
     let (mut talk, [guard]) = Conversation::holding_permits(1);
     talk.release(guard);
     let caller = talk.begin(permit(2, 1, Wait::Try));
 
-    let mut failures = 0;
-    while talk.outcomes() != [(caller, false)] {
-        match talk.next_action() {
+    loop {
+        let action = talk.next_action();
+        if talk.outcomes() == [(caller, false)] {
+            return talk.now.boot.since(START.boot);
+        }
+        match action {
             Some(Action::Write(_)) => {
+                talk.pass(write_time);
                 talk.respond(Response::Write(WriteOutcome::Failed(unavailable())));
-                failures += 1;
             }
             Some(Action::Read { .. }) => talk.respond(talk.not_modified()),
             Some(other) => panic!("{other:?}"),
             None => talk.pass(talk.timeout.expect("a timer is set").since(talk.now.boot)),
         }
     }
+}
 
-    assert_eq!(failures, 4);
+#[test]
+fn caller_waits_for_a_failing_release_of_its_process_but_not_for_long() {
+    assert_eq!(time_until_busy(Duration::ZERO), SECOND);
+    assert_eq!(time_until_busy(SECOND * 5), SECOND * 5, "one write that hangs is enough");
 }
 
 /// Lets the store answer six reads with `error`, while a caller that waits for ever raises the backoff

@@ -6,6 +6,7 @@ use crate::edit::{replace, skip};
 
 const MACHINE: &str = "crates/proto/src/machine/mod.rs";
 const ACQUIRERS: &str = "crates/proto/src/machine/acquire/mod.rs";
+const DECIDE: &str = "crates/proto/src/machine/acquire/decide/mod.rs";
 const PROTO: &str = "crates/proto/src/lib.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -55,12 +56,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "busy-before-release",
-        mistake: "a caller is told that the lock is busy while the release of its own permit waits",
+        mistake: "a caller is told that the lock is busy while a release of its process waits",
         caught_by: Unit(
             PROTO,
-            "machine::tests::task_that_drops_its_permit_and_tries_again_does_not_find_it_in_its_way",
+            "machine::tests::caller_gets_a_permit_that_was_released_just_before_its_deadline",
         ),
-        edits: &[replace(MACHINE, "self.expects_release()", "false")],
+        edits: &[replace(DECIDE, "if «self.view.expects_release» &&", "false")],
+    },
+    Mutant {
+        name: "permit-before-release",
+        mistake: "a task that drops its permit and asks again occupies two for a moment",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::permit_overtakes_later_releases_but_not_earlier_ones",
+        ),
+        edits: &[replace(DECIDE, "self.would_overtake_a_release()", "false")],
     },
     Mutant {
         name: "backoff-outlasts-timeouts",

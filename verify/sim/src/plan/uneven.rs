@@ -16,7 +16,8 @@ use crate::rng::{Draw, number, stream};
 
 const NEAREST: Duration = Duration::from_millis(10);
 const HOUR: i64 = 3_600_000_000;
-/// The releases of fewer users would end before the time that the checker allows a call.
+/// The checker lets a call take dozens of round trips. To show that releases can starve a caller, one user
+/// has to release in each of them.
 const SERVICE_USERS: usize = 120;
 
 /// What has to be known of an uneven run before the rest of its plan is drawn.

@@ -51,7 +51,8 @@ impl User {
     /// it a little less than a round trip apart, whereas random times would soon leave a gap.
     fn staggered_hold(&self, lock: QueueLock) -> Duration {
         let process = &self.plan.processes[self.process];
-        let step = process.latency.unwrap_or(self.plan.latency).least * 7 / 4;
+        let round_trip = process.latency.unwrap_or(self.plan.latency).least * 2;
+        let step = round_trip * 7 / 8;
         let together = match lock {
             // The other half is held by those of the write before.
             QueueLock::Semaphore => self.permits as usize / 2,

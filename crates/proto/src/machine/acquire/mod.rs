@@ -38,8 +38,9 @@ use std::time::Duration;
 use crate::lease::{LeaseConfig, PollPolicy};
 use crate::machine::acquire::decide::Decider;
 pub(super) use crate::machine::acquire::decide::{Earlier, Next, View};
-pub(super) use crate::machine::acquire::outage::MAX_TRY_FAILURES;
-use crate::machine::acquire::outage::{FailureStreak, THROTTLED_FAILURES_TO_REPORT};
+use crate::machine::acquire::outage::{
+    FailureStreak, MAX_TRY_FAILURES, THROTTLED_FAILURES_TO_REPORT,
+};
 use crate::machine::acquire::pending::PendingAcquire;
 pub(super) use crate::machine::acquire::pending::{OwnEntryInRecord, Resolution, Withdrawn};
 use crate::machine::acquire::ticket_cache::TicketCache;
@@ -434,7 +435,7 @@ impl Acquirers {
         }
     }
 
-    /// Takes an applied write of leases, with the releases that were due at its `start`.
+    /// Tells each of them of an applied write of leases, which was sent at `start`.
     pub(super) fn on_leases_written(&mut self, start: RequestStart) {
         for acquire in &mut self.pending {
             acquire.on_leases_written(start);

@@ -21,7 +21,7 @@ const MAX_OUTAGE: Duration = Duration::from_secs(45);
 /// An acquisition that does not wait gives up at this many failures in a row. For those that go on,
 /// it is the point at which we log a warning. A few attempts get past a stray error, and still
 /// answer within moments.
-pub(in crate::machine) const MAX_TRY_FAILURES: u32 = 4;
+pub(super) const MAX_TRY_FAILURES: u32 = 4;
 /// The point of that warning while the store throttles. A store that accepts one write a second
 /// refuses several quick attempts in ordinary use, but hardly ever this many.
 pub(super) const THROTTLED_FAILURES_TO_REPORT: u32 = 12;

@@ -62,8 +62,9 @@ pub(in crate::machine) struct PendingAcquire {
     lost_races: u32,
     /// Whether it has lost a race after which it must not write again, because its wait is over.
     is_beaten: bool,
-    /// Whether its wait is over, and the releases that this process had begun by then have been written.
-    has_seen_all_releases: bool,
+    /// The releases that this process had begun by this time have been written. `None` while one from
+    /// before the call may still be waiting.
+    releases_written_until: Option<BootTime>,
     waiter: Waiter,
 }
 
@@ -125,7 +126,7 @@ impl PendingAcquire {
             failures: None,
             lost_races: 0,
             is_beaten: false,
-            has_seen_all_releases: false,
+            releases_written_until: None,
             waiter: Waiter::default(),
             request,
         }
@@ -251,14 +252,15 @@ impl PendingAcquire {
         }
     }
 
-    pub(super) fn has_seen_all_releases(&self) -> bool {
-        self.has_seen_all_releases
+    pub(super) fn releases_written_until(&self) -> Option<BootTime> {
+        self.releases_written_until
     }
 
-    /// Takes an applied write of leases, with the releases that were due at its `start`.
+    /// Takes an applied write of leases. It has all releases that were due when it was sent, at `start`.
     pub(super) fn on_leases_written(&mut self, start: RequestStart) {
-        self.has_seen_all_releases =
-            self.op <= start.last_op && self.request.wait.is_over(start.at.boot);
+        if self.op <= start.last_op {
+            self.releases_written_until = Some(start.at.boot);
+        }
     }
 
     /// The store has passed a check that began at `began`, which does not count as waiting.

@@ -34,7 +34,8 @@ use crate::types::holder::HolderId;
 
 /// Leases let others go first only if their TTL lasts for this many writes. It is the number of round trips
 /// that a holder needs to be sure of its lease on a busy record (`docs/reference/bounds.md`). On a simulated
-/// store that takes one write a second, holders with a TTL of 10 or 18 s otherwise lost their leases more often.
+/// store that throttles, where we pace our writes so that each takes a second, holders with a TTL of 10 or 18 s
+/// otherwise lost their leases more often.
 const MIN_WRITES_PER_TTL: u32 = 40;
 
 #[derive(Clone, Debug, Default)]

@@ -123,6 +123,10 @@ impl Decider<'_> {
             return Next::Sleep;
         }
 
+        if self.would_overtake_a_release() {
+            return Next::Sleep;
+        }
+
         // If a write is going out anyway, joining it is free, and its outcome is as good as a read.
         if self.batch.is_empty() && !self.can_reuse_snapshot(cx) {
             return self.read();
@@ -173,6 +177,14 @@ impl Decider<'_> {
             AcquireDecision::BusyUntil(_) if !self.batch.is_empty() => Next::Sleep,
             AcquireDecision::BusyUntil(until) => self.wait(until, cx),
         }
+    }
+
+    /// Whether it asks for permits while a release from before its call may be waiting. A task that drops
+    /// its guard and asks again would then occupy permits twice, and other processes could find none left.
+    fn would_overtake_a_release(&self) -> bool {
+        self.acquire.request().kind == Kind::Semaphore
+            && self.view.expects_release
+            && self.acquire.releases_written_until().is_none()
     }
 
     /// Until when the acquisition sends nothing, because it is the turn of other processes after a
@@ -476,16 +488,18 @@ impl Decider<'_> {
 
     /// The wait is over, and the lock is busy until `until`.
     fn report_busy(&self, until: BootTime) -> Next {
-        // A task that drops its guard and tries again must not find its own permit in the way. But releases
+        // A task that drops its guard and tries again must not find its own entry in the way. But releases
         // that began after the end of its wait do not count, since in a busy process there always are some.
-        if self.view.expects_release && !self.acquire.has_seen_all_releases() {
+        let wait = self.acquire.request().wait;
+        let written_until = self.acquire.releases_written_until();
+        if self.view.expects_release && !written_until.is_some_and(|time| wait.is_over(time)) {
             return Next::Sleep;
         }
 
         // The last poll may have been seconds ago. A caller who is told that the lock stayed busy
         // until the deadline should be able to rely on that, so a wait ends with one more read.
         let snapshot = self.view.snapshot;
-        if !self.acquire.request().wait.is_over(snapshot.last_seen()) {
+        if !wait.is_over(snapshot.last_seen()) {
             return self.read();
         }
         self.finish_if_fresh(Ok(Reply::Busy(snapshot.clone().into(), Some(until))))
