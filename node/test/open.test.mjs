@@ -86,6 +86,7 @@ test("a function for credentials that goes wrong fails the call, and says why", 
     [() => Promise.reject(), /`credentials` function failed/],
     [() => Promise.reject(new Proxy({}, { get: () => assert.fail() })), /`credentials` function failed/],
     [() => undefined, /accessKeyId/],
+    [() => ({ ...keys, secretAccessKey: 12345678 }), /must be a string, not a number/],
     [() => ({ ...keys, expiration: "tomorrow" }), /a valid Date/],
   ].map(([credentials, message]) => assert.rejects(open(url, { credentials }).lock("a").tryAcquire(), message));
 

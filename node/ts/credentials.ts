@@ -1,6 +1,7 @@
 // Lets the library get credentials from a function of the program.
 
 import { checkText, invalid } from "./arguments.js";
+import { LeaselockError } from "./errors.js";
 import type { NativeCredentialsRequest, NativeStoreBuilder } from "./native.js";
 
 /** What the AWS SDK's credential providers return. */
@@ -50,9 +51,15 @@ function toJson(credentials: unknown): string {
   }
 
   return JSON.stringify({
-    accessKeyId: checkText(accessKeyId, "the accessKeyId of the credentials"),
-    secretAccessKey: checkText(secretAccessKey, "the secretAccessKey of the credentials"),
-    sessionToken: sessionToken ? checkText(sessionToken, "the sessionToken of the credentials") : undefined,
+    accessKeyId: checkSecret(accessKeyId, "the accessKeyId of the credentials"),
+    secretAccessKey: checkSecret(secretAccessKey, "the secretAccessKey of the credentials"),
+    sessionToken: sessionToken ? checkSecret(sessionToken, "the sessionToken of the credentials") : undefined,
     expiresAt: expiresAt === undefined ? undefined : Math.max(expiresAt, 0),
   });
+}
+
+/** `checkText` would quote a number, and a parser of YAML makes one of a password that has only digits. */
+function checkSecret(value: unknown, what: string): string {
+  if (typeof value === "number") throw new LeaselockError(`${what} must be a string, not a number`, "InvalidOptions");
+  return checkText(value, what);
 }

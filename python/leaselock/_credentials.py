@@ -55,7 +55,8 @@ def _fetch(provider: Any) -> tuple[dict[str, Any], float | None]:
     for name, value in given.items():
         short = _short_name(name)
         if short not in NAMES:
-            raise ValueError(f"the credential provider returned {name!r}, which is unknown")
+            field = f"{name!r}, which" if _is_like_a_name(name) else "a field that"
+            raise ValueError(f"the credential provider returned {field} is unknown")
         if value is not None and value != "":
             values[NAMES[short]] = value
 
@@ -135,14 +136,26 @@ def _short_name(name: str) -> str:
     return short
 
 
+def _is_like_a_name(text: str) -> bool:
+    """Whether `text` is like `region_name`, `AccountId` or `AWS_REGION`, and so is no secret in the place of a name."""
+    import re
+
+    return len(text) <= 24 and re.fullmatch("[A-Z]?[a-z]+([A-Z_][a-z]+)*|[A-Z]+(_[A-Z]+)+", text) is not None
+
+
 def _timestamp(expires: Any) -> float | None:
     """`expires` is None, seconds since 1970, a `datetime`, or its text in ISO 8601."""
     from datetime import datetime
 
     if expires is None:
         return None
-    if isinstance(expires, str):
-        expires = datetime.fromisoformat(expires)
-    if isinstance(expires, datetime):
-        return expires.timestamp()
-    return float(expires)
+    try:
+        if isinstance(expires, str):
+            expires = datetime.fromisoformat(expires)
+        return expires.timestamp() if isinstance(expires, datetime) else float(expires)
+    except (TypeError, ValueError):
+        # Python's own message would quote the value, which may be a token in the wrong place.
+        raise ValueError(
+            "the credential provider returned an expiry that is not a time: expected a datetime, "
+            "an ISO 8601 string, Unix time (seconds since 1970), or None"
+        ) from None

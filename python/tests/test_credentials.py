@@ -4,6 +4,7 @@ A proxy on loopback plays the whole internet, with TLS, so the tests see which h
 the same proxy, and is the reference for Amazon.
 """
 
+import contextlib
 import copy
 import html
 import json
@@ -872,6 +873,23 @@ def test_keys_that_come_back_are_used(role_of_host, bucket, home):
     assert set(bucket.signers) == {"user", "rotated"}
 
 
+@pytest.mark.parametrize("setting", [{"AWS_PROFILE": "default"}, {"AWS_EC2_METADATA_DISABLED": "true"}])
+def test_store_can_be_made_to_wait_for_a_file_that_comes_late(setting, role_of_host, bucket, home, export):
+    export(**setting)
+    lock = through(bucket).lock("x")
+    with pytest.raises(leaselock.MissingCredentials):
+        lock.inspect()
+
+    (home / ".aws/credentials").write_text(USER)
+
+    def has_read():
+        with contextlib.suppress(leaselock.MissingCredentials):
+            return lock.inspect()
+
+    eventually("the store has read the file", has_read)
+    assert set(bucket.signers) == {"user"}
+
+
 def test_only_a_new_store_takes_a_source_that_has_appeared(role_of_host, bucket, home):
     lock = through(bucket).lock("x")
     lock.inspect()
@@ -1026,6 +1044,90 @@ def test_credential_process_that_fails_is_reported_without_its_secret(command, s
     assert "HUSH" not in str(raised.value)
 
 
+OWN_ROLE = f"{ROLE}a\nsource_profile = base\n"
+SIGN_ON = "sso_account_id = 1\nsso_role_name = a\nsso_region = eu-west-1\nsso_start_url = https://portal.test\n"
+#: Profiles that between them have each key that we read.
+PROFILES = [
+    OWN_ROLE + "role_session_name = me\nexternal_id = ours\nduration_seconds = 900\nsts_regional_endpoints = legacy\n",
+    f"{ROLE}a\ncredential_source = Ec2InstanceMetadata\nec2_metadata_service_endpoint = http://127.0.0.1:1\n",
+    f"{ROLE}a\nweb_identity_token_file = {{home}}/token\nregion = eu-west-1\n",
+    SIGN_ON + "sso_session = own\n",
+    "credential_process = ls /absent\n",
+    written("id") + "aws_session_token = t\nregion = eu-west-1\nservices = own\n",
+    written("id") + "endpoint_url = https://store.test\nregion = eu-west-1\n",
+]
+#: The ways in which a secret gets into the `value` of another key.
+SLIPS = {
+    "indented": "{value}\n  aws_secret_access_key = {secret}",
+    "indented with a colon": "{value}\n\tAWS_SESSION_TOKEN: {secret}\n\toutput: json",
+    "indented alone": "{value}\n  {secret}",
+    "on the same line": "{value} aws_security_token = {secret} # old",
+    "in its place": "{secret}",
+}
+AMAZON_SECRETS = ["wJalrXUtnHUSH/K7MDHUSH+bPxRfiCYEXAMPHUSH", "wJalrXUtnHUSH1K7MDHUSH2bPxRfiCYEXAMPHUSH"]
+
+
+def refuse_and_quote(request):
+    """Like the real services, it quotes the values that it does not like."""
+    scope = re.search("Credential=([^,]*)", request.headers.get("Authorization", ""))
+    quoted = html.escape(f"{request.url} {scope and scope[1]} {unquote_plus(request.body)}")
+    return 403, f"<ErrorResponse><Error><Code>AccessDenied</Code><Message>{quoted}</Message></Error></ErrorResponse>"
+
+
+@pytest.mark.parametrize("slip", SLIPS)
+@pytest.mark.parametrize("profile", PROFILES, ids=range(len(PROFILES)))
+def test_secret_that_has_slipped_into_another_key_of_a_profile_is_not_quoted(profile, slip, serve, home):
+    proxy = serve(refuse_and_quote)
+    (home / "token").write_text("token")
+    (home / ".aws/credentials").write_text("[base]\n" + written("base"))
+    sections = "[services own]\nsts =\n  endpoint_url = https://sts.test\n[sso-session own]\n"
+    # Only its position gives away a password that is like an ordinary word.
+    secrets = AMAZON_SECRETS if slip == "in its place" else [*AMAZON_SECRETS, "hush1234"]
+
+    quoted = []
+    for line in profile.format(home=home).splitlines():
+        key, value = line.split(" = ")
+        for secret in secrets:
+            slipped = f"{key} = {SLIPS[slip].format(value=value, secret=secret)}"
+            (home / ".aws/config").write_text(
+                f"[default]\n{profile.format(home=home).replace(line, slipped)}{sections}"
+            )
+            with pytest.raises(leaselock.LeaselockError) as raised:
+                through(proxy).lock("x").inspect()
+            if "hush" in str(raised.value).lower():
+                quoted.append(f"{key}: {raised.value}")
+    assert quoted == []
+
+
+@pytest.mark.parametrize("field", ["Version", "Code", "AccessKeyId", "Expiration"])
+@pytest.mark.parametrize("source", ["process", "container", "host", "function"])
+def test_secret_in_another_field_of_an_answer_is_not_quoted(source, field, serve, home, export):
+    given = {"AccessKeyId": "id", "SecretAccessKey": "s", "Token": "t", "Expiration": in_seconds(3600)}
+    given[field] = AMAZON_SECRETS[0]
+    printed = json.dumps({"Version": 1, "Code": "Success", **given})
+    agent = serve(lambda request: (200, "text" if request.url.endswith(("/token", "-credentials/")) else printed))
+    if source == "process":
+        (home / "printed").write_text(printed)
+        (home / ".aws/config").write_text("[default]\n" + PROCESS.format(home=home))
+    elif source == "container":
+        export(AWS_CONTAINER_CREDENTIALS_FULL_URI=agent.url)
+    elif source == "host":
+        export(AWS_EC2_METADATA_DISABLED="false", AWS_METADATA_ENDPOINT=agent.url)
+
+    store = through(serve(refuse_and_quote), credential_provider=(lambda: given) if source == "function" else None)
+    with pytest.raises(leaselock.LeaselockError) as raised:
+        store.lock("x").inspect()
+    assert "HUSH" not in str(raised.value)
+
+
+def test_refusal_of_a_role_names_it_and_shows_the_line_that_has_slipped(serve, home):
+    (home / ".aws/credentials").write_text("[base]\n" + written("base"))
+    config = f"[default]\nsource_profile = base\n{ROLE}EKSAdmin\n  aws_secret_access_key = HUSH\n"
+    (home / ".aws/config").write_text(config)
+    with pytest.raises(leaselock.MissingCredentials, match=r"role/EKSAdmin\\naws_secret_access_key = \(hidden\)"):
+        through(serve(lambda _: error(400, "ValidationError"))).lock("x").inspect()
+
+
 # ------------------------------------------------------------------------------------ credentials from a function
 
 
@@ -1052,6 +1154,10 @@ def test_function_serves_each_cloud(url, given, sent, serve):
         ("gs://lake", {"access_key_id": "id", "secret_access_key": "HUSH"}, "needs a bearer token"),
         ("gs://lake", {"token": "HUSH HUSH"}, "whitespace"),
         ("gs://lake", {"token": "HUSH", "expires_at": -1}, "seconds since 1970"),
+        ("gs://lake", {"token": "t", "expires_at": "HUSH"}, "expiry that is not a time"),
+        ("s3://lake", ({"access_key_id": "id", "secret_access_key": "s"}, "HUSH"), "expiry that is not a time"),
+        ("s3://lake", ({"access_key_id": "id", "secret_access_key": "s"}, b"HUSH"), "expiry that is not a time"),
+        ("s3://lake", {"aHUSH/1": "secret_access_key"}, "a field that is unknown"),
         ("gs://lake", {}, "neither access keys nor a token"),
         (AZURE, {"account_key": "HUSH!"}, "Base64"),
         (AZURE, {"sas_token": "HUSH"}, "shared access signature"),

@@ -272,6 +272,12 @@ pub(in crate::storage) fn has_option(text: &str) -> bool {
     has_secret_option(text) || text.split(['&', '?', ';']).skip(1).any(is_option)
 }
 
+/// Whether `word` may be the secret key of a cloud, of which the shortest have about 30 characters.
+#[cfg(feature = "__http")]
+pub(in crate::storage) fn may_be_key(word: &str) -> bool {
+    word.len() >= 24 && !is_plain(word)
+}
+
 /// Whether another option's secret has slipped into the `value` of an option that we take to have none.
 pub(in crate::storage) fn has_swallowed_secret(name: &str, value: &str) -> bool {
     is_public(name) && has_secret_option(value)

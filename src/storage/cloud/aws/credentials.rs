@@ -33,8 +33,10 @@ use crate::storage::cloud::aws::sts::{AuthMethod, IssuedKeys, Role, TokenService
 use crate::storage::cloud::credentials::client::{CredentialConnector, is_silence};
 use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
 use crate::storage::cloud::credentials::{Fetched, RESTART_ADVICE, Source};
+use crate::storage::cloud::http::quoted_secrets;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
+use crate::storage::config::redact::may_be_key;
 
 /// The hint for a person without credentials.
 pub(super) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
@@ -126,7 +128,8 @@ pub(super) struct AwsSources {
 #[async_trait]
 impl Source<AwsCredential> for AwsSources {
     async fn fetch(&self, _: RefreshReason) -> std::result::Result<Fetched<AwsCredential>, String> {
-        let found = self.find().await.map_err(|error| with_context(&error))?;
+        let found = self.find().await;
+        let found = found.map_err(|error| self.choice.without_secrets(&with_context(&error)))?;
         let credentials = AwsCredential {
             key_id: found.access_key_id,
             secret_key: found.secret_access_key,
@@ -457,7 +460,14 @@ impl AwsSources {
         &self,
         source: impl ProvideCredential<Credential = aws::Credential>,
     ) -> Result<Option<aws::Credential>> {
-        source.provide_credential(&self.context).await
+        source.provide_credential(&self.context).await.map_err(|error| {
+            // `reqsign` quotes a field of the response that it cannot read, such as an expiry that is a token.
+            let message = with_context(&error);
+            let is_in_key = |sign: char| sign.is_ascii_alphanumeric() || matches!(sign, '+' | '/');
+            let words = message.split(|sign| !is_in_key(sign));
+            let keys: Vec<_> = words.filter(|word| may_be_key(word)).map(str::to_owned).collect();
+            Error::unexpected(quoted_secrets::hide(&keys, &message))
+        })
     }
 
     fn load(&self, name: &str) -> Result<Profile> {

@@ -20,6 +20,7 @@ use crate::storage::cloud::location::{
     split_path, without_last_slash,
 };
 use crate::storage::cloud::settings::Settings;
+use crate::storage::config::redact::may_be_key;
 
 const VIRTUAL_HOSTED: &str = "aws_virtual_hosted_style_request";
 
@@ -63,6 +64,11 @@ pub(super) fn locate(
     // may have no host for each bucket. A name that cannot go into a host falls back to the path,
     // which reaches the same objects.
     let is_at_amazon = configured_endpoint.is_none() && named.endpoint.is_none();
+    // The region would become a part of the host, which errors name.
+    if is_at_amazon && may_be_key(region) {
+        return Err(Error::new(ErrorKind::InvalidUrl, "the region looks like a secret key")
+            .with_hint("set a region such as eu-west-1, in AWS_REGION or ~/.aws/config"));
+    }
     let prefers_host = configured_style == Some(Style::VirtualHosted)
         || (configured_style.is_none() && preferences.virtual_hosted)
         || (named.is_virtual_hosted && configured_endpoint.is_none())

@@ -7,13 +7,14 @@
 //!
 //! - [`location`] finds the server and the bucket, and [`endpoints`] chooses among Amazon's own hosts.
 //! - [`credentials`] finds the keys, and [`sts`] asks for those of a role.
-//! - [`profile`] and [`profile_syntax`] read `~/.aws`.
+//! - [`profile`] and [`profile_syntax`] read `~/.aws`, and [`profile_secrets`] keeps its secrets out of errors.
 //! - [`write_headers`] adds the headers that a bucket policy can demand.
 
 mod credentials;
 mod endpoints;
 mod location;
 mod profile;
+mod profile_secrets;
 mod profile_syntax;
 mod sts;
 mod write_headers;

@@ -15,7 +15,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::runtime::variables::Variables;
+use crate::storage::cloud::aws::profile_secrets;
 use crate::storage::cloud::aws::profile_syntax::{self, Quoting, Section};
+use crate::storage::cloud::http::quoted_secrets;
 
 /// Which profile a store uses, and where the files are.
 #[derive(Clone, Debug)]
@@ -118,6 +120,21 @@ impl ProfileChoice {
         Ok(profile)
     }
 
+    /// Returns `message` without the secrets that it may quote from the files. We look at all their
+    /// sections, because a profile can refer to others.
+    pub(super) fn without_secrets(&self, message: &str) -> String {
+        let mut secrets = Vec::new();
+        for path in [&self.config_file, &self.credentials_file] {
+            // The error for a malformed file quotes nothing.
+            for (_, section) in read(path.as_deref()).unwrap_or_default() {
+                for (key, value) in &section {
+                    secrets.extend(profile_secrets::in_value(key, value));
+                }
+            }
+        }
+        quoted_secrets::hide(&secrets, message)
+    }
+
     /// Checks that the chosen `profile` exists, if the user has named it. An absent default profile
     /// is normal, as on a host with a role.
     pub(super) fn require(&self, profile: &Profile) -> Result<(), String> {
@@ -186,6 +203,7 @@ impl Profile {
     /// The profile refers to a section of services that is missing, and may have had the endpoint.
     pub(super) fn endpoint(&self, service: &str) -> Result<Option<&str>, String> {
         if let (Some(name), None) = (self.get("services"), &self.services) {
+            let name = quoted_secrets::hide(&profile_secrets::in_value("services", name), name);
             return Err(format!("~/.aws/config has no section [services {name}] with settings"));
         }
         let table = value_in(self.services.as_ref(), service);

@@ -29,10 +29,10 @@ use crate::platform::{CONNECTION_REFUSED, UNKNOWN_HOST};
 use crate::runtime::clock::{Clock, TimedOut, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
-use crate::storage::cloud::credentials::quoted_secrets;
 use crate::storage::cloud::http::certificates::SystemRoots;
 use crate::storage::cloud::http::clients::{HttpClients, Route};
 use crate::storage::cloud::http::options::CONNECT_TIMEOUT;
+use crate::storage::cloud::http::quoted_secrets;
 use crate::storage::transport::hints;
 
 /// How long a service that exists may take before we send it a copy of the request. It leaves time
@@ -285,7 +285,8 @@ async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<
     let (head, body) = client.execute(request.clone()).await?.into_parts();
     let mut body = body.bytes().await?;
     if !head.status.is_success() {
-        body = quoted_secrets::hide(&request, &String::from_utf8_lossy(&body)).into();
+        let secrets = quoted_secrets::of_login(&request);
+        body = quoted_secrets::hide(&secrets, &String::from_utf8_lossy(&body)).into();
     }
     Ok(Response::from_parts(head, body))
 }

@@ -15,7 +15,6 @@ pub(super) mod cache;
 mod callback;
 pub(super) mod client;
 pub(super) mod program;
-mod quoted_secrets;
 pub(super) mod reauthenticate;
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) mod reqsign;

@@ -34,6 +34,7 @@ use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::http::clients::HttpClients;
 use crate::storage::cloud::http::pool::{Connections, STORED_ENCODING, was_closed, was_unpacked};
+use crate::storage::cloud::http::quoted_secrets;
 use crate::storage::time::date_monitor::DateMonitor;
 use crate::storage::transport::error::NOT_FROM_THE_STORE;
 use crate::storage::transport::hedge::HedgedAttempt;
@@ -147,6 +148,10 @@ impl HttpService for ObservingClient {
             response = self.send(&request).await?;
         }
 
+        if matches!(response.status().as_u16(), 400 | 401 | 403) {
+            response = without_misplaced_secrets(&request, response).await?;
+        }
+
         // `object_store` looks only at the status of a deletion. A ticket that a login page seemed
         // to have deleted would hold up its queue until it expires (hazard H30).
         let is_deleted = request.method() == Method::DELETE && response.status().is_success();
@@ -160,6 +165,20 @@ impl HttpService for ObservingClient {
             None => self.refuse_other_server(&request, response).await,
         }
     }
+}
+
+/// Hides a secret key that the store quotes because it was sent as the access key ID or the region.
+async fn without_misplaced_secrets(
+    request: &HttpRequest,
+    refusal: HttpResponse,
+) -> Result<HttpResponse, HttpError> {
+    let secrets = quoted_secrets::in_credential_scope(request);
+    if secrets.is_empty() {
+        return Ok(refusal);
+    }
+    let (head, body) = refusal.into_parts();
+    let text = quoted_secrets::hide(&secrets, &String::from_utf8_lossy(&body.bytes().await?));
+    Ok(HttpResponse::from_parts(head, text.into()))
 }
 
 impl ObservingClient {

@@ -4,6 +4,7 @@
 //!
 //! - [`pool`] replaces connections that seem dead, and [`late_connections`] keeps those that were slow to open.
 //! - [`clients`] makes the plain clients below it, with the store's [`options`], [`proxy`] and [`certificates`].
+//! - [`quoted_secrets`] hides what a refusal quotes of its request.
 
 pub(in crate::storage) mod certificates;
 pub(super) mod clients;
@@ -12,3 +13,4 @@ mod late_connections;
 pub(super) mod options;
 mod pool;
 mod proxy;
+pub(super) mod quoted_secrets;

@@ -1,24 +1,25 @@
-//! Hides the secrets of a login in the response that refuses it.
+//! Hides the secrets of a request in the response that refuses it.
 //!
-//! A credential service, or a gateway before it, may quote the request in any format. A token need not
+//! A service, or a gateway before it, may quote the request in any format. A token need not
 //! look like one, and Google's federation lets the user name the headers. So we do not look for known
 //! forms in the response, but for what we have sent.
 
 use std::cmp::Reverse;
 
+use http::header::AUTHORIZATION;
 use object_store::client::HttpRequest;
 use url::form_urlencoded;
 
-use crate::storage::config::redact::{HIDDEN, is_secret};
+use crate::storage::config::redact::{HIDDEN, is_secret, may_be_key};
 
 /// Any other header may authenticate.
 const PUBLIC_HEADERS: [&str; 5] =
     ["accept", "content-type", "host", "metadata-flavor", "x-amz-date"];
 
-/// Returns the body of a `response` without the secrets of its `request`.
-pub(super) fn hide(request: &HttpRequest, response: &str) -> String {
+/// Returns `text` without these `secrets`, however it has escaped them.
+pub(in crate::storage::cloud) fn hide(secrets: &[String], text: &str) -> String {
     let mut pieces = Vec::new();
-    for secret in secrets_of(request) {
+    for secret in secrets {
         // Of a header such as `Basic SECRET`, the service may quote only the last word.
         let last_word = secret.split_whitespace().next_back().unwrap_or_default();
         for whole in [secret.trim(), last_word] {
@@ -27,6 +28,10 @@ pub(super) fn hide(request: &HttpRequest, response: &str) -> String {
                 pieces.push(form_urlencoded::byte_serialize(whole.as_bytes()).collect());
             }
         }
+        // In the place of a region, it becomes a part of a host name.
+        if may_be_key(secret) {
+            pieces.push(secret.to_lowercase());
+        }
         // Each format escapes punctuation in its own way, but none changes letters and digits.
         let parts = secret.split(|sign: char| !sign.is_ascii_alphanumeric());
         pieces.extend(parts.filter(|part| looks_random(part)).map(str::to_owned));
@@ -34,15 +39,15 @@ pub(super) fn hide(request: &HttpRequest, response: &str) -> String {
 
     // If one piece is a part of another, replacing it first would leave the rest of the other.
     pieces.sort_by_key(|piece| Reverse(piece.len()));
-    let mut text = response.to_owned();
+    let mut text = text.to_owned();
     for piece in pieces {
         text = text.replace(&piece, HIDDEN);
     }
     text
 }
 
-/// The values in the headers, the query and the body that may authenticate the request.
-fn secrets_of(request: &HttpRequest) -> Vec<String> {
+/// The values in the headers, the query and the body that may authenticate a request for credentials.
+pub(in crate::storage::cloud) fn of_login(request: &HttpRequest) -> Vec<String> {
     let mut secrets = Vec::new();
     for (name, value) in request.headers() {
         if !PUBLIC_HEADERS.contains(&name.as_str()) {
@@ -66,6 +71,18 @@ fn secrets_of(request: &HttpRequest) -> Vec<String> {
         }
     }
     secrets
+}
+
+/// The access key ID and the region of a request to S3, if a secret key seems to have taken their place.
+/// Stores quote both when they refuse them.
+pub(super) fn in_credential_scope(request: &HttpRequest) -> Vec<String> {
+    let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let Some((_, rest)) = header.unwrap_or_default().split_once("Credential=") else {
+        return Vec::new();
+    };
+    // It is ID/DATE/REGION/SERVICE/aws4_request, and a secret in place of the ID may have slashes.
+    let scope = rest.split(',').next().unwrap_or_default();
+    scope.rsplitn(5, '/').filter(|part| may_be_key(part)).map(str::to_owned).collect()
 }
 
 /// Whether `text` is like `0` or `true`. To hide that would only garble the service's explanation.
