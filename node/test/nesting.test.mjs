@@ -105,9 +105,90 @@ test("a call that cannot wait forever gets its usual answer", async () => {
     assert.equal(await store.lock("job/a").tryAcquire(), null);
     await assert.rejects(store.lock("job/a", { timeoutMs: 10 }).run(never), withCode("Busy"));
   });
-  await store.once("job/b").run(async () => {
-    await assert.rejects(store.once("job/b").run(never, { timeoutMs: 0 }), withCode("Deadlock"));
+});
+
+/** Like most work queues, it starts a job that had to wait in the async context of the one that has just ended. */
+function workQueue(concurrency) {
+  const waiting = [];
+  let running = 0;
+  function startNext() {
+    if (running === concurrency || waiting.length === 0) return;
+    running++;
+    waiting.shift()().finally(() => {
+      running--;
+      startNext();
+    });
+  }
+  return (job) =>
+    new Promise((resolve, reject) => {
+      waiting.push(() => job().then(resolve, reject));
+      startNext();
+    });
+}
+
+test("a duplicate that a work queue starts in the context of the key's work can wait for its result", async () => {
+  const once = open("memory:///").once("job/a");
+  const enqueue = workQueue(2);
+  const [isWorking, mailIsSent, hasAsked] = [gate(), gate(), gate()];
+
+  const first = enqueue(() =>
+    once.run(async () => {
+      enqueue(() => mailIsSent);
+      isWorking.open();
+      await hasAsked;
+      return "receipt";
+    }),
+  );
+  await isWorking;
+  const duplicate = enqueue(async () => {
+    try {
+      await assert.rejects(once.run(never), withCode("Deadlock", /give the call a finite timeoutMs.*work queue/));
+      return once.run(never, { timeoutMs: 600_000 });
+    } finally {
+      hasAsked.open();
+    }
   });
+  mailIsSent.open();
+
+  assert.deepEqual(await Promise.all([first, duplicate]), ["receipt", "receipt"]);
+});
+
+for (const method of ["once", "oncePer", "each"]) {
+  test(`the work of ${method} that awaits its own key gets no BusyError, which it might skip`, async () => {
+    const store = open("memory:///");
+    const own = method === "oncePer" ? store.oncePer("job/a", "3650d", { timezone: "UTC" }) : store.once("job/a");
+
+    await exclusive[method](store, async () => {
+      for (const timeoutMs of [0, 10]) await assert.rejects(own.run(never, { timeoutMs }), isDeadlock);
+    });
+  });
+}
+
+test("work that loses its lease while it waits for its own key gets no BusyError either", async (t) => {
+  const fake = fakeStore(t, { skipWaits: false });
+  const once = fake.store.once("job/a", { maxHoldMs: 10_000 });
+
+  const work = async ({ signal }) => {
+    const refused = assert.rejects(once.run(never, { timeoutMs: 20_000 }), isDeadlock);
+    await fake.advance(21_000);
+    await refused;
+    throw signal.reason;
+  };
+  await assert.rejects(once.run(work), withCode("Lost"));
+});
+
+test("a key that is still busy after the enclosing work has ended gives a BusyError", async (t) => {
+  const fake = fakeStore(t, { skipWaits: false });
+  const once = fake.store.once("job/a", { retryAfterMs: 3_600_000 });
+  let refused;
+
+  const work = () => {
+    refused = assert.rejects(once.run(never, { timeoutMs: 600_000 }), withCode("Busy"));
+    throw new Error("declined");
+  };
+  await assert.rejects(once.run(work), /declined/);
+  await fake.advance(601_000);
+  await refused;
 });
 
 test("permits, the holder of a bare guard, and work that has lost its lock may wait", async (t) => {

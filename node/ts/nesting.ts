@@ -2,11 +2,12 @@
 //
 // If the work awaits that call, each waits for the other. The lease is renewed in the background, so not even a TTL
 // would end that. An `AsyncLocalStorage` shows which work has started the current code, but nothing shows reliably
-// whether that work also awaits it. An error is better than a wait that may never end, so we assume that it does.
+// whether that work also awaits it. An error is better than a wait that may never end, so we assume that it does,
+// unless the call has a timeout. That is the way out for an unrelated call, to which a work queue has passed the context.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { call } from "./call.js";
-import { LeaselockError } from "./errors.js";
+import { BusyError, LeaselockError } from "./errors.js";
 import type { Lease } from "./lease.js";
 import type { NativeCall, NativeStore } from "./native.js";
 
@@ -60,6 +61,8 @@ export async function runAsHolder<T>(target: Target, lease: Lease, work: () => P
   }
 }
 
+const IF_UNRELATED = "if the work does not await it, as when a work queue has started it in the work's async context";
+
 /** What can end a wait early. */
 interface Wait {
   signal: AbortSignal | undefined;
@@ -74,19 +77,32 @@ export async function waitFor<T>(
   start: () => NativeCall<T>,
   { signal, timeoutMs, acceptsTimeout = true }: Wait,
 ): Promise<T> {
-  // Work that calls its own key is a mistake in any case, because the inner work could never be the one that runs.
-  const attempts = enclosingHolders().filter((holder) => holder.target.kind === "key");
-  const ownKey = target.kind === "key" ? blockedName(target, attempts) : undefined;
-  if (ownKey !== undefined) throw deadlock(ownKey, "remove one of the two calls");
+  const holders = enclosingHolders();
+  const name = blockedName(target, holders);
+  if (name === undefined) return await call(start, { signal });
 
-  const name = timeoutMs === undefined ? blockedName(target, enclosingHolders()) : undefined;
-  if (name !== undefined) {
-    const remedy = acceptsTimeout ? "give the call a finite timeoutMs" : "make the call after the work has ended";
+  if (timeoutMs === undefined) {
+    const remedy = acceptsTimeout
+      ? `give the call a finite timeoutMs ${IF_UNRELATED}`
+      : "make the call after the work has ended";
     const passOn =
       "remove one of the two calls and pass the guard on, since a lock and a key with the same name are one";
     throw deadlock(name, `${passOn}; or ${remedy}`);
   }
-  return await call(start, { signal });
+
+  const ownAttempt = holders.find(
+    (holder) => target.kind === "key" && holder.target.kind === "key" && blockedName(target, [holder]) !== undefined,
+  );
+  try {
+    return await call(start, { signal });
+  } catch (error) {
+    // Programs skip a busy key, because somebody else is doing its work. If the work has really called its own key,
+    // it would then return without having done anything, and be recorded as done, even after a loss of its lease.
+    if (error instanceof BusyError && ownAttempt?.isWorking) {
+      throw deadlock(name, `remove one of the two calls; or raise timeoutMs ${IF_UNRELATED}`);
+    }
+    throw error;
+  }
 }
 
 /** A name of `target` that nobody can get for as long as these holders work. */
