@@ -39,9 +39,6 @@ class BaseStore:
     def __init__(
         self, arguments: OpenArguments, fake: StoreHandle | None = None, original: StoreHandle | None = None, /
     ) -> None:
-        """Do not call this: `leaselock.open` creates a store."""
-        if not isinstance(arguments, tuple):
-            raise TypeError("a Store cannot be created directly: call leaselock.open(url)")
         self._arguments = arguments
         self._is_fake = fake is not None
         #: By the number of the process that has opened it.

@@ -7,14 +7,15 @@ calls the program's work for each `Run` that it gets, by the rules of `_once.py`
 from __future__ import annotations
 
 from ._arguments import to_name
+from ._base_store import BaseStore
 from ._calls import checked, from_json, wait, wait_async
 from ._decorators import Decorated, refuse_generator
 from ._lease import holders_below, kept_while_waiting
 from ._lease_options import EACH_OPTIONS, Options
-from ._leaselock import BatchHandle, EachHandle, hold_during, quoted
+from ._leaselock import BatchHandle, EachHandle, hold_during, process_number, quoted
 from ._names import check_key, escape, has_fixed_form
 from ._once import Once
-from ._public_names import keep_first_namespace, without_annotations
+from ._public_names import created_by, keep_first_namespace, without_annotations
 from ._run import Run
 from ._threads import WARNING, log
 from ._unfinished import refuse_pending
@@ -24,7 +25,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Awaitable, Callable, Coroutine, Iterable
 
-    from ._base_store import BaseStore
+    from ._asyncio import Cancellation
     from ._leaselock import Call, LeaseHandle, RunHandle
     from ._types import BatchInfo, BatchReport
 
@@ -33,6 +34,7 @@ NAMED_FAILURES = 10
 
 
 @without_annotations
+@created_by("an Each", "call store.each(prefix)", BaseStore)
 class Each:
     """A list of items that any number of workers share. Created by `Store.each`.
 
@@ -85,9 +87,11 @@ class Each:
 
         If `work` raises an exception, that is logged, and the other items
         continue. `KeyboardInterrupt` and `SystemExit` end the call instead,
-        once the items of the other threads have ended. Work that returns counts
-        as done, so stop at SIGTERM with `sys.exit(143)` in your signal handler,
-        and not with a flag.
+        once the items of the other threads have ended. The batch is then
+        incomplete, so a `SystemExit` with the code 0 gets a message as its code,
+        with which Python exits with 1. Work that returns counts as done, so stop
+        at SIGTERM with `sys.exit(143)` in your signal handler, and not with a
+        flag.
 
         Raises:
         - `ItemsFailed`: some items were given up, or `max_failures` was
@@ -101,11 +105,12 @@ class Each:
 
         if inspect.iscoroutinefunction(work):
             raise TypeError("the work is a coroutine function: use run_async")
-        call = BatchCall(self, items, work, concurrency, wait)
-        if len(call.batches) == 1:
-            call.work_through(call.batches[0])
-        else:
-            call.work_on_threads()
+        with ExitIsFailure(self._prefix):
+            call = BatchCall(self, items, work, concurrency, wait)
+            if len(call.batches) == 1:
+                call.work_through(call.batches[0])
+            else:
+                call.work_on_threads()
         return call.conclude()
 
     async def run_async(
@@ -114,7 +119,8 @@ class Each:
         """`run` for a coroutine function, with `concurrency` tasks.
 
         If an item's lease is lost, its work is cancelled, as in
-        `Once.run_async`.
+        `Once.run_async`. The code of a `SystemExit` is only replaced if that
+        passes through the task of the work.
         """
         import asyncio
 
@@ -159,6 +165,38 @@ class ItemOnce(Once):
     def _consumed(self, result: Any) -> None:
         refuse_pending(result)
         self.has_work_returned = True
+
+    async def _attempt_async(self, run: Run, work: Callable[[], Any], cancellation: Cancellation) -> Any:
+        # `SystemExit` goes from its task straight out of the event loop, so `run_async` would never see it.
+        with ExitIsFailure(self.key.rpartition("/")[0]):
+            return await super()._attempt_async(run, work, cancellation)
+
+
+class ExitIsFailure:
+    """A block of an unfinished batch, which `sys.exit` must not end with the code 0.
+
+    Every command of click ends with that call, and whoever has started the program would take the batch for complete.
+    We change the exception instead of raising another, because a framework may catch its own subclass.
+    """
+
+    def __init__(self, prefix: str) -> None:
+        self._prefix = prefix
+        self._process = process_number()
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        # The exit of a child that the work has forked ends no batch, and the work may check its code.
+        if not isinstance(error, SystemExit) or process_number() != self._process:
+            return
+        # Unix keeps only the lowest byte of a code, and `os.system` returns multiples of 256.
+        if error.code is None or (isinstance(error.code, int) and error.code % 256 == 0):
+            error.code = (
+                f"sys.exit has ended the batch {self._prefix!r} before it was complete "
+                "(hint: work that has succeeded must return, so catch the SystemExit of a main function)"
+            )
+            error.args = (error.code,)
 
 
 class BatchCall:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from ._asyncio import Cancellation, cancel_and_wait
 from ._caller import Caller
 from ._calls import Items, wait, wait_async
+from ._guard import LockSpec
 from ._lock import Lock
-from ._public_names import keep_first_namespace, public
+from ._public_names import created_by, keep_first_namespace, public
 from .errors import Lost
 
 TYPE_CHECKING = False
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 
 @public
+@created_by("an Election", "call store.election(name)", LockSpec)
 class Election(Lock):
     """Leader election among several processes, the candidates. Created by
     `Store.election`. It is a `Lock` whose holder is the leader, so

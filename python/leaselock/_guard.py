@@ -8,9 +8,9 @@ from ._asyncio import Cancellation, run_under
 from ._caller import Place
 from ._calls import checked, exception_for, from_json, wait, wait_and_convert, wait_async
 from ._lease import Leased
-from ._leaselock import LockHandle, drop_warning, quoted
+from ._leaselock import GuardHandle, LockHandle, drop_warning, quoted
 from ._outcomes import mark_for
-from ._public_names import keep_first_namespace, public
+from ._public_names import created_by, keep_first_namespace, public
 from .errors import Lost
 
 TYPE_CHECKING = False
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from ._base_store import BaseStore
     from ._lease_options import Options
-    from ._leaselock import Call, GuardHandle, LeaseHandle
+    from ._leaselock import Call, LeaseHandle
     from ._objects import Fence, Objects
     from ._types import DetachedLease
 
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 
 @public
+@created_by("a Guard", "write `with lock as guard`, or call lock.acquire()", GuardHandle)
 class Guard(Leased):
     """Your hold on a lock, which `with lock as guard` and `Lock.acquire` give
     you.

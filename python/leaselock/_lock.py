@@ -11,10 +11,10 @@ from ._arguments import is_bool, operator_request, pickled_call, to_count, to_ti
 from ._asyncio import await_turn
 from ._caller import Caller, Place, sleep_of_hub
 from ._calls import checked, outcome_of, wait, wait_and_convert, wait_async, wait_at_most
-from ._guard import Guard
+from ._guard import Guard, LockSpec
 from ._lease import callers_holding, holders_of, kept_while_waiting
 from ._leaselock import Failure, hold_during, quoted
-from ._public_names import keep_first_namespace, public
+from ._public_names import created_by, keep_first_namespace, public
 from .errors import NotHeld
 
 TYPE_CHECKING = False
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from typing import Any, Callable, Coroutine, Literal, ParamSpec, TypeVar, overload
 
     from ._decorators import TakesGuardFirst
-    from ._guard import LockSpec
     from ._leaselock import Call, GuardHandle
     from ._types import BreakOutcome, Seconds
 
@@ -49,6 +48,7 @@ FIRST_SWEEP = 8
 
 
 @public
+@created_by("a Lock", "call store.lock(name)", LockSpec)
 class Lock:
     """`Store.lock`, `Store.semaphore` and similar methods return an object of
     this class. You can use such a lock in a `with` block, with

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from ._arguments import pickled_call, to_bytes, to_pairs, wrong_type
+from ._base_store import BaseStore
 from ._calls import call_in_thread, checked, wait, wait_and_convert, wait_async
-from ._leaselock import PausedUpdate
-from ._public_names import keep_first_namespace, public
+from ._leaselock import ClaimedHandle, Failure, FenceHandle, PausedUpdate
+from ._public_names import created_by, keep_first_namespace, public
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable, Coroutine, NoReturn
 
-    from ._base_store import BaseStore
-    from ._leaselock import Call, ClaimedHandle, Failure, FenceHandle, ObjectsHandle
+    from ._leaselock import Call, ObjectsHandle
     from ._types import Bytes
 
 
 @public
+@created_by("an Objects", "call store.objects()", BaseStore)
 class Objects:
     """Reads and writes your own objects (files) in a store. Created by
     `Store.objects`. A path is the object's key below the store's URL and
@@ -111,6 +112,7 @@ def destination_of_fence(own_store: BaseStore, objects: object, headers: Any, me
 
 
 @public
+@created_by("a Fence", "call guard.fence()", (FenceHandle, Failure))
 class Fence:
     """Writes objects to a store in a way that is safe against former holders
     of the lock. Created by `Guard.fence`.
@@ -177,6 +179,7 @@ class Fence:
 
 
 @public
+@created_by("a Claimed", "call fence.claim(path)", ClaimedHandle)
 class Claimed:
     """An object in the store that your guard has claimed with `Fence.claim`.
     Read its content from `data`, and change it with `put`. Earlier holders

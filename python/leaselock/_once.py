@@ -14,13 +14,14 @@ This module calls the program's work in between, by three rules:
 from __future__ import annotations
 
 from ._arguments import operator_request, to_name
+from ._base_store import BaseStore
 from ._caller import Caller
 from ._calls import checked, from_json, outcome_of, wait, wait_async
 from ._lease import ENCLOSING_RUNS, holders_of, kept_while_waiting
 from ._lease_options import ONCE_OPTIONS, Options
 from ._leaselock import Failure, OnceHandle, RunHandle, hold_during, quoted
 from ._names import check_key, fingerprint_json, refuse_missing_value
-from ._public_names import keep_first_namespace, without_annotations
+from ._public_names import created_by, keep_first_namespace, without_annotations
 from ._results import decode_earlier_result, refuse_unstorable
 from ._run import new_run
 from ._unfinished import finished_result, refuse_pending, run_to_end
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
     from typing import Any, Awaitable, Callable, Coroutine, ParamSpec, TypeVar, overload
 
-    from ._base_store import BaseStore
+    from ._asyncio import Cancellation
     from ._decorators import TakesGuardFirst
     from ._leaselock import Call
     from ._run import Run
@@ -54,6 +55,7 @@ class EarlierSuccess(dict):  # type: ignore[type-arg]
 
 
 @without_annotations
+@created_by("a Once", "call store.once(key)", BaseStore)
 class Once:
     """Work that runs once per key. Created by `Store.once` or `Store.once_per`.
 
@@ -164,11 +166,12 @@ class Once:
         rolled back after this call, its writes are gone, but the key stays done
         and every retry gets the old result.
 
-        The result is stored as JSON of at most 64 KiB, and must survive a JSON
-        round trip unchanged. A `Decimal`, for example, does not survive it. For
+        The result is stored as JSON of at most 64 KiB, and must be equal to
+        what a JSON round trip makes of it. A `Decimal`, for example, is not. For
         such a result, pass `encode` and `decode` to `Store.once`. Without them,
         `work` is refused with `TypeError` before it runs if its annotation
-        shows such a result.
+        shows such a result. Later calls get plain types, such as a `str` for a
+        member of a `StrEnum`.
 
         If this process dies after the work but before its success is recorded,
         the next caller runs the work again, so execution is at-least-once, as
@@ -468,8 +471,7 @@ class Once:
         async def working() -> None:
             # This is a task of its own, so the variable ends with it.
             self._add_to_enclosing_runs(run)
-            work = prepare(run)
-            results.append(await finished_result(run._attempt(work), cancellation, self._consumed))
+            results.append(await self._attempt_async(run, prepare(run), cancellation))
 
         try:
             await run_under(run, working(), cancellation, may_outlive_release=False)
@@ -493,6 +495,10 @@ class Once:
                 raise
         await run.finish_async(results[0])
         return results[0]
+
+    async def _attempt_async(self, run: Run, work: Callable[[], Any], cancellation: Cancellation) -> Any:
+        """Call `work`, and await its result. This runs in the task of the work."""
+        return await finished_result(run._attempt(work), cancellation, self._consumed)
 
 
 def schedule_as_texts(schedule: object, zone: object) -> tuple[str, str | None]:

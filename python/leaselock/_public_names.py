@@ -6,7 +6,7 @@ from ._leaselock import first_import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, TypeVar
+    from typing import Any, Callable, TypeVar
 
     T = TypeVar("T")
 
@@ -25,6 +25,28 @@ def public(kind: T) -> T:
     """Also call the class `leaselock.Lock`, for example, so that no pickle depends on the file that defines it."""
     kind.__module__ = "leaselock"
     return without_annotations(kind)
+
+
+def created_by(noun: str, advice: str, first_argument: type | tuple[type, ...]) -> Callable[[T], T]:
+    """Let a class give `advice` if a program calls it directly, as it would call the lock of another library.
+
+    Our own calls are told apart by the type of their first argument. Without this, the program would get an error
+    about our private parameters, or an object that fails only at its first use.
+    """
+
+    def decorate(kind: Any) -> Any:
+        initialise = kind.__init__
+
+        def __init__(self: Any, first: Any = None, /, *others: Any, **named: Any) -> None:
+            if not isinstance(first, first_argument):
+                raise TypeError(f"{noun} cannot be created directly: {advice}")
+            initialise(self, first, *others, **named)
+
+        __init__.__doc__ = f"Do not call this: {advice}."
+        kind.__init__ = __init__
+        return kind
+
+    return decorate
 
 
 def keep_first_namespace(namespace: dict[str, object]) -> None:

@@ -13,9 +13,9 @@ from ._arguments import to_text
 from ._caller import Place
 from ._calls import exception_for, from_json, outcome_of, outcome_of_async, wait, wait_async
 from ._lease import Leased
-from ._leaselock import quoted
+from ._leaselock import RunHandle, quoted
 from ._outcomes import describe, mark_for, message_of
-from ._public_names import keep_first_namespace, public
+from ._public_names import created_by, keep_first_namespace, public
 from ._results import encode_result, is_about_result, warn_of_mistake
 
 TYPE_CHECKING = False
@@ -25,13 +25,14 @@ if TYPE_CHECKING:
 
     from ._base_store import BaseStore
     from ._lease_options import Options
-    from ._leaselock import Call, Failure, RunHandle
+    from ._leaselock import Call, Failure
     from ._objects import Fence, Objects
 
     T = TypeVar("T")
 
 
 @public
+@created_by("a Period", "read run.period in the work of store.once_per", tuple)
 class Period:
     """The time from one firing of a schedule to the next. You get it from
     `Run.period`. Its `str()` is its start, in RFC 3339 format.
@@ -39,9 +40,8 @@ class Period:
 
     __slots__ = ("_end", "_start")
 
-    def __init__(self, start: str, end: str) -> None:
-        self._start = start
-        self._end = end
+    def __init__(self, bounds: tuple[str, str]) -> None:
+        self._start, self._end = bounds
 
     @property
     def start(self) -> datetime:
@@ -67,6 +67,7 @@ class Period:
 
 
 @public
+@created_by("a Run", "call store.once(key).start()", RunHandle)
 class Run(Leased):
     """One attempt at a piece of work that should run only once. You get a
     `Run` from `Once.start`. Do the work, and then call `finish` or `fail`.
@@ -294,6 +295,7 @@ class Run(Leased):
 
 
 @public
+@created_by("a ScheduledRun", "call store.once_per(key, schedule).start()", RunHandle)
 class ScheduledRun(Run):
     """The `Run` that the work of `Store.once_per` gets. Declare your `guard`
     with this type, so that type checkers know that it has a period.
@@ -305,7 +307,7 @@ class ScheduledRun(Run):
     def period(self) -> Period:
         """The `Period` for which the work runs."""
         assert self._handle.period is not None
-        return Period(*self._handle.period)
+        return Period(self._handle.period)
 
 
 def new_run(handle: RunHandle, store: BaseStore, options: Options) -> Run:

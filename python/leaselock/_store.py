@@ -13,7 +13,7 @@ from ._arguments import pickled_call, to_bool, to_count, to_list, to_name, to_op
 from ._base_store import BaseStore
 from ._calls import Items, checked, from_json, wait, wait_async
 from ._lease_options import LOCK_OPTIONS, SEMAPHORE_OPTIONS, Options
-from ._public_names import keep_first_namespace, public
+from ._public_names import created_by, keep_first_namespace, public
 from .errors import InvalidName
 
 TYPE_CHECKING = False
@@ -44,6 +44,7 @@ WHOLE_STORE = WholeStore()
 
 
 @public
+@created_by("a Store", "call leaselock.open(url)", tuple)
 class Store(BaseStore):
     """A store of locks: a prefix in a bucket, or a directory. It works in
     threads, in asyncio and in forked child processes.

@@ -12,7 +12,7 @@ from pathlib import PurePosixPath
 import pytest
 
 import leaselock
-from conftest import PATIENCE, eventually
+from conftest import PATIENCE, eventually, unix_only
 
 FILES = [f"in/{number}.csv" for number in range(40)]
 
@@ -254,6 +254,78 @@ def test_exit_of_one_thread_ends_the_call_after_the_other_items(store):
     with pytest.raises(SystemExit):
         store.each("job").run(range(2), work, concurrency=2)
     assert ended == [1] and store.once("job/1").inspect()["state"] == "done"
+
+
+class Shutdown(SystemExit):
+    """As the exception by which a framework ends its worker."""
+
+
+#: Each runs the batch "job" with a plain function as its work.
+CALLS = {
+    "run": "each.run(items, work)",
+    "threads": "each.run(items, work, concurrency=2)",
+    "run_async": "asyncio.run(each.run_async(items, in_task))",
+    "tasks": "asyncio.run(each.run_async(items, in_task, concurrency=2))",
+    "to_thread": "asyncio.run(each.run_async(items, lambda item: asyncio.to_thread(work, item)))",
+    "executor": "asyncio.run(each.run_async(items, lambda item: ThreadPoolExecutor().submit(work, item)))",
+}
+
+
+#: A forked child must not clean up the event loop, whose file descriptors it shares with its parent.
+WITHOUT_CLEANUP = """
+loop = asyncio.new_event_loop()
+try:
+    loop.run_until_complete(each.run_async(items, in_task))
+except SystemExit as end:
+    os._exit(1 if end.code else 0)
+"""
+
+
+def run_program(url, work, call):
+    program = f"""
+import asyncio, os, sys, leaselock
+from concurrent.futures import ThreadPoolExecutor
+each, items = leaselock.open(sys.argv[1]).each("job"), ["a", "b", "c"]
+
+def work(item):
+    {work}
+
+async def in_task(item):
+    work(item)
+
+{call}
+"""
+    return subprocess.run([sys.executable, "-c", program, url], capture_output=True, text=True, timeout=PATIENCE)
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_exit_with_0_in_the_work_is_no_success_of_the_program(tmp_path, call):
+    ended = run_program(tmp_path.as_uri(), "sys.exit(0)", CALLS[call])
+    assert ended.returncode == 1
+    assert "sys.exit has ended the batch 'job' before it was complete" in ended.stderr
+    assert leaselock.open(tmp_path.as_uri()).each("job").inspect()["succeeded"] == 0
+
+
+@pytest.mark.parametrize("code", [None, 0, False, 256, 3, "no such file"])
+def test_exit_keeps_its_class_and_a_code_that_is_a_failure(run, code):
+    def work(_):
+        raise Shutdown(code)
+
+    with pytest.raises(Shutdown) as raised:
+        run(leaselock.open("memory:///").each("job"), ["a"], work)
+    if code in (3, "no such file"):
+        assert raised.value.code == code
+    else:
+        assert "before it was complete" in raised.value.code
+
+
+@unix_only
+@pytest.mark.parametrize("call", [CALLS["run"], WITHOUT_CLEANUP], ids=["run", "run_async"])
+def test_child_that_the_work_has_forked_exits_with_0(tmp_path, call):
+    work = "assert os.wait()[1] == 0 if os.fork() else sys.exit(0)"
+    ended = run_program(tmp_path.as_uri(), work, call)
+    assert ended.returncode == 0, ended.stderr
+    assert leaselock.open(tmp_path.as_uri()).each("job").inspect()["succeeded"] == 3
 
 
 def test_call_halts_at_max_failures(store, run):

@@ -1,4 +1,4 @@
-"""The graceful shutdown in docs/tools/each.md, beside a control that lacks its exit code."""
+"""The graceful shutdown in docs/tools/each.md, also without its exit code."""
 
 import re
 import subprocess
@@ -29,7 +29,7 @@ def load(file):
 
 
 @unix_only
-@pytest.mark.parametrize(("recipe", "code"), [(RECIPE, 143), (RECIPE.replace("143", ""), 0)], ids=["page", "control"])
+@pytest.mark.parametrize(("recipe", "code"), [(RECIPE, 143), (RECIPE.replace("143", ""), 1)], ids=["page", "no code"])
 def test_sigterm_leaves_the_unfinished_items_to_the_next_call(shared_url, recipe, code):
     assert subprocess.run([sys.executable, "-c", WORKER + recipe, shared_url], timeout=PATIENCE).returncode == code
 

@@ -25,7 +25,6 @@ def test_exceptions_have_one_hierarchy():
     ("call", "error", "said"),
     [
         (lambda store: leaselock.open("nonsense"), leaselock.InvalidUrl, "nonsense"),
-        (lambda store: leaselock.Store("memory:///"), TypeError, "leaselock.open"),
         (lambda store: store.lock("../x").acquire(), leaselock.InvalidName, "../x"),
         (lambda store: store.lock("x", ttl=0.01).acquire(), leaselock.InvalidOptions, "at least 1s"),
         (lambda store: store.lock("x").break_lease(force=True), leaselock.NotHeld, "nobody holds it"),
@@ -40,6 +39,43 @@ def test_errors_name_the_cause(store, call, error, said):
     store.lock("x").acquire().release()
     with pytest.raises(error, match=said):
         call(store)
+
+
+#: The public classes that a program does not call itself, each with a part of its advice.
+CREATED_BY = {
+    "Claimed": "fence.claim(",
+    "Each": "store.each(",
+    "Election": "store.election(",
+    "Fence": "guard.fence(",
+    "Guard": "lock.acquire(",
+    "Lock": "store.lock(",
+    "Objects": "store.objects(",
+    "Once": "store.once(",
+    "Period": "run.period",
+    "Run": "store.once(",
+    "ScheduledRun": "store.once_per(",
+    "Store": "leaselock.open(",
+}
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("name", CREATED_BY)
+def test_class_that_is_called_directly_says_how_to_get_one(name):
+    calls = [((), {}), (("x",), {}), (("x", "y"), {}), (("x",), {"timeout": 5}), ((), {"name": "x"})]
+    # These three take a store, as the methods that create them do.
+    if name not in ("Each", "Objects", "Once"):
+        calls.append(((leaselock.open("memory:///"), "x"), {}))
+
+    for arguments, named in calls:
+        with pytest.raises(TypeError, match=f"{name} cannot be created directly") as raised:
+            getattr(leaselock, name)(*arguments, **named)
+        assert CREATED_BY[name] in str(raised.value)
+
+
+def test_every_other_public_class_is_meant_to_be_called():
+    classes = {name for name in leaselock.__all__ if isinstance(getattr(leaselock, name), type)}
+    others = {name for name in classes - set(CREATED_BY) if not issubclass(getattr(leaselock, name), BaseException)}
+    assert others == {"Polling", "PruneProgress", "Quorum"}
 
 
 def test_decorator_without_a_key_or_name_says_that_it_needs_one(store):
