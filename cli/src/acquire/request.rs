@@ -364,7 +364,7 @@ impl AcquireRequest {
                     }
                 }
                 // Each lock was free or ours when we read it, so there is no holder to name.
-                Ok(format!("{} were free a moment ago", self.names().join(", ")))
+                Ok(format::slow_store(&self.names().join(", ")))
             }
             _ => {
                 // All other requests have exactly one record.

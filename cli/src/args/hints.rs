@@ -158,6 +158,22 @@ fn instead_of(unknown: &str) -> Option<&'static str> {
         "-P" | "--max-procs" | "--parallel" | "--concurrency" | "--workers" => {
             "`each --jobs N` works on N items at a time, and `run --limit N` admits N holders"
         }
+        // The options of `aws` and `az`.
+        "--region" => "write --store-option aws_region=REGION",
+        "--endpoint" | "--endpoint-url" => "on S3, write --store-option aws_endpoint=URL",
+        "--account-name" => "write --store-option azure_storage_account_name=NAME",
+        "--bucket" | "--container" | "--container-name" => {
+            "write --store s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
+        }
+        // We do not suggest --store-option, because every user can read a command line.
+        "--access-key"
+        | "--secret-key"
+        | "--account-key"
+        | "--sas-token"
+        | "--connection-string" => {
+            "pass credentials in your cloud's environment variables, such as \
+             AWS_SECRET_ACCESS_KEY or AZURE_STORAGE_SAS_TOKEN"
+        }
         _ => return None,
     })
 }

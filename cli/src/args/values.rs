@@ -49,3 +49,29 @@ pub(crate) fn quoted(word: &str) -> String {
     }
     format!("'{}'", word.replace('\'', r"'\''"))
 }
+
+#[cfg(test)]
+mod tests {
+    use leaselock::{ErrorKind, LockOptions};
+
+    use super::*;
+
+    #[test]
+    fn default_ttl_is_that_of_the_library() {
+        assert_eq!(duration(DEFAULT_TTL), Ok(LockOptions::DEFAULT_TTL));
+    }
+
+    #[tokio::test]
+    async fn range_of_the_ttl_is_that_of_the_library() {
+        let store = leaselock::open("memory:///").await.unwrap();
+        let step = Duration::from_millis(1);
+        let (shortest, longest) = TTL.into_inner();
+
+        for ttl in [shortest.saturating_sub(step), shortest, longest, longest + step] {
+            let result = store.lock(format!("{ttl:?}")).ttl(ttl).try_acquire().await;
+            let refusal = result.err().map(|error| error.kind());
+            let expected = if TTL.contains(&ttl) { None } else { Some(ErrorKind::InvalidOptions) };
+            assert_eq!(refusal, expected, "{ttl:?}");
+        }
+    }
+}

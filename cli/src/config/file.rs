@@ -50,7 +50,8 @@ impl Contents {
 /// it, we might lock in another store than everyone else.
 pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     let mut contents = Contents::default();
-    if let Some(file) = ConfigFile::read(global)? {
+    let file = ConfigFile::read(global)?;
+    if let Some(file) = &file {
         contents = file.parse()?;
         // A file without secrets may well be public, so it gets no warning. We only warn, because
         // the settings are valid all the same.
@@ -67,13 +68,36 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
         // Without the profile that the user has asked for, we might lock in another store. That is
         // an error even if there is no file at all.
         let Some(profile) = profiles.remove(name) else {
-            let hint = format!("--profile and LEASELOCK_PROFILE accept {:?}", profiles.keys());
-            let message = format!("there is no profile {name:?}");
-            return Err(CliError::new(exit::CONFIGURATION, message).hint(hint));
+            let others: Vec<_> = profiles.into_keys().collect();
+            return Err(unknown_profile(name, &others, file.as_ref(), global));
         };
         settings.extend(profile);
     }
     Ok(settings)
+}
+
+/// The error for a profile that is not among the `others` of the `file`. The command `aws` has the same
+/// option, so we say which file we mean.
+fn unknown_profile(
+    name: &str,
+    others: &[String],
+    file: Option<&ConfigFile>,
+    global: &GlobalArgs,
+) -> CliError {
+    let section = format!("section [profile.{name}]");
+    let message = match (file, user_path()) {
+        (Some(file), _) => format!("the config file {} has no {section}", file.name),
+        (None, Some(path)) if global.config.is_none() => {
+            format!("there is no {section}: the config file {} does not exist", path.display())
+        }
+        (None, _) => format!("there is no {section}: no config file is in use"),
+    };
+
+    let mut hint = "for an AWS profile, set AWS_PROFILE".to_owned();
+    if !others.is_empty() {
+        hint = format!("choose one of {}; {hint}", others.join(", "));
+    }
+    CliError::new(exit::CONFIGURATION, format::printable(&message)).hint(format::printable(&hint))
 }
 
 /// The path of the user's own file, below `XDG_CONFIG_HOME` or `~/.config`, and on Windows below

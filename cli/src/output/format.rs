@@ -173,14 +173,18 @@ fn holders_summary(info: &LockInfo) -> String {
             }
             None => format!("{name} has {}; waiting to try again", failed_attempts(info)),
         },
-        // A waiter sees this if its own write is slow. A bare "is free" would puzzle the user.
-        (LockState::Free | LockState::Absent, _) => {
-            format!("{name} is free, and our request for it is in flight")
-        }
+        (LockState::Free | LockState::Absent, _) if info.waiters.is_empty() => slow_store(name),
+        (LockState::Free | LockState::Absent, _) => format!("{name} is passing to its next holder"),
         (LockState::Done, _) => format!("{name} has succeeded"),
         // Such as an unreadable record.
         (state, _) => format!("{name} is {state}"),
     }
+}
+
+/// What a waiter says if nobody holds `names`, so that only its own write can be slow. To call a lock
+/// free while we wait for it would read like a bug.
+pub(crate) fn slow_store(names: &str) -> String {
+    format!("the store has yet to respond to the request for {names}")
 }
 
 /// The count of a key and its last failure, such as `2 failed attempts (last: exit 3)`.
@@ -488,6 +492,13 @@ pub(crate) fn state_word(state: LockState) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn waiter_is_not_told_that_its_lock_is_free() {
+        let store = leaselock::open("memory:///").await.unwrap();
+        let info = store.lock("a").inspect().await.unwrap();
+        assert_eq!(lock_summary(&info), "the store has yet to respond to the request for a");
+    }
 
     #[test]
     fn duration_has_two_units() {

@@ -180,6 +180,11 @@ fn words_of_other_tools_lead_to_ours() {
         ("run --once-per @daily --zone UTC a -- true", "--timezone"),
         ("run --retries 3 a -- true", "--max-attempts"),
         ("each -P4 a -- true", "--jobs"),
+        ("run --region eu-west-1 a -- true", "--store-option aws_region="),
+        ("--endpoint-url=http://localhost:9000 ls", "--store-option aws_endpoint="),
+        ("ls --account-name team", "--store-option azure_storage_account_name="),
+        ("ls --sas-token x", "environment variable"),
+        ("ls --bucket locks", "--store s3://"),
         ("show a logs", "unexpected argument"),
     ] {
         says(&sandbox, line, 64, ours);

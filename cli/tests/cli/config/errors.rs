@@ -83,10 +83,15 @@ fn unknown_profile_is_78_and_the_hint_lists_all_profiles() {
         stderr(&output)
     };
     let printed = unknown(&["--profile", "ci", "ls"]);
-    assert!(printed.contains("no profile \"ci\""), "{printed}");
+    assert!(printed.contains("leaselock.toml does not exist"), "{printed}");
+    assert!(printed.contains("no section [profile.ci]"), "{printed}");
+    assert!(printed.contains("hint: for an AWS profile, set AWS_PROFILE"), "{printed}");
     home.write("[profile.ci]\n[profile.laptop]\nttl = '7s'");
-    assert!(unknown(&["--profile", "x", "ls"]).contains(r#"["ci", "laptop"]"#));
-    unknown(&["--profile", "ci", "--config", "", "ls"]);
+    let printed = unknown(&["--profile", "x", "ls"]);
+    assert!(printed.contains("leaselock.toml has no section [profile.x]"), "{printed}");
+    assert!(printed.contains("choose one of ci, laptop; for an AWS profile"), "{printed}");
+    let printed = unknown(&["--profile", "ci", "--config", "", "ls"]);
+    assert!(printed.contains("no config file is in use"), "{printed}");
     // The option wins over the variable.
     let mut command = home.leaselock(&["--profile", "laptop"]);
     assert_eq!(setting(command.env("LEASELOCK_PROFILE", "x"), "ttl")[0], "7s");

@@ -28,7 +28,7 @@ pub enum LossReason {
         cause: Option<String>,
     },
     /// Another holder took over.
-    #[error("taken over by {}", .by.map_or("a holder that has left".into(), |by| format!("token {by}")))]
+    #[error("taken over by {}", .by.map_or("another process".into(), |by| format!("token {by}")))]
     TakenOver {
         /// The current holder's token, if the lock is held.
         by: Option<FencingToken>,
@@ -142,6 +142,8 @@ mod tests {
 
     #[test]
     fn entry_that_somebody_else_released_counts_as_taken_over() {
-        assert_eq!(LossReason::from(EntryLost::Released), LossReason::TakenOver { by: None });
+        let reason = LossReason::from(EntryLost::Released);
+        assert_eq!(reason, LossReason::TakenOver { by: None });
+        assert_eq!(reason.to_string(), "taken over by another process");
     }
 }
