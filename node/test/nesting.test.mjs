@@ -114,7 +114,8 @@ function workQueue(concurrency) {
   function startNext() {
     if (running === concurrency || waiting.length === 0) return;
     running++;
-    waiting.shift()().finally(() => {
+    const job = waiting.shift();
+    job().finally(() => {
       running--;
       startNext();
     });

@@ -88,10 +88,10 @@ class Each:
         If `work` raises an exception, that is logged, and the other items
         continue. `KeyboardInterrupt` and `SystemExit` end the call instead,
         once the items of the other threads have ended. The batch is then
-        incomplete, so a `SystemExit` with the code 0 gets a message as its code,
-        with which Python exits with 1. Work that returns counts as done, so stop
-        at SIGTERM with `sys.exit(143)` in your signal handler, and not with a
-        flag.
+        incomplete, so a `SystemExit` with the code 0 gets a message as its
+        code, with which Python exits with 1. Work that returns counts as done,
+        so stop at SIGTERM with `sys.exit(143)` in your signal handler, and not
+        with a flag.
 
         Raises:
         - `ItemsFailed`: some items were given up, or `max_failures` was

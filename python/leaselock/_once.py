@@ -167,11 +167,11 @@ class Once:
         and every retry gets the old result.
 
         The result is stored as JSON of at most 64 KiB, and must be equal to
-        what a JSON round trip makes of it. A `Decimal`, for example, is not. For
-        such a result, pass `encode` and `decode` to `Store.once`. Without them,
-        `work` is refused with `TypeError` before it runs if its annotation
-        shows such a result. Later calls get plain types, such as a `str` for a
-        member of a `StrEnum`.
+        what a JSON round trip makes of it. A `Decimal`, for example, is not.
+        For such a result, pass `encode` and `decode` to `Store.once`. Without
+        them, `work` is refused with `TypeError` before it runs if its
+        annotation shows such a result. Later calls get plain types, such as a
+        `str` for a member of a `StrEnum`.
 
         If this process dies after the work but before its success is recorded,
         the next caller runs the work again, so execution is at-least-once, as

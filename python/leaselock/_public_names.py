@@ -43,6 +43,8 @@ def created_by(noun: str, advice: str, first_argument: type | tuple[type, ...]) 
             initialise(self, first, *others, **named)
 
         __init__.__doc__ = f"Do not call this: {advice}."
+        # `inspect.signature` follows this, and so agrees with what type checkers see.
+        vars(__init__)["__wrapped__"] = without_annotations(initialise)
         kind.__init__ = __init__
         return kind
 
