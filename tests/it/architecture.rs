@@ -199,6 +199,7 @@ fn only_records_know_their_json() {
         "src/storage/cloud/azure/credentials.rs",
         "src/storage/cloud/gcp/credentials.rs",
         "src/storage/cloud/credentials/",
+        "src/storage/cloud/http/quoted_secrets.rs",
     ];
     let tests = ["src/storage/key/vectors.rs"];
     assert_eq!(offenders("src", &["serde_json"], &[&allowed[..], &tests].concat()), [""; 0]);
