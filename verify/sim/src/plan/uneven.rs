@@ -18,7 +18,9 @@ const NEAREST: Duration = Duration::from_millis(10);
 const HOUR: i64 = 3_600_000_000;
 /// The checker lets a call take dozens of round trips. To show that releases can starve a caller, one user
 /// has to release in each of them.
-const SERVICE_USERS: usize = 120;
+const LONE_SERVICE_USERS: usize = 120;
+/// Beside other processes its holds are short, and more users would only make the run slower.
+const SERVICE_USERS: usize = 30;
 
 /// What has to be known of an uneven run before the rest of its plan is drawn.
 pub(super) struct Uneven {
@@ -167,7 +169,8 @@ impl Plan {
 
         let number = rng.below(self.processes.len());
         self.processes[number].part = Part::Service;
-        self.processes[number].users = SERVICE_USERS;
+        self.processes[number].users =
+            if self.processes.len() == 1 { LONE_SERVICE_USERS } else { SERVICE_USERS };
     }
 
     /// Lets all processes but one die together, while one of them holds the lock and the others wait.

@@ -53,10 +53,12 @@ impl User {
         let process = &self.plan.processes[self.process];
         let round_trip = process.latency.unwrap_or(self.plan.latency).least * 2;
         let step = round_trip * 7 / 8;
-        let together = match lock {
-            // The other half is held by those of the write before.
-            QueueLock::Semaphore => self.permits as usize / 2,
-            _ => process.users,
+        // Another process is only promised its lease if the releases stop soon after it has asked for a
+        // pause. And of a semaphore, half of the permits are held by those of the write before.
+        let together = if lock == QueueLock::RwLock && self.plan.processes.len() == 1 {
+            process.users
+        } else {
+            self.permits as usize / 2
         };
         step * (1 + self.number % together) as u32
     }
