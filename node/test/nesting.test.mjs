@@ -178,6 +178,19 @@ test("work that loses its lease while it waits for its own key gets no BusyError
   await assert.rejects(once.run(work), withCode("Lost"));
 });
 
+test("work that loses its lease does not take its own key over", async (t) => {
+  const fake = fakeStore(t, { skipWaits: false });
+  const once = fake.store.once("job/a", { maxHoldMs: 10_000 });
+
+  const work = async ({ signal }) => {
+    const refused = assert.rejects(once.run(never, { timeoutMs: 600_000 }), isDeadlock);
+    await fake.advance(100_000);
+    await refused;
+    throw signal.reason;
+  };
+  await assert.rejects(once.run(work), withCode("Lost"));
+});
+
 test("a key that is still busy after the enclosing work has ended gives a BusyError", async (t) => {
   const fake = fakeStore(t, { skipWaits: false });
   const once = fake.store.once("job/a", { retryAfterMs: 3_600_000 });

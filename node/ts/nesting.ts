@@ -6,7 +6,7 @@
 // unless the call has a timeout. That is the way out for an unrelated call, to which a work queue has passed the context.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { call } from "./call.js";
+import { call, onAbort } from "./call.js";
 import { BusyError, LeaselockError } from "./errors.js";
 import type { Lease } from "./lease.js";
 import type { NativeCall, NativeStore } from "./native.js";
@@ -93,15 +93,40 @@ export async function waitFor<T>(
   const ownAttempt = holders.find(
     (holder) => target.kind === "key" && holder.target.kind === "key" && blockedName(target, [holder]) !== undefined,
   );
+  if (ownAttempt === undefined) return await call(start, { signal });
+  const refusal = deadlock(name, `remove one of the two calls; or raise timeoutMs ${IF_UNRELATED}`);
+  return await waitForOwnKey(start, signal, ownAttempt, refusal);
+}
+
+/** Waits for the key of the enclosing `attempt`, and throws `refusal` if its work seems to be waiting for this call. */
+async function waitForOwnKey<T>(
+  start: () => NativeCall<T>,
+  signal: AbortSignal | undefined,
+  attempt: Holder,
+  refusal: LeaselockError,
+): Promise<T> {
+  if (signal?.aborted) throw signal.reason;
+  const waiting = new AbortController();
+  const stopListening = onAbort(signal, () => waiting.abort(signal?.reason));
+
+  // Once the work has lost its lease, this call would take the key over, and run the same work, which calls again.
+  const refuseIfWorking = () => {
+    if (attempt.isWorking) waiting.abort(refusal);
+  };
+  call(() => attempt.lease.native.ended(), { signal: waiting.signal, isWeak: true }).then(
+    refuseIfWorking,
+    refuseIfWorking,
+  );
+
   try {
-    return await call(start, { signal });
+    return await call(start, { signal: waiting.signal });
   } catch (error) {
     // Programs skip a busy key, because somebody else is doing its work. If the work has really called its own key,
-    // it would then return without having done anything, and be recorded as done, even after a loss of its lease.
-    if (error instanceof BusyError && ownAttempt?.isWorking) {
-      throw deadlock(name, `remove one of the two calls; or raise timeoutMs ${IF_UNRELATED}`);
-    }
-    throw error;
+    // it would then return without having done anything, and be recorded as done.
+    throw error instanceof BusyError && attempt.isWorking ? refusal : error;
+  } finally {
+    stopListening();
+    waiting.abort();
   }
 }
 
