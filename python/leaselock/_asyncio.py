@@ -13,14 +13,17 @@ Functions import asyncio themselves, so that programs without it do not pay for 
 
 from __future__ import annotations
 
+from contextvars import ContextVar
+
 from ._caller import Caller, get_if_imported
 from ._calls import end_of, outcome_of_async
+from ._public_names import keep_first_namespace
 from .errors import Lost
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import asyncio
-    from typing import Any, Awaitable, TypeVar
+    from typing import Any, Awaitable, Callable, TypeVar
 
     from ._base_store import BaseStore
     from ._lease import Leased
@@ -31,6 +34,9 @@ if TYPE_CHECKING:
 #: How long a cancelled wait may take to leave the queue, in seconds. That needs a few requests. If
 #: the store is slower or down, the cancellation goes on, and the queue is left in the background.
 WITHDRAWAL_TIMEOUT = 2
+
+#: Inside the work of a batch, the function that has to see a `SystemExit` before it ends the event loop.
+ON_EXIT: ContextVar[Callable[[SystemExit], None] | None] = ContextVar("leaselock exit", default=None)
 
 
 async def await_turn(call: Call[Any], stores: list[BaseStore], names: list[str]) -> Any:
@@ -99,7 +105,13 @@ async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellati
 
     async def checked() -> T:
         caller.adopt_current_task()
-        result = await work
+        try:
+            result = await work
+        except SystemExit as end:
+            # This goes from our task straight out of the event loop, so the work of an enclosing batch never sees it.
+            if (on_exit := ON_EXIT.get()) is not None:
+                on_exit(end)
+            raise
         # Work that does not await cannot be cancelled, and so can outlive the lease. We check here,
         # at the moment when it ends. By the time our caller wakes, the lease may have been released
         # in good order.
@@ -169,3 +181,6 @@ async def cancel_and_wait(working: asyncio.Future[Any], cancellation: Cancellati
         working.exception()  # Otherwise asyncio logs that it was never retrieved.
     if cancelled is not None:
         raise cancelled
+
+
+keep_first_namespace(globals())

@@ -42,6 +42,7 @@ def created_by(noun: str, advice: str, first_argument: type | tuple[type, ...]) 
                 raise TypeError(f"{noun} cannot be created directly: {advice}")
             initialise(self, first, *others, **named)
 
+        __init__.__qualname__ = initialise.__qualname__
         __init__.__doc__ = f"Do not call this: {advice}."
         # `inspect.signature` follows this, and so agrees with what type checkers see.
         vars(__init__)["__wrapped__"] = without_annotations(initialise)

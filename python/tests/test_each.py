@@ -266,6 +266,8 @@ CALLS = {
     "threads": "each.run(items, work, concurrency=2)",
     "run_async": "asyncio.run(each.run_async(items, in_task))",
     "tasks": "asyncio.run(each.run_async(items, in_task, concurrency=2))",
+    "under a lock": "asyncio.run(each.run_async(items, store.lock('l')(in_task)))",
+    "under a key": "asyncio.run(each.run_async(items, lambda item: store.once('k').run_async(in_task, item)))",
     "to_thread": "asyncio.run(each.run_async(items, lambda item: asyncio.to_thread(work, item)))",
     "executor": "asyncio.run(each.run_async(items, lambda item: ThreadPoolExecutor().submit(work, item)))",
 }
@@ -285,7 +287,8 @@ def run_program(url, work, call):
     program = f"""
 import asyncio, os, sys, leaselock
 from concurrent.futures import ThreadPoolExecutor
-each, items = leaselock.open(sys.argv[1]).each("job"), ["a", "b", "c"]
+store = leaselock.open(sys.argv[1])
+each, items = store.each("job"), ["a", "b", "c"]
 
 def work(item):
     {work}
