@@ -76,8 +76,8 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     Ok(settings)
 }
 
-/// The error for a profile that is not among the `others` of the `file`. The command `aws` has the same
-/// option, so we say which file we mean.
+/// The error for a profile that `file` lacks, where `others` are the profiles that it has. The command `aws`
+/// has the same option, so we say which file we mean.
 fn unknown_profile(
     name: &str,
     others: &[String],
