@@ -1,6 +1,7 @@
 //! The check of a store before its first write, the store's clock, and listings.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,7 +11,7 @@ use leaselock::clock::{Clock, SystemClock};
 use leaselock::inspect::LockState;
 use leaselock::{ErrorKind, Lock, ReleaseOutcome, Store, StoreBuilder, TaskRuntime};
 use leaselock_check::{Check, Depth};
-use leaselock_test_support::bucket::Bucket;
+use leaselock_test_support::bucket::{Bucket, Fate, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use object_store::memory::InMemory;
@@ -293,6 +294,23 @@ async fn store_that_refuses_the_read_of_waiters_is_refused_at_the_first_lock() {
         let [finding] = against[..] else { panic!("{against:?}") };
         assert_eq!((finding.check, finding.is_proof), ("read it if it has changed", false));
     }
+}
+
+#[tokio::test]
+async fn one_denied_read_of_waiters_does_not_fail_the_store() {
+    let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());
+    let has_denied = Arc::new(AtomicBool::new(false));
+    let denied = Arc::clone(&has_denied);
+    bucket.on_request(move |request| {
+        let is_poll = request.verb == Verb::Get && request.is_conditional;
+        if is_poll && !denied.swap(true, Ordering::SeqCst) { Fate::DENIED } else { Fate::Plain }
+    });
+    let store = clock.process(bucket.as_store()).check_preconditions(true);
+    let store = store.open().await.expect("opens");
+
+    let _guard = store.lock("x").try_acquire().await.expect("acquires");
+
+    assert!(has_denied.load(Ordering::SeqCst));
 }
 
 #[tokio::test]
