@@ -302,11 +302,11 @@ async def in_task(item):
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_exit_with_0_in_the_work_is_no_success_of_the_program(tmp_path, call):
-    ended = run_program(tmp_path.as_uri(), "sys.exit(0)", CALLS[call])
+def test_exit_with_0_in_the_work_is_no_success_of_the_program(shared_url, call):
+    ended = run_program(shared_url, "sys.exit(0)", CALLS[call])
     assert ended.returncode == 1
     assert "sys.exit has ended the batch 'job' before it was complete" in ended.stderr
-    assert leaselock.open(tmp_path.as_uri()).each("job").inspect()["succeeded"] == 0
+    assert leaselock.open(shared_url).each("job").inspect()["succeeded"] == 0
 
 
 @pytest.mark.parametrize("code", [None, 0, False, 256, 3, "no such file"])
