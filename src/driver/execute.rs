@@ -127,8 +127,8 @@ async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
 
     // Each future is boxed. Otherwise every task would be as large as the largest of them.
     match action {
-        Action::Read { if_none_match, expect_present, timeout } => {
-            let read = send_read(record, if_none_match.as_ref(), *expect_present, *timeout);
+        Action::Read { if_none_match, doubts_bare_404, timeout } => {
+            let read = send_read(record, if_none_match.as_ref(), *doubts_bare_404, *timeout);
             Some(priority.scope(Box::pin(read)).await)
         }
         Action::Write(write) => {
@@ -161,7 +161,7 @@ async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
 async fn send_read(
     record: &RecordHandle,
     if_none_match: Option<&Version>,
-    expect_present: bool,
+    doubts_bare_404: bool,
     timeout: Duration,
 ) -> Response {
     let store = record.store();
@@ -169,8 +169,8 @@ async fn send_read(
     let timeout = store.read_attempt_timeout(timeout);
     // If we have a version, the record has existed, and a 404 deserves suspicion (hazard H30). One
     // that comes from a proxy would make a held lock look deleted.
-    let expect_present = expect_present || if_none_match.is_some();
-    let on_absence = if expect_present { OnAbsence::Act } else { OnAbsence::Create };
+    let doubts_bare_404 = doubts_bare_404 || if_none_match.is_some();
+    let on_absence = if doubts_bare_404 { OnAbsence::Act } else { OnAbsence::Create };
 
     // The store's first read also fetches the cached result of its check, which saves the first
     // acquisition a round trip.

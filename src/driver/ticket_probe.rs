@@ -81,7 +81,7 @@ impl TicketProbe<'_> {
             needs_fresh_read: true,
             // An absent record means that the ticket has ended, which frees its locks. So we must
             // not believe a 404 that comes from a proxy (hazard H30).
-            expect_present: true,
+            doubts_bare_404: true,
             may_take_priority: false,
             request_timeout: self.timeout,
             total_timeout: self.timeout,

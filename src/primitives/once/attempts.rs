@@ -132,7 +132,7 @@ pub(super) async fn look(
     let request_timeout = target.lease_config(options)?.request_timeout;
     let handle = target.record()?;
     // If there is no record, our caller creates it.
-    let update = Update { request_timeout, expect_present: false, ..Update::DEFAULT };
+    let update = Update { request_timeout, doubts_bare_404: false, ..Update::DEFAULT };
     let read = || handle.read(update);
     let snapshot = retrying(target, wait, read).await?;
     snapshot.readable(&target.name)?;

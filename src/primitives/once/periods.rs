@@ -372,7 +372,7 @@ impl<'a> PeriodCall<'a> {
         let config = self.target.lease_config(self.options)?;
         let update = Update {
             // If the record was absent, this write creates it.
-            expect_present: snapshot.version().is_some(),
+            doubts_bare_404: snapshot.version().is_some(),
             request_timeout: config.request_timeout,
             total_timeout: config.request_allowance(),
             ..Update::DEFAULT

@@ -154,9 +154,9 @@ pub struct Update {
     /// needed if it may decide to write nothing, because then no compare-and-swap would reveal that
     /// the snapshot was stale.
     pub needs_fresh_read: bool,
-    /// False only if the caller creates the record when it finds none, since the store then judges
-    /// whether it was absent. See [`Action::Read`].
-    pub expect_present: bool,
+    /// As in [`Action::Read`]. It is false only if the caller creates the record when it finds none,
+    /// since the store then judges whether it was absent.
+    pub doubts_bare_404: bool,
     /// Whether it asks the users of a lock to pause, by a priority ticket, if its write keeps
     /// conflicting with theirs.
     pub may_take_priority: bool,
@@ -170,7 +170,7 @@ impl Update {
     /// Generous timeouts, for an update that has no lease's deadline to meet.
     pub const DEFAULT: Self = Self {
         needs_fresh_read: true,
-        expect_present: true,
+        doubts_bare_404: true,
         may_take_priority: true,
         request_timeout: DEFAULT_REQUEST_TIMEOUT,
         total_timeout: DEFAULT_TTL,
@@ -184,9 +184,9 @@ pub enum Action {
     Read {
         /// If the record still has this version, the store need not send it again.
         if_none_match: Option<Version>,
-        /// If set, a 404 is only believed if it looks like one from the store, and not from a
-        /// proxy or a captive portal (hazard H30).
-        expect_present: bool,
+        /// If set, a 404 is only believed if it looks like one from the store. A *bare* 404 does not,
+        /// and may come from a proxy or a captive portal (hazard H30).
+        doubts_bare_404: bool,
         /// The timeout of the request.
         timeout: Duration,
     },

@@ -564,11 +564,11 @@ impl RecordMachine {
         // does not, since it may have been a creation that never arrived, so there we also ask for
         // a version in the snapshot.
         let may_have_written = !self.cleanups.is_empty() || self.acquirers.may_be_in_record();
-        let expect_present = !self.leases.is_empty()
-            || self.updates.expect_record()
+        let doubts_bare_404 = !self.leases.is_empty()
+            || self.updates.doubt_bare_404()
             || (may_have_written && self.snapshot.version().is_some());
 
-        Some(Action::Read { if_none_match, expect_present, timeout: self.read_timeout(cx) })
+        Some(Action::Read { if_none_match, doubts_bare_404, timeout: self.read_timeout(cx) })
     }
 
     /// Begins the compare-and-swap of `batch`, unless it is empty.

@@ -28,7 +28,7 @@ pub(super) const START: ClockReading = ClockReading {
 
 pub(super) const UPDATE: Update = Update {
     needs_fresh_read: true,
-    expect_present: false,
+    doubts_bare_404: false,
     may_take_priority: false,
     request_timeout: TTL,
     total_timeout: TTL,

@@ -58,8 +58,8 @@ impl Updates {
     /// Whether an update would act on the absence of the record, and not create it. A read then believes a
     /// 404 only if it looks like the store's. One from a proxy would make the update decide on a
     /// record that seems to be gone.
-    pub(super) fn expect_record(&self) -> bool {
-        self.queue.iter().any(|pending| pending.update.expect_present)
+    pub(super) fn doubt_bare_404(&self) -> bool {
+        self.queue.iter().any(|pending| pending.update.doubts_bare_404)
     }
 
     /// Whether the update in progress may ask others to pause.

@@ -257,7 +257,7 @@ impl Driver<'_> {
     fn check_ticket(&mut self, purpose: Purpose) {
         let number = self.node.machine.update(Update {
             needs_fresh_read: !self.config.has(Mutant::EndedUnconditionally),
-            expect_present: true,
+            doubts_bare_404: true,
             may_take_priority: false,
             request_timeout: self.config.ttl,
             total_timeout: self.config.ttl,
@@ -352,7 +352,7 @@ impl Driver<'_> {
     fn record_success(&mut self, entry: HolderId, token: FencingToken, is_retry: bool) {
         let update = Update {
             needs_fresh_read: is_retry,
-            expect_present: true,
+            doubts_bare_404: true,
             may_take_priority: false,
             request_timeout: self.config.ttl,
             total_timeout: self.config.ttl,
