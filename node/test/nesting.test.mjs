@@ -165,31 +165,23 @@ for (const method of ["once", "oncePer", "each"]) {
   });
 }
 
-test("work that loses its lease while it waits for its own key gets no BusyError either", async (t) => {
-  const fake = fakeStore(t, { skipWaits: false });
-  const once = fake.store.once("job/a", { maxHoldMs: 10_000 });
+for (const [outcome, timeoutMs, elapsedMs] of [
+  ["gets no BusyError either", 20_000, 21_000],
+  ["does not take that key over", 600_000, 100_000],
+]) {
+  test(`work that loses its lease while it waits for its own key ${outcome}`, async (t) => {
+    const fake = fakeStore(t, { skipWaits: false });
+    const once = fake.store.once("job/a", { maxHoldMs: 10_000 });
 
-  const work = async ({ signal }) => {
-    const refused = assert.rejects(once.run(never, { timeoutMs: 20_000 }), isDeadlock);
-    await fake.advance(21_000);
-    await refused;
-    throw signal.reason;
-  };
-  await assert.rejects(once.run(work), withCode("Lost"));
-});
-
-test("work that loses its lease does not take its own key over", async (t) => {
-  const fake = fakeStore(t, { skipWaits: false });
-  const once = fake.store.once("job/a", { maxHoldMs: 10_000 });
-
-  const work = async ({ signal }) => {
-    const refused = assert.rejects(once.run(never, { timeoutMs: 600_000 }), isDeadlock);
-    await fake.advance(100_000);
-    await refused;
-    throw signal.reason;
-  };
-  await assert.rejects(once.run(work), withCode("Lost"));
-});
+    const work = async ({ signal }) => {
+      const refused = assert.rejects(once.run(never, { timeoutMs }), isDeadlock);
+      await fake.advance(elapsedMs);
+      await refused;
+      throw signal.reason;
+    };
+    await assert.rejects(once.run(work), withCode("Lost"));
+  });
+}
 
 test("a key that is still busy after the enclosing work has ended gives a BusyError", async (t) => {
   const fake = fakeStore(t, { skipWaits: false });
