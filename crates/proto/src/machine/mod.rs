@@ -75,7 +75,7 @@ pub use crate::machine::io::{
 };
 use crate::machine::leases::{HeldLease, Leases, UnacknowledgedWrite};
 pub use crate::machine::op::OpId;
-use crate::machine::others_turn::OthersTurn;
+use crate::machine::others_turn::{OthersTurn, TurnPace};
 use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Priority, Queue, Writer};
 pub use crate::machine::retry::MAX_CONFLICTS;
@@ -119,6 +119,7 @@ pub struct RecordMachine {
     lease_retry: RetryState,
     updates: Updates,
     others_turn: OthersTurn,
+    turn_pace: TurnPace,
     outbox: Outbox,
 }
 
@@ -303,7 +304,8 @@ impl RecordMachine {
         }
         self.promote_local_waiters(cx);
         if !self.in_flight.is_writing() {
-            self.priority.advance(self.has_participants(), &self.snapshot, &self.tickets, cx);
+            let has_entry_to_write = self.poll_has_entry_to_write(cx);
+            self.priority.advance(has_entry_to_write, &self.snapshot, &self.tickets, cx);
         }
         self.advance_tickets();
     }
@@ -346,6 +348,14 @@ impl RecordMachine {
     /// Whether this process holds the lock, contends for it, or has yet to remove an entry.
     fn has_participants(&self) -> bool {
         !(self.acquirers.is_empty() && self.leases.is_empty() && self.cleanups.is_empty())
+    }
+
+    /// Returns whether an entry of ours has to be renewed, changed, activated or removed, which no other
+    /// process can do for us. Otherwise this sets the timer for the next renewal.
+    fn poll_has_entry_to_write(&self, cx: &mut Context<'_>) -> bool {
+        self.leases.poll_write_is_due(cx)
+            || !self.cleanups.is_empty()
+            || self.snapshot.record().is_some_and(|record| self.acquirers.has_entry_in(record))
     }
 
     fn pass_on_ticket_ends(&mut self) {
@@ -791,6 +801,8 @@ impl RecordMachine {
         // tokens.
         self.snapshot.discard_initial_token();
 
+        self.turn_pace.on_write_finished(write.source, &outcome, cx.now.boot);
+
         let writer = self.writer_of(&write);
         if let WriteOutcome::Conflict(read) = &outcome
             && let Some(winner) = &read.record
@@ -899,7 +911,9 @@ impl RecordMachine {
                 self.leases.on_write_applied(write, &mut self.outbox);
                 self.cleanups.on_write_applied(write);
                 self.acquirers.on_leases_written(write.start);
-                if self.leases.can_spare_a_write(cx.now.boot.since(write.start.at.boot)) {
+                if self.turn_pace.is_turn_due(cx.now.boot)
+                    && self.leases.can_spare_a_write(cx.now.boot.since(write.start.at.boot))
+                {
                     self.others_turn = OthersTurn::FirstRound;
                 }
                 return;

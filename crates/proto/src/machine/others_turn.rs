@@ -3,7 +3,7 @@
 //! Only one write is in flight at a time, and that for leases normally goes first. But in a busy service
 //! some guard ends during every write, and a guard may also call `renew` in a loop. Updates and
 //! acquisitions would then never get a request. So they get a turn after each operation of a guard, and
-//! after any other applied write of leases if the leases can spare the time:
+//! after any other applied write of leases if the leases can spare the time, and if [`TurnPace`] allows it:
 //!
 //! ```text
 //!  leases write ──► first round ──► acquisitions write ──► second round ──► leases write ──► …
@@ -18,6 +18,20 @@
 //!
 //! A turn only changes the order of requests that are allowed anyway, so a mistake here cannot give the
 //! lock a second holder.
+
+use std::time::Duration;
+
+use crate::machine::in_flight::WriteSource;
+use crate::storage::WriteOutcome;
+use crate::types::time::BootTime;
+
+/// While other processes write the record too, a turn comes only after this many writes of leases. With 4,
+/// two busy processes on the simulated S3 still turned more callers away than without any turns.
+pub(super) const LEASE_WRITES_PER_TURN: u32 = 8;
+
+/// For how long after a lost race we assume that they do. A process that wins every race sees nothing of
+/// the others, and on the simulated S3 it takes them up to about 3 s to make it pause.
+pub(super) const CONTENTION_MEMORY: Duration = Duration::from_secs(5);
 
 /// Whether updates and acquisitions may go before the releases that are due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,5 +49,39 @@ impl OthersTurn {
             Self::FirstRound => Self::SecondRound,
             Self::SecondRound | Self::Over => Self::Over,
         }
+    }
+}
+
+/// Makes turns rare while other processes race for the record.
+///
+/// Turns lead to more and smaller writes, between which the record is never left alone. Another process
+/// would then lose race after race, and tell its callers "busy" although there is room.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TurnPace {
+    last_lost_race: Option<BootTime>,
+    /// The applied writes of leases since the last write of an update or an acquisition.
+    lease_writes: u32,
+}
+
+impl TurnPace {
+    pub(super) fn on_write_finished(
+        &mut self,
+        source: WriteSource,
+        outcome: &WriteOutcome,
+        now: BootTime,
+    ) {
+        if let WriteOutcome::Conflict(_) = outcome {
+            self.last_lost_race = Some(now);
+        }
+        if source != WriteSource::Leases {
+            self.lease_writes = 0;
+        } else if let WriteOutcome::Applied(_) = outcome {
+            self.lease_writes = self.lease_writes.saturating_add(1);
+        }
+    }
+
+    pub(super) fn is_turn_due(&self, now: BootTime) -> bool {
+        let is_alone = self.last_lost_race.is_none_or(|lost| now.since(lost) >= CONTENTION_MEMORY);
+        is_alone || self.lease_writes >= LEASE_WRITES_PER_TURN
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome};
+use crate::machine::others_turn::{CONTENTION_MEMORY, LEASE_WRITES_PER_TURN};
 use crate::machine::retry::MAX_CONFLICTS;
 use crate::machine::testing::{
     START, TTL, TestEnv, UPDATE, absent, found, id, later, request, token, unavailable, version,
@@ -618,6 +619,37 @@ fn steady_releases_do_not_keep_out_a_reader() {
 }
 
 #[test]
+fn turns_are_rare_for_a_while_after_a_lost_race() {
+    let mut talk = Conversation::new();
+    let guards: Vec<_> = (1..=20).map(|number| talk.begin(reader(number))).collect();
+    talk.expect_read_and_return(&Record::free(Kind::RwLock, 1, token(7)));
+    talk.expect_ticket_and_create();
+    let record = talk.expect_write_and_apply();
+    assert_eq!(talk.outcomes().len(), guards.len());
+
+    let mut guards = guards.into_iter();
+    talk.release(guards.next().unwrap());
+    talk.expect_write_and_refuse(&record);
+
+    let mut releases_before = |talk: &mut Conversation, number| {
+        talk.begin(reader(number));
+        let mut releases = 0;
+        while talk.expect_write().record.entry(id(number)).is_none() {
+            talk.release(guards.next().unwrap());
+            talk.acknowledge_write();
+            releases += 1;
+        }
+        talk.acknowledge_write();
+        releases
+    };
+    assert_eq!(releases_before(&mut talk, 50), LEASE_WRITES_PER_TURN);
+    assert_eq!(releases_before(&mut talk, 51), LEASE_WRITES_PER_TURN);
+
+    talk.pass(CONTENTION_MEMORY);
+    assert_eq!(releases_before(&mut talk, 52), 1);
+}
+
+#[test]
 fn permit_overtakes_later_releases_but_not_earlier_ones() {
     let (mut talk, [first, second, third]) = Conversation::holding_permits(4);
     talk.release(first);
@@ -1183,6 +1215,37 @@ fn holder_in_a_crowd_releases_by_deleting_its_ticket() {
         talk.respond(Response::TicketClosed(ticket.id, is_deleted));
         assert!(matches!(talk.reply_to(release), Some(Reply::Released(got)) if got == expected));
     }
+}
+
+#[test]
+fn priority_ticket_is_given_up_once_the_release_needs_no_write_any_more() {
+    let mut waiter = FirstWaiter::new(Mode::Shared, &[]);
+    waiter.admit_with(&crowd());
+    let FirstWaiter { mut talk, op: first, ticket, record } = waiter;
+    let second = talk.begin(reader(2));
+    talk.expect_read_and_return(&record);
+    talk.expect_listing_and_return(&[crowd(), vec![ticket.clone()]].concat());
+    let record = talk.expect_write_and_apply();
+    talk.expect_grant(second);
+
+    // The second reader still needs the ticket, so the first has to release by a write.
+    talk.release(first);
+    for _ in 0..MAX_CONFLICTS {
+        talk.expect_write_and_refuse(&record);
+    }
+    talk.sleep_until_timeout();
+    talk.expect_write();
+    let priority = talk.expect_ticket_and_create();
+    assert!(priority.has_priority());
+
+    talk.release(second);
+    talk.begin(reader(3));
+    let read = talk.read_of(&record);
+    talk.respond(Response::Write(WriteOutcome::Conflict(read)));
+
+    let closes_priority =
+        |action| matches!(action, Action::CloseTicket { ticket, .. } if ticket == priority);
+    assert!(std::iter::from_fn(|| talk.next_action()).any(closes_priority));
 }
 
 #[test]

@@ -55,6 +55,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "turns-beside-other-processes",
+        mistake: "a process writes without a pause, so that the callers of another hear \"busy\"",
+        caught_by: Unit(PROTO, "machine::tests::turns_are_rare_for_a_while_after_a_lost_race"),
+        edits: &[replace(MACHINE, "self.turn_pace.is_turn_due(cx.now.boot)", "true")],
+    },
+    Mutant {
+        name: "priority-outlasts-its-write",
+        mistake: "callers keep the priority ticket of their process open, and wait for it",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::priority_ticket_is_given_up_once_the_release_needs_no_write_any_more",
+        ),
+        edits: &[replace(MACHINE, "self.poll_has_entry_to_write(cx)", "self.has_participants()")],
+    },
+    Mutant {
         name: "busy-before-release",
         mistake: "a caller is told that the lock is busy while a release of its process waits",
         caught_by: Unit(

@@ -170,6 +170,11 @@ impl Acquirers {
         self.pending.iter().any(PendingAcquire::may_be_in_record)
     }
 
+    /// Whether `record` has the entry of one of them.
+    pub(super) fn has_entry_in(&self, record: &Record) -> bool {
+        self.pending.iter().any(|acquire| record.entry(acquire.id()).is_some())
+    }
+
     /// Whether one of them gives up at a deadline.
     pub(super) fn has_deadline(&self) -> bool {
         self.pending.iter().any(|acquire| matches!(acquire.request().wait, Wait::Until(_)))

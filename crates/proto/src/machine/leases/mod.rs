@@ -109,6 +109,11 @@ impl Leases {
         !self.has_ops() && self.leases.iter().all(has_time)
     }
 
+    /// Returns whether a lease needs a write of the record, and otherwise sets the timer.
+    pub(super) fn poll_write_is_due(&self, cx: &mut Context<'_>) -> bool {
+        self.leases.iter().any(|lease| lease.poll_mutation(cx).is_some())
+    }
+
     /// Returns whether an automatic renewal is due, and otherwise sets the timer.
     pub(super) fn poll_renewal_is_due(&self, cx: &mut Context<'_>) -> bool {
         self.leases.iter().any(|lease| lease.poll_mutation(cx) == Some(Mutation::Renew))

@@ -133,10 +133,13 @@ impl Priority {
     }
 
     /// Ends the streak if nobody is going to write any more, or if its ticket has become useless.
-    /// `has_participants` says whether the machine still has a lease, a cleanup or an acquisition.
+    ///
+    /// A holder's streak can end without an applied write, as when its leases are released by the deletion
+    /// of their ticket. Acquisitions must not keep it going then, because they wait for that very ticket,
+    /// and the lock would stand still until the streak times out.
     pub(in crate::machine) fn advance(
         &mut self,
-        has_participants: bool,
+        has_entry_to_write: bool,
         snapshot: &Snapshot,
         tickets: &OwnTickets,
         cx: &mut Context<'_>,
@@ -151,7 +154,7 @@ impl Priority {
                 is_lost || is_unseen || cx.poll_deadline(streak.ends)
             }
         };
-        if is_over || (streak.writer == Writer::Holder && !has_participants) {
+        if is_over || (streak.writer == Writer::Holder && !has_entry_to_write) {
             self.streak = None;
         }
     }
