@@ -103,7 +103,7 @@ export interface Once {
    * @throws {UnconfirmedError} The work is done, but the store did not confirm that within `recordTimeoutMs`. Call the
    * key again on the same `Store`, which records the result without running the work.
    * @throws {LeaselockError} With the code "Deadlock" if the call comes from work that holds this name, as a key or a lock.
-   * A call with a `timeoutMs` waits instead, and gets that code only if such work still runs when the time is over, or when it loses the key.
+   * A call with a `timeoutMs` waits instead, and gets that code only if such work still runs when the time is over, or if that work loses the key.
    * With "InvalidOptions" if the work returns something that is still in progress, such as a child process or a stream
    * that is being written. That is a failed attempt.
    */

@@ -140,6 +140,11 @@ impl Cleanups {
         self.cleanups.iter().any(|cleanup| cleanup.id == id && cleanup.entry_in(record).is_some())
     }
 
+    /// As [`has_entry_in`](Self::has_entry_in), for any cleanup.
+    pub(super) fn has_any_entry_in(&self, record: &Record) -> bool {
+        self.cleanups.iter().any(|cleanup| cleanup.entry_in(record).is_some())
+    }
+
     /// Adds the removals to `batch`. Returns whether a cleanup needs a read instead.
     pub(super) fn add_to_batch(
         &self,

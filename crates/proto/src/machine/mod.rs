@@ -303,7 +303,7 @@ impl RecordMachine {
             }
         }
         self.promote_local_waiters(cx);
-        if !self.in_flight.is_writing() {
+        if self.priority.has_streak() && !self.in_flight.is_writing() {
             let has_entry_to_write = self.poll_has_entry_to_write(cx);
             self.priority.advance(has_entry_to_write, &self.snapshot, &self.tickets, cx);
         }
@@ -353,9 +353,10 @@ impl RecordMachine {
     /// Returns whether an entry of ours has to be renewed, changed, activated or removed, which no other
     /// process can do for us. Otherwise this sets the timer for the next renewal.
     fn poll_has_entry_to_write(&self, cx: &mut Context<'_>) -> bool {
-        self.leases.poll_write_is_due(cx)
-            || !self.cleanups.is_empty()
-            || self.snapshot.record().is_some_and(|record| self.acquirers.has_entry_in(record))
+        let has_other_entry = |record| {
+            self.cleanups.has_any_entry_in(record) || self.acquirers.has_any_entry_in(record)
+        };
+        self.leases.poll_may_need_write(cx) || self.snapshot.record().is_some_and(has_other_entry)
     }
 
     fn pass_on_ticket_ends(&mut self) {

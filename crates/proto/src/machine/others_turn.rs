@@ -2,8 +2,9 @@
 //!
 //! Only one write is in flight at a time, and that for leases normally goes first. But in a busy service
 //! some guard ends during every write, and a guard may also call `renew` in a loop. Updates and
-//! acquisitions would then never get a request. So they get a turn after each operation of a guard, and
-//! after any other applied write of leases if the leases can spare the time, and if [`TurnPace`] allows it:
+//! acquisitions would then never get a request. So they get a turn after each operation of a guard. They
+//! also get one after any other applied write of leases, if the leases can spare the time and [`TurnPace`]
+//! allows it:
 //!
 //! ```text
 //!  leases write ──► first round ──► acquisitions write ──► second round ──► leases write ──► …
@@ -29,8 +30,9 @@ use crate::types::time::BootTime;
 /// two busy processes on the simulated S3 still turned more callers away than without any turns.
 pub(super) const LEASE_WRITES_PER_TURN: u32 = 8;
 
-/// For how long after a lost race we assume that they do. A process that wins every race sees nothing of
-/// the others, and on the simulated S3 it takes them up to about 3 s to make it pause.
+/// For how long after a lost race we assume that other processes still write the record. A process that wins
+/// every race sees nothing of them, and on the simulated S3 it can go on for about 3 s before their
+/// priority tickets stop it.
 pub(super) const CONTENTION_MEMORY: Duration = Duration::from_secs(5);
 
 /// Whether updates and acquisitions may go before the releases that are due.
@@ -54,8 +56,8 @@ impl OthersTurn {
 
 /// Makes turns rare while other processes race for the record.
 ///
-/// Turns lead to more and smaller writes, between which the record is never left alone. Another process
-/// would then lose race after race, and tell its callers "busy" although there is room.
+/// Turns lead to more and smaller writes, with no pause between them. Another process would then lose race
+/// after race, and tell its callers "busy" although there is room.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TurnPace {
     last_lost_race: Option<BootTime>,

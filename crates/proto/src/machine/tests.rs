@@ -1144,7 +1144,7 @@ fn waiter_that_gives_up_while_it_is_admitted_leaves_nothing_behind() {
 }
 
 #[test]
-fn waiter_that_gives_up_while_it_is_admitted_takes_priority_if_its_cleanup_keeps_losing() {
+fn waiter_that_gives_up_while_it_is_admitted_has_priority_while_its_cleanup_keeps_losing() {
     let waiter = FirstWaiter::new(Mode::Shared, &[]);
     let admission = waiter.record_after_admission(&[]);
     let FirstWaiter { mut talk, op, ticket, .. } = waiter;
@@ -1169,6 +1169,12 @@ fn waiter_that_gives_up_while_it_is_admitted_takes_priority_if_its_cleanup_keeps
     };
 
     assert!(priority.has_priority());
+    talk.acknowledge_ticket(&priority);
+
+    // Another process removes the entry, so nothing is left to write.
+    talk.sleep_until_timeout();
+    talk.expect_write_and_refuse(&without_first_holder(&admission));
+    assert!(talk.expect_closing(&priority));
 }
 
 #[test]
@@ -1246,6 +1252,37 @@ fn priority_ticket_is_given_up_once_the_release_needs_no_write_any_more() {
     let closes_priority =
         |action| matches!(action, Action::CloseTicket { ticket, .. } if ticket == priority);
     assert!(std::iter::from_fn(|| talk.next_action()).any(closes_priority));
+}
+
+#[test]
+fn priority_ticket_stays_between_two_manual_renewals() {
+    let mut manual = request(1, Wait::Forever);
+    Arc::get_mut(&mut manual.config).unwrap().renew_every = None;
+    let mut talk = Conversation::new();
+    let guard = talk.begin(manual);
+    talk.expect_read_and_return(&free());
+    let record = talk.expect_write_and_apply();
+    talk.expect_grant(guard);
+
+    let renewal = talk.machine.submit(guard, LeaseOp::Renew(None)).unwrap();
+    let mut priority = None;
+    while !talk.events().iter().any(|it| matches!(it, Event::Reply(op, Err(_)) if *op == renewal)) {
+        if talk.next_action().is_none() {
+            talk.sleep_until_timeout();
+            talk.expect_write();
+        }
+        if priority.is_none()
+            && let Some(Action::OpenTicket(ticket)) = talk.next_action()
+        {
+            talk.acknowledge_ticket(&ticket);
+            priority = Some(ticket);
+        }
+        let read = talk.read_of(&record);
+        talk.respond(Response::Write(WriteOutcome::Conflict(read)));
+    }
+
+    assert!(priority.is_some());
+    talk.expect_no_action();
 }
 
 #[test]

@@ -171,7 +171,7 @@ impl Acquirers {
     }
 
     /// Whether `record` has the entry of one of them.
-    pub(super) fn has_entry_in(&self, record: &Record) -> bool {
+    pub(super) fn has_any_entry_in(&self, record: &Record) -> bool {
         self.pending.iter().any(|acquire| record.entry(acquire.id()).is_some())
     }
 

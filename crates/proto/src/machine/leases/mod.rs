@@ -109,9 +109,12 @@ impl Leases {
         !self.has_ops() && self.leases.iter().all(has_time)
     }
 
-    /// Returns whether a lease needs a write of the record, and otherwise sets the timer.
-    pub(super) fn poll_write_is_due(&self, cx: &mut Context<'_>) -> bool {
-        self.leases.iter().any(|lease| lease.poll_mutation(cx).is_some())
+    /// Returns whether a lease may need a write of the record now, and otherwise sets the timer. One that
+    /// is renewed by hand always may, because its guard can repeat a failed renewal at any moment.
+    pub(super) fn poll_may_need_write(&self, cx: &mut Context<'_>) -> bool {
+        self.leases.iter().any(|lease| {
+            lease.config().renew_every.is_none() || self.poll_mutation_of(lease, cx).is_some()
+        })
     }
 
     /// Returns whether an automatic renewal is due, and otherwise sets the timer.
@@ -336,8 +339,7 @@ impl Leases {
             if lease.awaits_confirmation() {
                 read = Some(ReadMode::IfChanged);
             }
-            let due = lease.poll_mutation(cx).or_else(|| self.poll_break(lease, cx));
-            let Some(mutation) = due else { continue };
+            let Some(mutation) = self.poll_mutation_of(lease, cx) else { continue };
 
             // We have dropped the snapshot, to save memory or because it could not be trusted. A
             // renewal never creates a record, so we have to read first.
@@ -358,6 +360,11 @@ impl Leases {
             }
         }
         read
+    }
+
+    /// What the next write has to do for `lease`. If that is nothing yet, this sets the timer.
+    fn poll_mutation_of(&self, lease: &HeldLease, cx: &mut Context<'_>) -> Option<Mutation> {
+        lease.poll_mutation(cx).or_else(|| self.poll_break(lease, cx))
     }
 
     /// The write by which a broken `lease` sees to it that its entry expires, even if its program
