@@ -347,7 +347,7 @@ impl User {
         is_held
     }
 
-    fn report_watched_loss(&self, held: WatchedGuard, reason: &LossReason) {
+    pub(super) fn report_watched_loss(&self, held: WatchedGuard, reason: &LossReason) {
         let (process, user, number) = (self.process, self.number, held.number);
         let still = held.guard.is_held();
         let shut_down = self.is_shut_down();

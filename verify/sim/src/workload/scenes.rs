@@ -37,7 +37,12 @@ impl User {
         match self.acquire_watched(&request, which, (mode, false)).await {
             Some(held) => {
                 if part == Part::Service {
-                    self.pause(self.staggered_hold(scene.lock)).await;
+                    // The checker only knows of a loss once the user has reported it.
+                    tokio::select! {
+                        biased;
+                        reason = held.guard.lost() => return self.report_watched_loss(held, &reason),
+                        () = self.pause(self.staggered_hold(scene.lock)) => {}
+                    }
                 }
                 let time = self.rng.up_to(self.habits.hold);
                 self.hold_watched(held, time).await;
