@@ -83,6 +83,7 @@ use crate::machine::retry::RetryState;
 pub use crate::machine::snapshot::Snapshot;
 use crate::machine::updates::{UpdateRequest, Updates};
 use crate::protocol::admission::queue::note_crowd;
+use crate::protocol::late_creation::MAX_DELAY;
 use crate::record::{HolderEntry, Kind, Mode, Record, Ticket};
 use crate::storage::{Read, RetryPolicy, WriteOutcome};
 use crate::types::backoff::THROTTLING_RETRY_TIMEOUT;
@@ -563,8 +564,12 @@ impl RecordMachine {
         }
         self.in_flight.on_read_sent(self.request_start(cx));
 
+        // In this time the record may have been pruned, and a late copy of its creation may have brought
+        // our version back. Only a full read shows that its counter is then too low (hazard H65).
+        let may_have_returned = cx.now.boot.since(self.snapshot.last_seen()) >= MAX_DELAY;
         let if_none_match = match mode {
             ReadMode::Full => None,
+            ReadMode::IfChanged if may_have_returned => None,
             ReadMode::IfChanged => self.snapshot.version_for_conditional_read().cloned(),
         };
 

@@ -17,6 +17,7 @@ use crate::machine::{
 };
 use crate::protocol::admission::queue::ListedTicket;
 use crate::protocol::expiry::{takeover_delay, ticket};
+use crate::protocol::late_creation::MAX_DELAY;
 use crate::protocol::testing::{admitted, listed, without_first_holder};
 use crate::record::{
     EndReason, HolderEntry, Kind, Mode, OnceResult, PendingBreak, Record, StoredResult, Ticket,
@@ -213,6 +214,22 @@ fn new_record_starts_its_tokens_from_the_stores_time() {
     let write = talk.expect_write();
     assert_eq!(write.expected, None);
     assert_eq!(write.record.token, token(5001));
+}
+
+#[test]
+fn snapshot_that_a_late_creation_may_have_brought_back_is_read_in_full() {
+    let is_conditional = [MAX_DELAY / 2, MAX_DELAY].map(|pause| {
+        let mut talk = Conversation::new();
+        talk.acquire(1, Wait::Try);
+        talk.expect_read_and_return(&held_by_another());
+        talk.expect_no_action();
+
+        talk.pass(pause);
+        talk.machine.update(UPDATE);
+        matches!(talk.next_action(), Some(Action::Read { if_none_match: Some(_), .. }))
+    });
+
+    assert_eq!(is_conditional, [true, false]);
 }
 
 #[test]
