@@ -12,10 +12,12 @@ mod request;
 mod route;
 mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use crate::checker::Checker;
 use crate::clock::Time;
@@ -60,6 +62,8 @@ pub(crate) struct World {
     pub(crate) fault_windows: Vec<FaultWindow>,
     /// The end of the last lull for which the creation of a record has been held back.
     pub(crate) late_creation_due: Option<Time>,
+    /// In runs with pruners, the bodies of the creations that have been sent.
+    pub(crate) creations: BTreeSet<Bytes>,
     /// Requests of the current step.
     pub(crate) outbox: Vec<QueuedRequest>,
     /// Number of requests sent.
@@ -91,6 +95,7 @@ impl World {
             requests: BTreeMap::new(),
             fault_windows: Vec::new(),
             late_creation_due: None,
+            creations: BTreeSet::new(),
             outbox: Vec::new(),
             sent: 0,
             readings: 0,

@@ -32,9 +32,13 @@ impl World {
                     RequestFault::Twice { apart: delay, second: true },
                 ]))
             }
-            Operation::Put { mode: PutMode::Create, key, .. }
-                if self.checker.is_lock(key.as_ref()) && rng.chance(30) =>
+            Operation::Put { mode: PutMode::Create, key, body, .. }
+                if self.checker.is_lock(key.as_ref()) =>
             {
+                let is_first_copy = self.creations.insert(body.clone());
+                if !rng.chance(30) {
+                    return None;
+                }
                 // With one in each lull, nothing else of an acquisition is as late as its creation.
                 // The guarantees do not cover that.
                 let end = pruning.next_end_of_lull(self.now)?;
@@ -42,7 +46,9 @@ impl World {
                     return None;
                 }
                 let delay = end - self.now + rng.up_to(self.plan.round_trip() * 3);
-                if rng.chance(50) {
+                // If an earlier copy has been applied, a paused process would update that version just as
+                // late. `docs/internals/protocol.md` lists that among its limits.
+                if rng.chance(50) && is_first_copy {
                     self.pause(process, delay + self.plan.round_trip(), false);
                 }
                 Some(RequestFault::Late(delay))
