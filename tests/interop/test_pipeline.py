@@ -58,7 +58,10 @@ def built(name, program):
     (crates / name / "Cargo.toml").write_text(package + changed(DEPENDENCIES, r"\.\./leaselock", str(ROOT)))
     # Otherwise a new release of a dependency could change the result.
     shutil.copy(ROOT / "Cargo.lock", crates / name)
-    subprocess.run(["cargo", "build", "-q", "--target-dir", crates / "target"], cwd=crates / name, check=True)
+    # A user's crate does not have our lints, which the gate applies through this wrapper.
+    environment = os.environ | {"RUSTC_WORKSPACE_WRAPPER": ""}
+    command = ["cargo", "build", "-q", "--target-dir", crates / "target"]
+    subprocess.run(command, cwd=crates / name, env=environment, check=True)
     return crates / "target/debug" / name
 
 
