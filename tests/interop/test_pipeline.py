@@ -460,7 +460,7 @@ def test_a_failed_input_is_reported_and_loaded_later(lake):
     lake.expect_failure("Is a directory", "in")
     assert lake.stored() == [lake.file_of("in/a.csv")]
 
-    assert lake.load("in/b.csv") == "all 2 inputs are in the table, and 1 were new\n"
+    assert lake.load("in/b.csv") == "all 2 inputs are in the table\n"
     lake.expect_whole()
 
 
@@ -624,7 +624,7 @@ def test_a_moved_table_keeps_its_rows_and_its_guard(lake):
     lake.expect_failure("is gone")
 
     del lake.inputs["in/a.csv"]
-    assert lake.load("in/c.csv") == "all 2 inputs are in the table, and 1 were new\n"
+    assert lake.load("in/c.csv") == "all 2 inputs are in the table\n"
     lake.expect_whole()
 
 
