@@ -7,6 +7,7 @@ The recipes keep their TTLs, so the tests wait side by side.
 import contextlib
 import json
 import os
+import re
 import signal
 import time
 import uuid
@@ -23,6 +24,7 @@ RECIPES = ROOT / "docs/recipes"
 BACKUP, RESYNC, MIGRATE = (
     block.code.replace("\\\n", "").split() for block in blocks_tested_by(__file__, "tasks/programs.md")
 )
+DROP_INDEX = re.search("`(DROP INDEX.*?)`", (ROOT / "docs/tasks/programs.md").read_text())[1] + " one_price"
 
 
 def contents(folder):
@@ -335,8 +337,8 @@ class TestDbmate(Migration):
         wait_for("the end of the old statement", lambda: not self.database.is_busy())
         self.expect_price(50000)
 
-    def stop_the_build_of_an_index(self, option=""):
-        """The build waits at the gate. It ends there, as one does that the server notices to have lost its client."""
+    def stop_the_replica_that_builds_an_index(self, option=""):
+        """Leaves the build waiting at the gate."""
         self.database.sql(
             "create function gated(price int) returns int immutable language plpgsql"
             " as 'begin perform from public.gate; return price; end'"
@@ -344,6 +346,10 @@ class TestDbmate(Migration):
         index = f"create unique index concurrently {option} one_price on prices (gated(price))"
         self.write("migrations/7_cents.sql", f"-- migrate:up transaction:false\n{index};\n-- migrate:down\n")
         self.stop_in_the_statement()
+
+    def stop_the_build_of_an_index(self, option=""):
+        """Also ends the build, as the server does when it notices that the client is gone."""
+        self.stop_the_replica_that_builds_an_index(option)
         self.database.sql("select pg_terminate_backend(pid) from pg_stat_activity where wait_event_type = 'Lock'")
         wait_for("the end of the old statement", lambda: not self.database.is_busy())
         self.database.open_gate()
@@ -358,9 +364,31 @@ class TestDbmate(Migration):
         assert self.second.start(*self.recipe).code() != 0, "a replica starts with an invalid index"
         self.expect_index(is_valid=False, is_recorded=False)
 
-        self.database.sql("drop index one_price")
+        self.database.sql(DROP_INDEX)
         self.second.run(*self.recipe)
         self.expect_index(is_valid=True, is_recorded=True)
+
+    def drop_during_the_build(self, statement):
+        """Returns the drop, which waits for the build, and a query that has ended or is waiting too."""
+        self.stop_the_replica_that_builds_an_index()
+        drop = self.second.start("psql", "-c", statement)
+        drop.runs_until("its wait", lambda: self.database.clients_at_the_gate() == 2)
+        query = self.second.start("psql", "-c", "table prices")
+        wait_for("the query", lambda: query.poll() is not None or self.database.clients_at_the_gate() == 3)
+        return drop, query
+
+    def test_index_is_dropped_during_its_build_without_blocking_queries(self):
+        drop, query = self.drop_during_the_build(DROP_INDEX)
+        expect(query.poll(), 0, "the exit code of the query")
+
+        self.database.open_gate()
+        expect(drop.code(), 0, "the exit code of the drop")
+        self.second.run(*self.recipe)
+        self.expect_index(is_valid=True, is_recorded=True)
+
+    def test_control_with_a_plain_drop_index(self):
+        _, query = self.drop_during_the_build(changed(DROP_INDEX, " CONCURRENTLY", ""))
+        assert query.poll() is None, "the query was not blocked"
 
     def test_control_with_if_not_exists(self):
         self.stop_the_build_of_an_index("if not exists")
