@@ -39,7 +39,7 @@ refused-servers() {
     tests/interop/unfit.sh "$leaselock"
 }
 
-step reverse-proxy "Runs doctor, a counter and a detached lease behind nginx, set up as docs/operate/minio.md says" \
+step reverse-proxy "Runs doctor, a counter, a crowd and a detached lease behind nginx, set up as docs/operate/minio.md says" \
     suite=interop emulators=minio
 reverse-proxy() {
     build
@@ -120,6 +120,14 @@ data-tools() {
         run_interop test_files.py
     )
 }
+
+step dlt "Kills a load of dlt, and follows the advice of docs/tasks/tables.md" \
+    suite=interop
+dlt() (
+    build
+    from_pypi dlt dlt==1.31.0 psutil==7.2.2 "$pinned_pytest"
+    run_interop test_dlt.py
+)
 
 step pipeline "Kills, stops and freezes the loader of docs/tasks/pipelines.md, and reads its table in DuckDB" \
     suite=interop emulators="minio azurite gcs"
