@@ -2,14 +2,20 @@
 
 import asyncio
 import contextlib
+import json
+import re
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 import leaselock
 from conftest import PATIENCE, SHORT_TTL, unix_only
+
+# check.sh copies the documents beside the tests.
+DOCS = next(folder / "docs" for folder in Path(__file__).parents if (folder / "docs").is_dir())
 
 #: Begins the work, and finishes it when a line arrives on standard input.
 SENDER = f"""
@@ -65,6 +71,28 @@ def test_frozen_work_is_not_repeated_and_its_late_success_counts(shared_url):
         sender.communicate("\n", PATIENCE)
 
     assert send_again(store, max_attempts=1) == "sent"
+
+
+@unix_only
+def test_work_that_did_happen_is_recorded_by_the_cli(shared_url, command):
+    page = (DOCS / "tools/once.md").read_text("utf-8")
+    [(line, result)] = re.findall(r"record it with `leaselock (.*?)`.*?result, `(.*?)`", page, re.DOTALL)
+    subcommand, *arguments = line.replace("KEY", "mail").split()
+
+    def record(*options):
+        call = [command, subcommand, "--store", shared_url, *options, *arguments]
+        return subprocess.run(call, timeout=PATIENCE, check=False).returncode
+
+    with sender_at_work(shared_url) as sender:
+        sender.kill()
+    store = leaselock.open(shared_url)
+
+    assert record("--max-attempts", "1") == 123
+    with pytest.raises(leaselock.GaveUp):
+        send_again(store, max_attempts=1)
+
+    assert record() == 0
+    assert send_again(store, max_attempts=1) == json.loads(result)
 
 
 def test_cancelled_work_is_not_repeated(store):
