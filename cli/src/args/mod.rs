@@ -216,7 +216,7 @@ pub(crate) enum Command {
     /// Start `hold` as a child process, with pipes as its stdin and stdout. It acquires the lock,
     /// renews the lease, and prints each event as a line of JSON. Unlike `run`, it cannot stop your
     /// work: your program must do that when the `lost` event arrives or the stdout of `hold`
-    /// closes.
+    /// closes. `hold` never uses the default store, so set --store or LEASELOCK_STORE.
     #[command(after_help = help::short!("hold"), after_long_help = help::long!("hold"))]
     Hold(HoldArgs),
     /// Acquire a lock and exit, so that a later step can release it

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, ChildStdin, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::thread;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use leaselock_test_support::timing::{PATIENT_TTL, SHORT_TTL, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::schema::Schema;
 use crate::support::{
-    PATIENCE, Sandbox, assert_code, is_stopped, line_of, stdout, wait_for, wait_until,
+    PATIENCE, Sandbox, assert_code, is_stopped, line_of, stdout, under, wait_for, wait_until,
 };
 
 const KINDS: [&[&str]; 5] = [&[], &["--fair"], &["--exclusive"], &["--limit", "1"], &["b"]];
@@ -33,10 +33,20 @@ struct Hold {
 impl Hold {
     /// Asks for the lock `a`. Without `--ttl`, the lease outlasts the test.
     fn start(sandbox: &Sandbox, options: &[&str]) -> Self {
+        Self::spawn(sandbox, sandbox.leaselock(&["hold", "a"]).args(options))
+    }
+
+    /// Like `start`, but handles SIGINT and SIGQUIT even if the tests run as a background job,
+    /// which ignores both.
+    fn start_with_default_signals(sandbox: &Sandbox, options: &[&str]) -> Self {
+        let mut command = under(sandbox, &["env", "--default-signal"], &["hold", "a"]);
+        Self::spawn(sandbox, command.args(options))
+    }
+
+    fn spawn(sandbox: &Sandbox, command: &mut Command) -> Self {
         let (ours, its) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut command = sandbox.leaselock(&["hold", "a"]);
-        command.args(options).env("LEASELOCK_TTL", "1h");
+        command.env("LEASELOCK_TTL", "1h");
         command.stderr(File::create(sandbox.file("log")).unwrap());
         let mut child = command.stdin(Stdio::piped()).stdout(OwnedFd::from(its)).spawn().unwrap();
         Self { input: child.stdin.take(), output: Some(BufReader::new(ours)), child }
@@ -66,6 +76,18 @@ impl Hold {
                 _ => panic!("expected {name}, found {event}"),
             }
         }
+    }
+
+    /// Calls `action` and confirms the lock, repeatedly, until a further signal would no longer
+    /// count as a duplicate of one sent at the start.
+    fn confirm_past_the_debounce(&mut self, action: impl Fn()) {
+        let start = Instant::now();
+        wait_until("the end of the debounce", || {
+            action();
+            self.write("confirm\n");
+            self.expect("confirmed");
+            start.elapsed() > Duration::from_secs(2)
+        });
     }
 
     fn pid(&self) -> Pid {
@@ -190,13 +212,14 @@ fn unknown_line_gets_one_error_and_frees_nothing() {
 fn waiter_leaves_the_queue_with_its_program() {
     let sandbox = Sandbox::new();
     let _holder = Hold::held(&sandbox, &["--fair"]);
-    for end in ["input", "output", "line", "signal"] {
+    for end in ["input", "output", "line", "unknown line", "signal"] {
         let mut waiter = Hold::start(&sandbox, &["--fair"]);
         await_waiters(&sandbox, 1);
         match end {
             "input" => waiter.input = None,
             "output" => waiter.output = None,
             "line" => waiter.write("release\n"),
+            "unknown line" => waiter.write("?\n"),
             _ => kill(waiter.pid(), Signal::SIGTERM).unwrap(),
         }
         assert_eq!(waiter.code(), if end == "signal" { 143 } else { 75 });
@@ -228,6 +251,56 @@ fn repeated_signal_frees_nothing() {
     assert!(line_of(&sandbox.file("log")).contains("SIGTERM: still waiting"));
     assert_eq!(hold.expect("lost")["reason"], "abandoned");
     assert_busy(&sandbox, &[]);
+}
+
+/// A JVM answers SIGQUIT with a thread dump, and keeps working.
+#[test]
+fn repeated_sigquit_keeps_the_lock() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::start_with_default_signals(&sandbox, &[]);
+    hold.expect("held");
+    let pid = hold.pid();
+    hold.confirm_past_the_debounce(|| kill(pid, Signal::SIGQUIT).unwrap());
+
+    // Nor does it cut the release short.
+    hold.write("release\n");
+    wait_for("the exit", || {
+        kill(pid, Signal::SIGQUIT).unwrap();
+        hold.child.try_wait().unwrap()
+    });
+    assert_eq!(hold.expect("released"), json!({ "event": "released" }));
+    assert_eq!(sandbox.state("a"), "free");
+}
+
+#[test]
+fn sigquit_does_not_count_as_the_first_signal() {
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        let sandbox = Sandbox::new();
+        let mut hold = Hold::start_with_default_signals(&sandbox, &[]);
+        hold.expect("held");
+        for harmless in [Signal::SIGQUIT, signal] {
+            kill(hold.pid(), harmless).unwrap();
+            hold.confirm_past_the_debounce(|| ());
+        }
+
+        wait_for("the exit", || {
+            kill(hold.pid(), signal).unwrap();
+            hold.child.try_wait().unwrap()
+        });
+        assert_eq!(hold.expect("lost")["reason"], "abandoned");
+        assert_eq!(hold.code(), 120);
+    }
+}
+
+#[test]
+fn sigquit_ends_a_wait() {
+    let sandbox = Sandbox::new();
+    let _holder = Hold::held(&sandbox, &["--fair"]);
+    let mut waiter = Hold::start_with_default_signals(&sandbox, &["--fair"]);
+    await_waiters(&sandbox, 1);
+    kill(waiter.pid(), Signal::SIGQUIT).unwrap();
+    assert_eq!(waiter.code(), 131);
+    await_waiters(&sandbox, 0);
 }
 
 #[test]

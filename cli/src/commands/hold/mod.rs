@@ -65,6 +65,12 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
     let locks = request::lock_names(&args);
     // This refuses options that would be ignored, such as `--once` with several locks.
     request::check(&args, locks.len(), global.stores().len())?;
+    // Other commands warn about the default store, but a program rarely shows our stderr. It would
+    // get `held` beside the real holder whenever its environment is cleared, as under php-fpm.
+    if global.stores().is_empty() {
+        return Err(CliError::new(exit::CONFIGURATION, "no store is set, and `hold` needs one")
+            .hint("set --store or LEASELOCK_STORE, for example to s3://BUCKET/locks"));
+    }
 
     let signals = Signals::listen()?;
     let pipes = Pipes::open().map_err(|error| {
@@ -172,6 +178,11 @@ impl Holder<'_> {
     /// Returns `None` if we stop waiting for that line. The program has then been sent `lost`, and
     /// the caller must not release the lock.
     async fn serve(&mut self, guard: &AnyGuard) -> Option<LastLine> {
+        // A JVM answers QUIT with a thread dump and keeps working, and Ctrl-\ sends it to us too.
+        // It must not cost the program its lock, nor cut short its `release` or `finish`.
+        #[cfg(unix)]
+        self.signals.ignore_quit();
+
         let mut watch = guard.watch();
 
         // `reported` is the status as the program knows it. The program must not start its work

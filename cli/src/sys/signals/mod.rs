@@ -67,6 +67,12 @@ impl Signals {
         self.asked_to_end
     }
 
+    /// From now on, QUIT has no effect: it ends no wait, and doesn't count as a first signal.
+    #[cfg(unix)]
+    pub(crate) fn ignore_quit(&mut self) {
+        self.handlers.ignore_quit();
+    }
+
     /// Waits for a termination signal, while no child runs.
     ///
     /// # Cancel safety

@@ -126,6 +126,11 @@ impl Handlers {
         self.forward_only.add(JOB_CONTROL);
     }
 
+    pub(super) fn ignore_quit(&mut self) {
+        // Tokio never uninstalls a handler, so the signal doesn't get its default action back.
+        self.termination.streams.retain(|(number, _)| *number != SIGQUIT);
+    }
+
     pub(super) fn was_interrupted(&self) -> bool {
         self.was_interrupted
     }

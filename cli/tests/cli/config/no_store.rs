@@ -56,6 +56,20 @@ fn missing_store_causes_one_message() {
     assert!(printed.contains("default: local to this user on this machine"), "{printed}");
 }
 
+/// Only a program reads the output of `hold`, so nobody would see a warning.
+#[test]
+fn hold_refuses_the_default_store() {
+    let sandbox = Sandbox::new();
+    for arguments in [&["hold", "a"][..], &["hold", "--once", "a"]] {
+        let output = finish(&mut without_a_store(&sandbox, arguments));
+        assert_code(&output, 78);
+        assert_eq!(stdout(&output), "");
+        let message = stderr(&output);
+        assert!(message.contains("hint: set --store or LEASELOCK_STORE"), "{message}");
+    }
+    assert!(!sandbox.file(".local").exists());
+}
+
 #[test]
 fn require_store_fails_without_a_store() {
     let sandbox = Sandbox::new();
