@@ -4,9 +4,15 @@
 # Needs Bash 4 and jq. A loss ends the script between two steps. Only `leaselock run` can stop a step.
 set -euo pipefail
 
-coproc HOLD { exec leaselock hold --require-store -- "$1"; }
+coproc HOLD { exec leaselock hold -- "$1"; }
 # Bash closes the originals when leaselock exits, with its last event unread.
 exec {events}<&"${HOLD[0]}" {requests}>&"${HOLD[1]}"
+hold=$!
+
+# After a loss, leaselock may have exited, and a write must not end the script before it reads `lost`.
+# Don't use `trap '' PIPE`: children would inherit it, and their pipelines could hang.
+trap : PIPE
+send() { echo "$1" >&"$requests" || true; }
 
 # Reads into $line up to the event $1. Fails if the lock may be lost.
 await() {
@@ -15,7 +21,7 @@ await() {
             "$1") return 0 ;;
             lost | unconfirmed)
                 # No step is running, so the next holder need not wait for the end of a broken lease.
-                echo "interrupt the lock was not confirmed" >&"$requests"
+                send "interrupt the lock was not confirmed"
                 return 1
                 ;;
         esac
@@ -26,10 +32,11 @@ await() {
 await held
 echo "working with token $(jq .token <<<"$line")"
 for ((step = 0; step < $2; step++)); do
-    echo confirm >&"$requests"
+    send confirm
     await confirmed
     sleep 1
 done
-echo release >&"$requests"
+send release
 await released
+wait "$hold"
 echo "done"

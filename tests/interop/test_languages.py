@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import unittest
 
+import psutil
 import pytest
 
 from checks import ROOT, wait_for
@@ -31,6 +32,9 @@ class Cases:
 
     def history(self):
         return json.loads(self.leaselock("history", "--json", "a"))["history"]
+
+    def pid_of_hold(self):
+        return json.loads(self.leaselock("show", "--json", "a"))["holders"][0]["owner"]["pid"]
 
     def await_ends(self, ends):
         """Waits for this history. `leaselock hold` may still be writing it after its program has ended."""
@@ -70,7 +74,9 @@ class Cases:
 
     def test_host_without_the_store(self):
         del self.env["LEASELOCK_STORE"]
-        self.fails(self.start(0))
+        job = self.start(0)
+        self.fails(job)
+        self.assertIn("set --store or LEASELOCK_STORE", job.output())
 
     def test_lost_lease(self):
         holder = self.start(FOREVER, until="working")
@@ -81,8 +87,7 @@ class Cases:
 
     def test_killed_leaselock(self):
         holder = self.start(FOREVER, until="working")
-        hold = json.loads(self.leaselock("show", "--json", "a"))["holders"][0]["owner"]["pid"]
-        os.kill(hold, signal.SIGKILL)
+        os.kill(self.pid_of_hold(), signal.SIGKILL)
         self.fails(holder)
 
     def test_killed_parent(self):
@@ -100,15 +105,62 @@ class Go(Cases, unittest.TestCase):
         assert not subprocess.check_output(["gofmt", "-l", EXAMPLES])
         subprocess.run(["go", "build", "-o", *cls.command, EXAMPLES / "hold.go"], check=True)
 
+    def cancel(self, job):
+        """Cancels the example's context. The signal does not reach `leaselock hold`."""
+        job.terminate()
+        self.assertEqual(job.code(), 1, job.output())
+        self.assertIn("context canceled", job.output())
+
+    def test_cancelled_wait_leaves_the_queue(self):
+        def waiters():
+            return json.loads(self.leaselock("show", "--json", "a"))["waiters"]
+
+        self.leaselock("acquire", "--ttl", "1h", "a")
+        waiter = self.start(0, until="waiting")
+        wait_for("the waiter's ticket", waiters)
+        self.cancel(waiter)
+        self.assertNotIn("working with token", waiter.output())
+        self.assertEqual(waiters(), [])
+
+    def test_cancelled_work_releases_the_lock(self):
+        self.cancel(self.start(FOREVER, until="working"))
+        self.assertEqual([past["ended"] for past in self.history()], ["interrupted"])
+
 
 class Bash(Cases, unittest.TestCase):
     command = ["bash", EXAMPLES / "hold.bash"]
 
-    def test_child_with_the_pipes_keeps_the_lock(self):
-        script, running = self.folder / "hold.bash", self.folder / "running"
-        child = f"sh -c 'echo child >&2; while [ -e {running} ]; do sleep 0.1; done' <&$events >&$requests"
-        script.write_text(self.command[1].read_text().replace("sleep 1", child))
+    def replace_step(self, step):
+        script = self.folder / "hold.bash"
+        script.write_text(self.command[1].read_text().replace("sleep 1", step))
         self.command = ["bash", script]
+
+    def test_write_after_hold_has_exited(self):
+        running = self.folder / "running"
+        self.replace_step(f"""trap 'echo "$line"' EXIT; echo step; while [ -e {running} ]; do sleep 0.1; done""")
+        # The next line is `release` after the only step, and `confirm` after the first of two.
+        for steps in (1, 2):
+            running.touch()
+            holder = self.start(steps, until="step")
+            hold = psutil.Process(self.pid_of_hold())
+            hold.suspend()
+            self.leaselock("run", "a", "--", "true")
+            hold.resume()
+            wait_for("the exit of `hold`", lambda hold=hold: not hold.is_running())
+            running.unlink()
+            self.assertEqual(holder.code(), 1, holder.output())
+            self.assertEqual(json.loads(holder.printed().splitlines()[-1])["event"], "lost")
+
+    def test_children_do_not_ignore_sigpipe(self):
+        self.replace_step("""sh -c 'kill -PIPE $$' || echo "child: $?" >&2""")
+        holder = self.start(1)
+        self.succeeds(holder)
+        self.assertIn("child: 141", holder.output())
+
+    def test_child_with_the_pipes_keeps_the_lock(self):
+        running = self.folder / "running"
+        child = f"sh -c 'echo child >&2; while [ -e {running} ]; do sleep 0.1; done' <&$events >&$requests"
+        self.replace_step(child)
         running.touch()
         self.start(1, until="child").kill()
         self.env["LEASELOCK_WAIT"] = "20s"
