@@ -16,6 +16,32 @@ use crate::storage::config::redact::{HIDDEN, is_secret, may_be_key};
 const PUBLIC_HEADERS: [&str; 5] =
     ["accept", "content-type", "host", "metadata-flavor", "x-amz-date"];
 
+/// The headers of a request to the store whose whole value is a secret.
+const SECRET_HEADERS: [&str; 4] = [
+    "x-amz-s3session-token",
+    "x-amz-security-token",
+    "x-amz-server-side-encryption-customer-key",
+    "x-ms-encryption-key",
+];
+/// A shorter token is a dummy for an emulator. Hiding it could garble a phrase that we recognise.
+const MIN_TOKEN_LEN: usize = 16;
+/// The stores' error codes are shorter than this, and the clouds' tokens are longer or have
+/// punctuation.
+const MAX_CODE_LEN: usize = 64;
+
+/// Like [`hide`], but keeps the store's error code even if a secret contains it. The code decides
+/// whether an object is absent (hazard H30), and whether we retry.
+pub(super) fn hide_around_code(secrets: &[String], body: &str) -> String {
+    if let Some((before, rest)) = body.split_once("<Code>")
+        && let Some((code, after)) = rest.split_once("</Code>")
+        && code.len() <= MAX_CODE_LEN
+        && code.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '.')
+    {
+        return format!("{}<Code>{code}</Code>{}", hide(secrets, before), hide(secrets, after));
+    }
+    hide(secrets, body)
+}
+
 /// Returns `text` without these `secrets`, however it has escaped them.
 pub(in crate::storage::cloud) fn hide(secrets: &[String], text: &str) -> String {
     let mut pieces = Vec::new();
@@ -73,9 +99,25 @@ pub(in crate::storage::cloud) fn of_login(request: &HttpRequest) -> Vec<String> 
     secrets
 }
 
+/// The secrets in a request to the store: its tokens, its encryption key, the signature of its SAS,
+/// and a misplaced secret key.
+pub(super) fn of_store_request(request: &HttpRequest) -> Vec<String> {
+    let header = |name: &str| request.headers().get(name)?.to_str().ok();
+    let bearer = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer "));
+    let in_headers = SECRET_HEADERS.into_iter().filter_map(header).chain(bearer);
+    let mut secrets: Vec<_> = in_headers.map(str::to_owned).collect();
+
+    let query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+    secrets.extend(query.filter(|(name, _)| name == "sig").map(|(_, value)| value.into_owned()));
+    secrets.retain(|secret| secret.len() >= MIN_TOKEN_LEN);
+
+    secrets.extend(in_credential_scope(request));
+    secrets
+}
+
 /// The access key ID and the region of a request to S3, if a secret key seems to have taken their place.
 /// Stores quote both when they refuse them.
-pub(super) fn in_credential_scope(request: &HttpRequest) -> Vec<String> {
+fn in_credential_scope(request: &HttpRequest) -> Vec<String> {
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let Some((_, rest)) = header.unwrap_or_default().split_once("Credential=") else {
         return Vec::new();
