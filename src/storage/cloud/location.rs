@@ -97,6 +97,11 @@ pub(super) fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
     if endpoint.fragment().is_some() {
         return Err(refusal(url, "its endpoint has a #, which begins a URL fragment", hint));
     }
+    // The HTTP client sends neither to the server, but writes both to its trace log.
+    if !endpoint.username().is_empty() || endpoint.password().is_some() {
+        let hint = "remove them, and pass credentials as environment variables or options";
+        return Err(refusal(url, "its endpoint has a user or a password", hint));
+    }
     Ok(endpoint)
 }
 

@@ -308,6 +308,51 @@ async fn fragment_in_an_endpoint_is_refused_and_not_shown() {
 }
 
 #[tokio::test]
+async fn user_or_password_in_an_endpoint_is_refused_and_not_shown() {
+    const KEY: &str = r#"{"gcs_base_url": "URL", "disable_oauth": true, "client_email": "",
+                          "private_key": "", "private_key_id": ""}"#;
+    let token_file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(&token_file, "token").expect("writes");
+    let token_file = token_file.path().to_str().expect("is UTF-8");
+    let role =
+        [("AWS_ROLE_ARN", "arn:aws:iam::1:role/r"), ("AWS_WEB_IDENTITY_TOKEN_FILE", token_file)];
+    let s3 = "s3://lake?aws_endpoint=https://127.0.0.1:9";
+    let google = "gs://lake?google_base_url=https://127.0.0.1:9";
+    let azure = "az://lake?account_name=team&endpoint=https://127.0.0.1:9";
+
+    let mut faults = Vec::new();
+    for (url, variable, value, others) in [
+        ("s3://lake?skip_signature=true", "AWS_ENDPOINT_URL", "URL", &[][..]),
+        ("gs://lake?skip_signature=true", "GOOGLE_BASE_URL", "URL", &[]),
+        ("gs://lake", "GOOGLE_SERVICE_ACCOUNT_KEY", KEY, &[]),
+        ("az://lake?account_name=team&skip_signature=true", "AZURE_STORAGE_ENDPOINT", "URL", &[]),
+        ("az://lake?use_emulator=true", "AZURITE_BLOB_STORAGE_URL", "URL", &[]),
+        // These are the endpoints of logins.
+        (s3, "AWS_ENDPOINT_URL_STS", "URL", &role),
+        (s3, "AWS_EC2_METADATA_SERVICE_ENDPOINT", "URL", &[]),
+        (google, "GCE_METADATA_HOST", "USER@127.0.0.1:9", &[]),
+        (azure, "IDENTITY_ENDPOINT", "URL", &[]),
+    ] {
+        for user in ["hush:hush", "hush", ":hush"] {
+            let value = value.replace("URL", "https://USER@127.0.0.1:9").replace("USER", user);
+            let variables = [&[("HOME", "/nonexistent"), (variable, &value)], others].concat();
+            let error = match Store::builder(url).environment(variables).open().await {
+                Ok(store) => store.lock("x").try_inspect().await.expect_err("has no server"),
+                Err(error) => error,
+            };
+
+            let text = format!("{error:#} {error:?}");
+            let is_refused =
+                error.kind() == ErrorKind::InvalidUrl && text.contains("has a user or a password");
+            if !is_refused || text.contains("hush") {
+                faults.push(format!("{variable}, {user}: {error:?}"));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[tokio::test]
 async fn tab_or_line_break_is_refused_within_a_location_but_not_after_it() {
     for url in ["s3://lake/a\tb", "s3://lake/a\ns3://lake/b"] {
         let error = leaselock::open(url).await.expect_err(url);

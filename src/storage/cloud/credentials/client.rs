@@ -23,7 +23,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use proto::types::error::{Error, chain, with_causes};
+use proto::types::error::{Error, ErrorKind, chain, with_causes};
 
 use crate::platform::{CONNECTION_REFUSED, UNKNOWN_HOST};
 use crate::runtime::clock::{Clock, TimedOut, timeout};
@@ -65,7 +65,7 @@ pub(super) enum Outcome {
     Outage,
     /// The service has said no, and why. Some sources leave that out of their errors.
     Refused { explanation: String },
-    /// It was not sent, because we cannot use its proxy, or it would not be encrypted.
+    /// It was not sent, because we cannot use its proxy or its address, or it would not be encrypted.
     NotSent(Error),
     /// A metadata service that may not exist has accepted the connection, but not responded in time.
     Silent,
@@ -194,8 +194,14 @@ impl CredentialClient {
         result.map(|response| response.map(Into::into))
     }
 
-    /// Refuses a request that would go past its proxy, or show a login to the network.
+    /// Refuses a request that would go past its proxy, or show a login to the network or a log.
     fn check_route(&self, request: &HttpRequest) -> Result<(), Error> {
+        // The HTTP client sends neither to the service, but writes both to its trace log.
+        if request.uri().authority().is_some_and(|server| server.as_str().contains('@')) {
+            let message = "the endpoint of the credential service has a user or a password";
+            let hint = "remove them, because they are never sent";
+            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
+        }
         // Metadata services and the agents of containers speak only plain HTTP.
         if is_direct(request) {
             return Ok(());

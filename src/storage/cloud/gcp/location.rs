@@ -49,6 +49,8 @@ pub(super) fn locate(
     } else if let Some(key) = service_account_key(settings)
         && let Some(server) = base_url_in(&key)
     {
+        parse_endpoint(url, &server)?;
+
         // The key for an emulator names its server, which applies unless the setting above
         // names one. We let the whole key stand for that server. Otherwise two emulators with the
         // same bucket would both count as Google's, and a quorum would refuse them as one store
