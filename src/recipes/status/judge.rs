@@ -26,7 +26,8 @@ const USUAL_SKEW: Duration = Duration::from_secs(10);
 const MIN_CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 const MAX_CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
 
-/// How far ahead of us the period of a record may begin. A new call of `once_per` has this limit too.
+/// How far ahead of us a record's period may begin, or its last write may be dated. A new call of
+/// `once_per` has this limit for the period too.
 const MAX_LEAD: Duration = Duration::from_secs(10 * 60);
 
 /// All that we know of a run whose lease has expired.
@@ -62,10 +63,28 @@ pub(super) fn unreadable(name: &str, error: &Error) -> JobStatus {
     }
 }
 
+/// Refuses a record whose last write is dated far after `now`, as happens when a clock that the host
+/// shares with the store is set back (hazard H75). Its success would look fresh until that date.
+pub(super) fn refuse_future_write(info: &LockInfo, now: SystemTime) -> Result<()> {
+    if info.last_modified.is_some_and(|written| between(now, written) > MAX_LEAD) {
+        let message = "its record was written in the future; correct the clocks, and `forget` the \
+                       key only if this remains";
+        return Err(Error::new(ErrorKind::UnreadableRecord, message));
+    }
+    Ok(())
+}
+
 /// Judges a job by the age of its last success alone, so that it may be tried often, and fail now and
 /// then.
 pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> JobStatus {
     let mut verdict = facts(info, now);
+    // A later write, such as that of a failed run, gets the record past `refuse_future_write`.
+    if let Some(success) = &verdict.last_success
+        && between(now, success.ended_at().min(success.to)) > MAX_LEAD
+    {
+        let message = "its last success is dated in the future; correct the clocks";
+        return unreadable(&info.name, &Error::new(ErrorKind::UnreadableRecord, message));
+    }
     verdict.within = within;
     verdict.is_ok = verdict.age.is_some_and(|age| age <= within);
 

@@ -215,7 +215,8 @@ impl StatusQuery {
     async fn read_record(&self, name: &str) -> Result<(LockInfo, SystemTime)> {
         let mut info = inspect_readable(&self.store.lock(name)).await?;
         let now = self.store.time_of_read(&info).await?;
-        // If we have had to use our own clock, it may be behind.
+        judge::refuse_future_write(&info, now)?;
+        // If we have had to use our own clock, it may be a little behind.
         let now = info.last_modified.map_or(now, |written| now.max(written));
 
         if info.seems_expired(now) {

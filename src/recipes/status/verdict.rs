@@ -91,7 +91,7 @@ pub enum Health {
     /// It has never started, or its record was deleted.
     #[default]
     Absent,
-    /// Its record is unreadable.
+    /// Its record is unreadable, or is dated in the future.
     Unreadable,
 }
 

@@ -9,6 +9,7 @@ use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::schedule::Schedule;
 use leaselock::status::{Health, JobStatus, Overview, PeriodOutcome, StatusQuery};
 use leaselock_test_support::bucket::{Fate, Line, Verb};
+use leaselock_test_support::clock::HookedClock;
 use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 
@@ -243,6 +244,47 @@ async fn success_in_a_period_of_the_future_is_no_all_clear() {
     succeed(&a_year_ahead.job("@daily").store_clock(false)).await;
 
     assert_eq!(verdict(&world).await.health, Health::Unreadable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_from_a_shared_clock_that_was_far_ahead_is_no_all_clear() {
+    for (ahead, expected) in [(6 * 60, Health::Ok), (365 * 24 * 3600, Health::Unreadable)] {
+        let world = world_at("2026-10-01T00:00:05Z");
+        let store = new_process(&world).await.store;
+        let daily = Schedule::parse("@daily", Some("UTC")).expect("is a schedule");
+        succeed(&store.once_per("other", daily)).await;
+
+        world.bucket.stamp_by(&HookedClock::skewed(&world.clock, ahead));
+        succeed(&process_ahead(&world, ahead).await.job("@daily")).await;
+        world.bucket.stamp_by(&world.clock);
+
+        let named = store.status().of(["job", "other"]);
+        for query in [store.status(), named.clone(), named.succeeded_within(26 * HOUR)] {
+            let overview = query.read().await.expect("reads");
+
+            let rows: Vec<_> = overview.jobs.iter().map(|job| (&*job.name, job.health)).collect();
+            assert_eq!(rows, [("job", expected), ("other", Health::Ok)]);
+            assert_eq!(overview.is_ok, expected == Health::Ok);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn success_in_the_future_is_no_all_clear_after_a_later_write() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    let a_year = 365 * 24 * 3600;
+    world.bucket.stamp_by(&HookedClock::skewed(&world.clock, a_year));
+    let lock = process_ahead(&world, a_year).await.store.lock("job");
+    lock.acquire().await.expect("is free").release().await.expect("releases");
+    world.bucket.stamp_by(&world.clock);
+    let store = new_process(&world).await.store;
+    let by_age = store.status().of(["job"]).succeeded_within(HOUR);
+
+    let guard = store.lock("job").acquire().await.expect("is free");
+    assert_eq!(by_age.read().await.expect("reads").jobs[0].health, Health::Unreadable);
+
+    guard.release().await.expect("releases");
+    assert!(by_age.read().await.expect("reads").is_ok);
 }
 
 /// Writes the job's record again as it is, as a copy or a change of its encryption does.
