@@ -102,7 +102,7 @@ class Template:
         """The name for one call. Raises `InvalidName` if a value does not identify the work.
 
         `check` gets the name without the texts that were escaped. Those come from users, who may
-        call themselves "None" or "null".
+        call themselves "None" or "j.null".
         """
         import string
 
@@ -144,8 +144,9 @@ class Template:
         if value is None:
             raise self._refusal(field, "is None", "check for the missing value before the call")
         if spec == "escape" and isinstance(value, (str, bytes)) and value:
-            # Users may write anything, even "None". But these two come from a fault in a web page.
-            if value in ("undefined", "[object Object]"):
+            # Users may write anything, even "None". But JavaScript sends these for a missing value.
+            whole = value.decode("latin-1") if isinstance(value, bytes) else value
+            if whole in ("undefined", "null", "[object Object]"):
                 raise self._refusal(field, f"is {value!r}", "correct the client, which sends a missing value")
             return escape(value)
         if isinstance(value, datetime.datetime) and value.tzinfo and not (spec or conversion):

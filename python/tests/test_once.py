@@ -558,10 +558,17 @@ def test_key_from_a_missing_value_is_refused_unless_it_is_trusted(store, word):
     assert store.once("pay/{order}", trust_key=True)(lambda order: 2)(f"not-{word}") == 2
 
 
-def test_missing_value_of_a_web_page_is_refused_even_if_it_is_escaped(store):
-    for header in ["undefined", "[object Object]"]:
+@pytest.mark.parametrize("header", ["undefined", "null", "[object Object]", b"undefined", b"null", b"[object Object]"])
+def test_missing_value_of_a_web_page_is_refused_even_if_it_is_escaped(store, header):
+    name = "pay/{key:escape}"
+    for decorator in [store.once(name), store.once(name, trust_key=True), store.lock(name)]:
         with pytest.raises(leaselock.InvalidName, match="could share"):
-            store.once("pay/{key:escape}")(lambda key: never())(header)
+            decorator(lambda key: never())(header)
+
+
+@pytest.mark.parametrize("user", ["j.null@example.com", "nan.li", "None", "Null", b"null\xff"])
+def test_escaped_value_that_only_resembles_a_missing_value_is_accepted(store, user):
+    assert store.once("pay/{user:escape}")(lambda user: 1)(user) == 1
 
 
 def test_constant_key_on_a_function_with_arguments_warns(store):

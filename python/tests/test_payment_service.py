@@ -169,7 +169,7 @@ def test_duplicates_reach_the_provider_once_and_get_one_receipt(start, provider)
     assert services[0].post(users[0], amount="999").status_code == 422
     assert services[0].post("with half a cent", amount="9.995").status_code == 422
     assert services[0].post("without a key", headers=()).status_code == 422
-    for missing in ["undefined", "[object Object]"]:
+    for missing in ["undefined", "null", "[object Object]"]:
         assert services[0].post("with a bad key", headers={"Idempotency-Key": missing}).status_code == 400
         assert services[0].post(missing).status_code == 400
     assert provider.requests == dict.fromkeys(users, 1)
