@@ -191,8 +191,9 @@ class Once:
           success within `record_timeout`. Call this key again through the same
           `Store`, which records the result and returns it without running the
           work. Until then, another process may run it.
-        - `Deadlock`: the call comes from the work of the same key, or would
-          wait forever for a lock with that name which is held around it.
+        - `Deadlock`: the call comes from the work of the same key while that
+          work holds its lease, or would wait forever for a lock with that name
+          which is held around it.
 
         If one of these is raised after `work` has returned, its `has_result` is
         True, and its `result` is the value that `work` returned.
