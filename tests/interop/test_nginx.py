@@ -18,7 +18,8 @@ from two_hosts import ENDPOINT, MINIO, TwoHosts
 
 [LOCATION] = (block.code for block in blocks_tested_by(__file__, "operate/minio.md"))
 
-#: While the file `no-route` exists, nginx responds with its own 404.
+#: While the file `no-route` exists, nginx responds with its own 404. Without `always`, `add_header` skips errors, so the
+#: store's 404 lacks a request id that its successes have.
 CONFIGURATION = """
 daemon off;
 master_process off;
@@ -35,6 +36,7 @@ http {{
     uwsgi_temp_path temp;
     server {{
         listen 127.0.0.1:{port};
+        add_header X-Request-ID $request_id;
         if (-e {folder}/no-route) {{ return 404; }}
         {location}
     }}
@@ -99,6 +101,20 @@ class TestBehindNginx(TwoHosts):
         jobs = [host.start("sh", "-c", loop, INCREMENT, counter) for host in self.hosts * 4]
         expect([job.code() for job in jobs], [0] * 8, "the exit codes")
         expect(int(counter.read_text()), 24, "the counter")
+
+    def test_writer_follows_a_crowd_of_readers(self):
+        # The fifth and sixth reader hold the lock under tickets, and release it by deleting those.
+        inside, leave = self.folder / "inside", self.folder / "leave"
+        inside.mkdir()
+        read = 'touch "$0/$$"; until [ -e "$1" ]; do sleep 0.05; done'
+        command = "leaselock", "run", "--shared", "data", "--", "sh", "-c", read, inside, leave
+        readers = [host.start(*command) for host in self.hosts * 3]
+        readers[-1].runs_until("all readers hold the lock", lambda: len(list(inside.iterdir())) == 6)
+        leave.touch()
+        expect([reader.code() for reader in readers], [0] * 6, "the readers' exit codes")
+
+        self.first.run("leaselock", "run", "--wait", "20s", "--exclusive", "data", "--", "true")
+        expect(self.state("data"), "free", "the released lock")
 
     def test_detached_lease_outlasts_a_missing_route(self):
         expect(self.state("deploy"), "absent", "a new lock")

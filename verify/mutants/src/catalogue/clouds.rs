@@ -93,4 +93,37 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "true",
         )],
     },
+    Mutant {
+        name: "own-client-believes-any-404",
+        mistake: "with a program's own client, a gateway's 404 lets a writer in beside a reader",
+        caught_by: Rust(
+            "it",
+            "stores::store_answers::own_client_needs_the_code_for_a_missing_object_too",
+        ),
+        edits: &[replace(
+            "src/storage/transport/error_parsing.rs",
+            "Some(404) || «quotes_404»",
+            "false",
+        )],
+    },
+    Mutant {
+        name: "any-error-code-is-absence",
+        mistake: "a gateway's 404 is believed because it has some error code",
+        caught_by: Rust("it", "stores::store_answers::absence_needs_the_code_for_a_missing_object"),
+        edits: &[replace(
+            "src/storage/transport/error_parsing.rs",
+            "ABSENCE_CODES.contains(&code)",
+            "!code.is_empty()",
+        )],
+    },
+    Mutant {
+        name: "name-decides-absence",
+        mistake: "a lock whose name quotes a 404 is never found absent in a store without HTTP",
+        caught_by: Rust("it", "stores::store_answers::words_of_a_name_do_not_decide_an_absence"),
+        edits: &[replace(
+            "src/storage/transport/error_parsing.rs",
+            "let quotes_404 = «is_http»",
+            "true",
+        )],
+    },
 ];
