@@ -16,7 +16,7 @@ use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::record::{BatchRecord, Notes};
 use crate::recipes::each::report::{Failure, Progress, Report, describe, last_reason};
 use crate::recipes::each::settings::Settings;
-use crate::recipes::each::survey::Survey;
+use crate::recipes::each::survey::{Polled, Survey};
 use crate::recipes::each::team::Team;
 
 /// The first pause of a worker that waits for others. Later ones are a quarter of the time that it has
@@ -386,6 +386,7 @@ impl Batch {
     async fn try_item(&mut self, index: Index) -> Result<Option<Claim>> {
         let was_polled = self.agenda.is_waiting();
         let mut claim = None;
+        self.survey.on_item_tried();
 
         let outcome = match self.try_start(index).await {
             Ok(Tried::Started(Start::Run(run))) => {
@@ -555,14 +556,16 @@ impl Batch {
     }
 
     async fn poll_survey(&mut self) -> Result<()> {
-        match self.survey.poll(&self.record, self.agenda.to_survey(), self.waited()).await {
-            Ok(Some(done)) => {
+        let waited = self.waited();
+        match self.survey.poll(&self.record, self.agenda.to_survey(), waited).await {
+            Ok(Polled::Known(done)) => {
                 let is_done = |index| done[index as usize];
                 self.done += self.agenda.on_surveyed(is_done);
                 self.failed_here.retain(|&index, _| !is_done(index));
                 self.waiting_since = None;
             }
-            Ok(None) => {
+            Ok(Polled::ListAgain) => self.list().await?,
+            Ok(Polled::Wait) => {
                 let total = u32::try_from(self.items.len()).unwrap_or(u32::MAX);
                 self.pause(SHORTEST_PAUSE.max(SURVEY_TIME_PER_ITEM * total));
             }

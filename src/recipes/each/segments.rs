@@ -76,6 +76,11 @@ impl Listing {
         Self { records, batch_size }
     }
 
+    /// The number of names below the prefix, or of the worker's items if that is larger.
+    pub(super) fn batch_size(&self) -> usize {
+        self.batch_size
+    }
+
     /// The segments, oldest first. Each record is in exactly one.
     pub(super) fn segments(&self) -> Vec<Segment<'_>> {
         let mut segments = Vec::new();

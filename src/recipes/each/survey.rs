@@ -5,11 +5,16 @@
 //! The worker reads the records of the other segments. If they are many, it holds the batch's record meanwhile, so that other
 //! workers wait instead of reading the same, and then adds its own summaries to the notes.
 //!
+//! Workers that list while items are running get different listings, so each would need a survey of
+//! its own, one after another. A worker therefore lists again if the survey that it waited for
+//! didn't cover its listing. Once the work has ended, all listings agree and one survey serves
+//! every worker.
+//!
 //! A listing also has the records of all items that have left the list, of which there can be millions. Once it has
 //! cost as much as a read of each item would, the worker abandons it, and reads its items in place of every listing.
 //!
-//! *Invariant:* an item is only skipped without a read if it was once read as done, this call's listing shows the
-//! version that was listed then, and its retention cannot have ended (hazard H80).
+//! *Invariant:* an item is only skipped without a read if it was once read as done, this call's latest listing
+//! shows the version that was listed then, and its retention cannot have ended (hazard H80).
 
 use std::time::Duration;
 
@@ -33,6 +38,20 @@ pub(super) struct Survey {
     settings: Settings,
     items: Items,
     last_listing: LastListing,
+    /// Whether the last poll returned [`Polled::Wait`].
+    has_waited: bool,
+    /// Whether the worker has tried to start an item. In a rerun with nothing new, it never does.
+    has_tried_item: bool,
+}
+
+/// The outcome of [`Survey::poll`].
+pub(super) enum Polled {
+    /// For each item, whether it is known to be done.
+    Known(Vec<bool>),
+    /// Many records are left to read, and another worker is making a survey.
+    Wait,
+    /// The survey that we waited for didn't cover our listing, which is probably out of date.
+    ListAgain,
 }
 
 /// Summaries are made and looked up by the segments of a [`Listing`], so we keep one only if it has versions.
@@ -56,8 +75,17 @@ struct SurveyResult<'a> {
 
 impl Survey {
     pub(super) fn new(settings: &Settings, items: &Items) -> Self {
-        let last_listing = LastListing::WithoutVersions;
-        Self { settings: settings.clone(), items: items.clone(), last_listing }
+        Self {
+            settings: settings.clone(),
+            items: items.clone(),
+            last_listing: LastListing::WithoutVersions,
+            has_waited: false,
+            has_tried_item: false,
+        }
+    }
+
+    pub(super) fn on_item_tried(&mut self) {
+        self.has_tried_item = true;
     }
 
     /// Lists the batch. Returns what that shows of each item, and the number of all names in it, or
@@ -120,23 +148,32 @@ impl Survey {
 
     /// Tells for each item whether it is known to be done. `open` has those that the worker needs to know about.
     ///
-    /// Returns `None` if much is left to read, and another worker is making a survey. `waited` is for how long
-    /// that has been so.
+    /// `waited` is how long the worker has been waiting for other workers' surveys.
     pub(super) async fn poll(
-        &self,
+        &mut self,
         record: &BatchRecord,
         open: Vec<Index>,
         waited: Duration,
-    ) -> Result<Option<Vec<bool>>> {
+    ) -> Result<Polled> {
+        let has_waited = std::mem::take(&mut self.has_waited);
         let LastListing::WithVersions(listing) = &self.last_listing else {
             let found = self.read(open).await?;
-            return Ok(Some(found.into_iter().map(|it| it == Some(Found::Done)).collect()));
+            let is_done = found.into_iter().map(|it| it == Some(Found::Done));
+            return Ok(Polled::Known(is_done.collect()));
         };
         let info = record.read().await?;
         let now = self.latest_time(&info).await?;
 
         let mut result = self.look_up(listing, &Notes::of(&info), now);
         let to_read: usize = result.unread.iter().map(|segment| segment.records.len()).sum();
+        // Don't wait for another worker's survey if our reads cost no more than listing our items.
+        let is_worth_waiting = to_read > FEW + self.items.len() / NAMES_PER_READ;
+
+        // A surveyor that has died is still a holder, so its survey doesn't count as ended.
+        let has_survey_ended = has_waited && info.holders.is_empty();
+        if has_survey_ended && is_worth_waiting && self.may_be_out_of_date(listing) {
+            return Ok(Polled::ListAgain);
+        }
 
         // For a few reads, it is not worth the three writes that sharing them takes.
         if to_read > FEW {
@@ -146,15 +183,29 @@ impl Survey {
             if !is_busy && let Some(guard) = record.try_hold().await? {
                 // A survey may have ended between our read and our acquisition.
                 let notes = Notes::of(&record.last_seen());
-                return self.read_and_share(listing, guard, notes, now).await.map(Some);
+                return self.read_and_share(listing, guard, notes, now).await.map(Polled::Known);
             }
-            // Reads that cost no more than a listing of our items are not worth waiting for another's survey.
-            if to_read > FEW + self.items.len() / NAMES_PER_READ {
-                return Ok(None);
+            if is_worth_waiting {
+                self.has_waited = true;
+                return Ok(Polled::Wait);
             }
         }
         self.read_rest(&mut result).await?;
-        Ok(Some(result.is_done))
+        Ok(Polled::Known(result.is_done))
+    }
+
+    /// Returns whether an out-of-date `listing` is the likely reason why another worker's survey
+    /// didn't cover it. The other reason is that the survey was of another list, such as a shard,
+    /// and then listing again would gain nothing.
+    fn may_be_out_of_date(&self, listing: &Listing) -> bool {
+        let foreign_names = listing.batch_size() - self.items.len();
+        if self.has_tried_item {
+            foreign_names <= self.items.len()
+        } else {
+            // This may be a rerun with nothing new, which must list only once. So allow no sign of
+            // another list: the one foreign name is the batch's own record.
+            foreign_names <= 1
+        }
     }
 
     /// Tells for each item whether a worker would skip it without a read. `info` is the batch's record.

@@ -5,6 +5,7 @@ mod no_wait;
 mod record;
 mod rerun;
 mod start;
+mod tail;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -22,14 +22,14 @@ fn key_of(item: &str) -> Path {
 
 impl Fleet {
     /// A fleet whose `items` are done, and have been surveyed.
-    async fn with_history(items: &[String]) -> Self {
+    pub(super) async fn with_history(items: &[String]) -> Self {
         let fleet = Self::with_unsurveyed_history(items).await;
         assert_eq!(fleet.complete(1, items).await, [""; 0]);
         fleet
     }
 
     /// Only the first item really runs. The others get a copy of its record, which is much quicker.
-    async fn with_unsurveyed_history(items: &[String]) -> Self {
+    pub(super) async fn with_unsurveyed_history(items: &[String]) -> Self {
         let fleet = Self::new();
         let World { bucket, clock, .. } = &fleet.world;
         fleet.complete(1, &items[..1]).await;
@@ -64,7 +64,7 @@ impl Fleet {
         pending.into_iter().map(str::to_owned).collect()
     }
 
-    fn thaw_listings(&self) {
+    pub(super) fn thaw_listings(&self) {
         self.world.bucket.configure(|profile| profile.listing_age = Duration::ZERO);
     }
 }

@@ -69,6 +69,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "survey-lists-after-other-shard",
+        mistake: "in a rerun with nothing new, the largest shard lists again after each other survey",
+        caught_by: Rust(
+            "it",
+            "primitives::each::tail::first_rerun_lists_once_per_worker_however_the_list_is_sharded",
+        ),
+        edits: &[replace("src/recipes/each/survey.rs", "if «self.has_tried_item» {", "true")],
+    },
+    Mutant {
+        name: "survey-lists-after-dead-surveyor",
+        mistake: "in a rerun with nothing new, workers list again once a dead surveyor has expired",
+        caught_by: Rust(
+            "it",
+            "primitives::each::tail::rerun_lists_once_per_worker_although_the_surveyor_is_killed",
+        ),
+        edits: &[replace(
+            "src/recipes/each/survey.rs",
+            "info.holders.is_empty()",
+            "info.state != LockState::Held",
+        )],
+    },
+    Mutant {
         name: "survey-settles-busy-items",
         mistake: "after a survey, a worker takes the items that others were running for done",
         caught_by: SimulationOfEach,
