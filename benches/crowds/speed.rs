@@ -6,6 +6,7 @@ use crate::Result;
 use crate::options::{at_least, list};
 use crate::runner::Runner;
 use crate::simulation::batch::{Batch, Shape};
+use crate::simulation::cloud::StoreModel;
 use crate::simulation::measurement::Measurement;
 use crate::simulation::service::Service;
 use crate::simulation::traffic::{Experiment, Holds, Traffic};
@@ -54,8 +55,9 @@ struct Scene {
 
 const PAYMENT: Holds = Holds { shortest: 0.2, longest: 3.0 };
 
-const FAN_OUT: Shape = Shape { items: 16, work: 1.0, calls: 1, jobs: 16 };
-const LONG_LIST: Shape = Shape { items: 100_000, work: 0.1, calls: 32, jobs: 1 };
+const FAN_OUT: Shape = Shape { items: 16, work: 1.0, jitter: 0.0, calls: 1, jobs: 16 };
+const MANY_WORKERS: Shape = Shape { items: 200, work: 1.0, jitter: 0.5, calls: 64, jobs: 1 };
+const LONG_LIST: Shape = Shape { items: 100_000, work: 0.1, jitter: 0.0, calls: 32, jobs: 1 };
 
 const SCENES: &[Scene] = &[
     Scene {
@@ -177,6 +179,36 @@ const SCENES: &[Scene] = &[
         name: "batch-10000",
         description: "the same with 10,000 items",
         traffic: Traffic::Batch(Batch::Run(Shape { items: 10_000, calls: 4, jobs: 4, ..FAN_OUT })),
+        has_stalls: false,
+    },
+    Scene {
+        name: "tail",
+        description: "200 items of 0.5 to 1.5 s on 64 workers, from the last item to the last exit",
+        traffic: Traffic::Batch(Batch::Tail(MANY_WORKERS, StoreModel::S3)),
+        has_stalls: false,
+    },
+    Scene {
+        name: "tail-128",
+        description: "the same with 400 items on 128 workers",
+        traffic: Traffic::Batch(Batch::Tail(
+            Shape { items: 400, calls: 128, ..MANY_WORKERS },
+            StoreModel::S3,
+        )),
+        has_stalls: false,
+    },
+    Scene {
+        name: "tail-one-call",
+        description: "the same with 200 items on 64 jobs of one call",
+        traffic: Traffic::Batch(Batch::Tail(
+            Shape { calls: 1, jobs: 64, ..MANY_WORKERS },
+            StoreModel::S3,
+        )),
+        has_stalls: false,
+    },
+    Scene {
+        name: "tail-gcs",
+        description: "the same with 200 items on 64 workers, and GCS's limit on writes to one object",
+        traffic: Traffic::Batch(Batch::Tail(MANY_WORKERS, StoreModel::Gcs)),
         has_stalls: false,
     },
     Scene {

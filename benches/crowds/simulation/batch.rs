@@ -1,6 +1,6 @@
 //! Batches of `each`, from a fan-out of a few items to a long list.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ pub(crate) enum Batch {
     Run(Shape),
     /// The seconds from the start of its first item to that of its last.
     Starts(Shape),
+    /// The seconds from the end of its last item to the end of its last call.
+    Tail(Shape, StoreModel),
     /// The seconds of `history` over its keys.
     History(Shape),
 }
@@ -29,6 +31,8 @@ pub(crate) struct Shape {
     pub(crate) items: usize,
     /// The seconds of work for an item.
     pub(crate) work: f64,
+    /// Each item's work differs from `work` by up to this many seconds.
+    pub(crate) jitter: f64,
     /// Each call has a process of its own.
     pub(crate) calls: usize,
     /// How many items each call works on at a time.
@@ -40,12 +44,21 @@ struct World {
     connections: RefCell<Vec<Bucket>>,
     /// The time at which each item has begun.
     starts: RefCell<HashMap<String, f64>>,
+    /// The time at which the latest item has ended.
+    last_end: Cell<f64>,
 }
 
 pub(super) async fn measure(scene: Batch) -> Measurement {
-    let bucket = StoreModel::S3.new_bucket(true);
-    let world = World { bucket, connections: RefCell::default(), starts: RefCell::default() };
-    let (Batch::Run(shape) | Batch::Starts(shape) | Batch::History(shape)) = scene;
+    let (shape, store) = match scene {
+        Batch::Run(shape) | Batch::Starts(shape) | Batch::History(shape) => (shape, StoreModel::S3),
+        Batch::Tail(shape, store) => (shape, store),
+    };
+    let world = World {
+        bucket: store.new_bucket(true),
+        connections: RefCell::default(),
+        starts: RefCell::default(),
+        last_end: Cell::default(),
+    };
     world.run(shape).await;
 
     let figure = match scene {
@@ -58,6 +71,7 @@ pub(super) async fn measure(scene: Batch) -> Measurement {
             starts.sort_by(f64::total_cmp);
             starts[starts.len() - 1] - starts[0]
         }
+        Batch::Tail(..) => now() - world.last_end.get(),
         Batch::History(_) => {
             world.connections.borrow_mut().clear();
             let began_at = now();
@@ -74,7 +88,10 @@ impl World {
         let work = async |item: &str, _: &_| {
             let earlier = self.starts.borrow_mut().insert(item.to_owned(), now());
             assert!(earlier.is_none(), "{item} has run twice");
-            sleep(shape.work).await;
+            // Every build gives the n-th item to start the same work.
+            let mut rng = fastrand::Rng::with_seed(self.starts.borrow().len() as u64);
+            sleep(shape.work + shape.jitter * (2.0 * rng.f64() - 1.0)).await;
+            self.last_end.set(now());
             Ok::<_, String>(())
         };
         let call = async |_| {

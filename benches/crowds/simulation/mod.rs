@@ -6,7 +6,7 @@
 
 pub(crate) mod batch;
 mod clock;
-mod cloud;
+pub(crate) mod cloud;
 mod create_delete;
 mod heap;
 pub(crate) mod measurement;
