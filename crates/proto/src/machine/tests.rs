@@ -1494,6 +1494,75 @@ fn single_attempt_does_not_chase_tickets_that_appear_ahead_of_it() {
     assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
 }
 
+/// Makes a single attempt on `record`, whose holders have all deleted their tickets. Only `waiter`
+/// is still in the queue, ahead of the caller.
+fn attempt_after_a_crowd_has_left(
+    request: AcquireRequest,
+    record: &Record,
+    waiter: &Ticket,
+) -> (Conversation, OpId) {
+    assert_eq!(record.holders.len(), crowd().len());
+    let mut talk = Conversation::new();
+    let op = talk.begin(AcquireRequest { wait: Wait::Try, ..request });
+    talk.expect_read_and_return(record);
+    talk.expect_listing_and_return(std::slice::from_ref(waiter));
+    (talk, op)
+}
+
+impl Conversation {
+    /// Expects a read of exactly these `tickets`, and finds each of them in `state`.
+    #[track_caller]
+    fn expect_ticket_reads(&mut self, expected: &[Ticket], state: TicketState) {
+        let query = self.expect_query();
+        let Query::CheckTickets { tickets, .. } = query else { panic!("{query:?}") };
+        assert_eq!(tickets, expected);
+        let states = tickets.into_iter().map(|ticket| (ticket, state)).collect();
+        self.respond(Response::Query(Ok(QueryResult::TicketsChecked(states))));
+    }
+}
+
+/// A ticket that stays alive for the rest of the test.
+fn alive() -> TicketState {
+    let until = START.boot.plus(TTL);
+    TicketState::Open(TicketLiveness { until, renewed_by: until })
+}
+
+/// A single attempt at one of six permits. Five belong to a crowd that the listing doesn't show,
+/// and an earlier waiter needs two. The crowd's tickets turn out to be in `state`.
+fn attempt_beside_unlisted_permits(state: TicketState) -> (Conversation, OpId, Ticket) {
+    let record = admitted(&Record::free(Kind::Semaphore, 6, token(7)), &crowd());
+    let since = START.wall.minus(SECOND);
+    let waiter = Ticket::new(since, id(200), TTL, Mode::Shared, 2, &Owner::default());
+    let (mut talk, op) = attempt_after_a_crowd_has_left(permit(1, 6, Wait::Try), &record, &waiter);
+    talk.expect_ticket_reads(&crowd(), state);
+    (talk, op, waiter)
+}
+
+#[test]
+fn permits_of_a_crowd_that_has_left_do_not_make_a_single_attempt_busy() {
+    let (mut talk, op, _) = attempt_beside_unlisted_permits(TicketState::Closed);
+    talk.expect_write_and_apply();
+    talk.expect_grant(op);
+}
+
+#[test]
+fn unlisted_permits_that_are_still_held_keep_a_single_attempt_from_overtaking() {
+    let (mut talk, op, waiter) = attempt_beside_unlisted_permits(alive());
+    talk.expect_ticket_reads(&[waiter], alive());
+    talk.expect_no_action();
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
+}
+
+#[test]
+fn reader_behind_a_waiting_writer_reads_no_tickets_of_a_crowd_that_has_left() {
+    let record = admitted(&Record::free(Kind::RwLock, 1, token(7)), &crowd());
+    let writer = earlier_ticket(1);
+    let (mut talk, op) = attempt_after_a_crowd_has_left(reader(1), &record, &writer);
+    talk.expect_ticket_reads(&[writer], alive());
+    talk.expect_no_action();
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
+}
+
 /// Whether the second waiter for `record` lists the queue again within 20 seconds in which nothing
 /// changes. Its first listing has shown the ticket ahead of it with this `age`.
 fn second_waiter_lists_again(mut record: Record, age: Option<Duration>) -> bool {

@@ -2,12 +2,13 @@
 
 use super::Mutant;
 use crate::check::Check::{Simulation, Unit};
-use crate::edit::{replace, skip};
+use crate::edit::{insert, replace, skip};
 
 const MACHINE: &str = "crates/proto/src/machine/mod.rs";
 const ACQUIRERS: &str = "crates/proto/src/machine/acquire/mod.rs";
 const DECIDE: &str = "crates/proto/src/machine/acquire/decide/mod.rs";
 const PROTO: &str = "crates/proto/src/lib.rs";
+const TURN: &str = "crates/proto/src/machine/acquire/decide/turn.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -86,6 +87,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "machine::tests::permit_overtakes_later_releases_but_not_earlier_ones",
         ),
         edits: &[replace(DECIDE, "self.would_overtake_a_release()", "false")],
+    },
+    Mutant {
+        name: "departed-crowd-counts",
+        mistake: "permits of jobs that have ended make a single attempt yield to an earlier waiter",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::permits_of_a_crowd_that_has_left_do_not_make_a_single_attempt_busy",
+        ),
+        edits: &[replace(TURN, "without_entries_under(record, «&unlisted»)", "&unlisted[..0]")],
+    },
+    Mutant {
+        name: "departed-crowd-read-first",
+        mistake: "a reader behind a waiting writer reads the ticket of every departed holder",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::reader_behind_a_waiting_writer_reads_no_tickets_of_a_crowd_that_has_left",
+        ),
+        edits: &[insert(
+            TURN,
+            "if let Some(earlier) = first_overtaken(",
+            "if !unlisted.is_empty() { return Some(self.check_tickets(unlisted, cx)); }",
+        )],
     },
     Mutant {
         name: "backoff-outlasts-timeouts",

@@ -5,6 +5,8 @@
 //! Whether it has room is decided by the protocol afterwards, and a listing never counts as proof
 //! that a holder has gone.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Decider, Earlier, Next};
@@ -41,6 +43,17 @@ const QUIET: Duration = Duration::from_secs(2);
 /// [`GRACE`], or longer on a slow store.
 pub(super) fn grace(cx: &Context<'_>) -> Duration {
     GRACE.max(cx.env.store().round_trip.saturating_mul(GRACE_ROUND_TRIPS))
+}
+
+/// Returns `record` without the entries that are held under any of `tickets`.
+fn without_entries_under<'r>(record: &'r Record, tickets: &[Ticket]) -> Cow<'r, Record> {
+    if tickets.is_empty() {
+        return Cow::Borrowed(record);
+    }
+    let ids: BTreeSet<_> = tickets.iter().map(|ticket| ticket.id).collect();
+    let mut record = record.clone();
+    record.holders.retain(|entry| entry.ticket_id().is_none_or(|id| !ids.contains(&id)));
+    Cow::Owned(record)
 }
 
 // Waiting in the queue.
@@ -324,7 +337,11 @@ impl Decider<'_> {
         };
 
         let ahead = listing.ahead_of(self.place(cx));
-        if let Some(earlier) = first_overtaken(record, ahead) {
+        // Holders that have left a crowd don't take capacity from the waiters ahead. Assume for now
+        // that the unlisted ones have left: their tickets are read below, before any write. Reading
+        // them first would waste those requests on a caller that has to yield anyway.
+        let unlisted = self.unlisted_crowd_tickets(record, is_last_attempt, cx);
+        if let Some(earlier) = first_overtaken(&without_entries_under(record, &unlisted), ahead) {
             // A ticket that has appeared during a last attempt is alive. If we read it, it might have
             // had its turn by then, and a distant caller would chase a fast queue for ever.
             let (waiter, _) = self.acquire.waiter_mut();
@@ -353,15 +370,29 @@ impl Decider<'_> {
 
         // Holders in a crowd leave their entries behind. We remove them even though we have room,
         // or the record would only ever grow.
+        if !unlisted.is_empty() {
+            return Some(self.check_tickets(unlisted, cx));
+        }
+        None
+    }
+
+    /// Returns the holders' tickets that neither the current listing nor a read has accounted for.
+    /// Returns none unless `record` is crowded and there is a current listing.
+    fn unlisted_crowd_tickets(
+        &self,
+        record: &Record,
+        is_last_attempt: bool,
+        cx: &Context<'_>,
+    ) -> Vec<Ticket> {
+        if !is_crowded(record) || self.queue.current_listing().is_none() {
+            return Vec::new();
+        }
         let statuses = self.ticket_statuses(is_last_attempt, cx);
         let tickets = record.holders.iter().filter_map(|entry| entry.ticket.as_ref());
         let mut unlisted: Vec<_> =
             tickets.filter(|ticket| !statuses.contains_key(&ticket.id)).cloned().collect();
         unlisted.dedup();
-        if is_crowded(record) && self.queue.current_listing().is_some() && !unlisted.is_empty() {
-            return Some(self.check_tickets(unlisted, cx));
-        }
-        None
+        unlisted
     }
 
     /// Puts our new entry in `record` under a ticket if it joins a crowd, and marks it
