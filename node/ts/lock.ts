@@ -78,7 +78,12 @@ export class Lock {
     return this.#guardOf(await this.acquireLease(checkOptions(options, CALL_OPTIONS, "acquire()")));
   }
 
-  /** Like `acquire`, but returns null if the lock is busy. `await using` accepts that. */
+  /**
+   * Like `acquire`, but returns null if the lock is busy. `await using` accepts that.
+   *
+   * When several processes are busy with one read-write lock or semaphore, a reader or permit can be refused despite
+   * free capacity.
+   */
   async tryAcquire(options?: Pick<CallOptions, "signal">): Promise<OwnedGuard | null> {
     const { signal } = checkOptions(options, { signal: checkSignal }, "tryAcquire()");
     try {

@@ -151,6 +151,9 @@ class Lock:
     def try_acquire(self) -> Guard | None:
         """Acquires the lock if it is free, and returns a `Guard`. Returns None
         otherwise. The lock stays held as after `acquire`.
+
+        When several processes are busy with one read-write lock or semaphore,
+        a reader or permit can be refused despite free capacity.
         """
         acquisition = self._acquisition(0.0, if_busy=None)
         try:

@@ -112,6 +112,9 @@ impl Lock {
     /// A busy lock is an error, as with tokio's `try_lock`, so `?` never lets your code go on
     /// without the lock. The lock also counts as busy if another process takes it during this call.
     ///
+    /// When several processes are busy with one read-write lock or semaphore, a reader or permit can
+    /// be refused despite free capacity, because the call gives up after losing eight races.
+    ///
     /// It takes over from a crashed holder if it can prove that the lease has expired. Usually the
     /// store's clock shows that. Otherwise it takes two calls on one store handle, which find the
     /// lease unchanged a little more than its TTL apart.
