@@ -22,6 +22,7 @@ await() {
             lost | unconfirmed)
                 # No step is running, so the next holder need not wait for the end of a broken lease.
                 send "interrupt the lock was not confirmed"
+                wait "$hold" || true
                 return 1
                 ;;
         esac

@@ -13,7 +13,7 @@ import unittest
 import psutil
 import pytest
 
-from checks import ROOT, wait_for
+from checks import ROOT, changed, wait_for
 
 EXAMPLES = ROOT / "examples/languages"
 FOREVER = 100_000
@@ -150,6 +150,16 @@ class Bash(Cases, unittest.TestCase):
             running.unlink()
             self.assertEqual(holder.code(), 1, holder.output())
             self.assertEqual(json.loads(holder.printed().splitlines()[-1])["event"], "lost")
+
+    def test_script_waits_for_hold_after_a_loss(self):
+        # This `leaselock hold` is slow to exit, so a script that doesn't wait ends before the file exists.
+        exited = self.folder / "exited"
+        self.replace_step("leaselock break --force a")
+        script = self.command[1]
+        slow_hold = f'leaselock hold -- "$1" || true; sleep 1; touch {exited};'
+        script.write_text(changed(script.read_text(), "exec leaselock hold .*?;", slow_hold))
+        self.fails(self.start(FOREVER))
+        self.assertTrue(exited.exists())
 
     def test_children_do_not_ignore_sigpipe(self):
         self.replace_step("""sh -c 'kill -PIPE $$' || echo "child: $?" >&2""")
