@@ -379,6 +379,8 @@ def test_replacement_for_flock_waits_for_background_work_and_keeps_a_failure(sit
     for script, expected in [
         (f"{trap}\n{work}", (3, ["finished"])),
         (f"trap 'wait; echo cleaned >>ledger' EXIT\n{work}", (3, ["finished", "cleaned"])),
+        (f"trap 'code=$?; wait; exit $code' EXIT\n{work}", (3, ["finished"])),
+        (f"trap 'wait; exit $?' EXIT\n{work}", (0, ["finished"])),
         (f"{work}\nwait", (0, ["finished"])),
         # This work is longer, so that it can't finish while a busy host stalls leaselock.
         (changed(work, "sleep 3", "sleep 600"), (3, [])),
