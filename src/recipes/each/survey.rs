@@ -38,8 +38,9 @@ pub(super) struct Survey {
     settings: Settings,
     items: Items,
     last_listing: LastListing,
-    /// Whether the last poll returned [`Polled::Wait`].
-    has_waited: bool,
+    /// The encoded summaries in the notes when the current wait began. `None` unless the last poll
+    /// returned [`Polled::Wait`].
+    summaries_before_wait: Option<String>,
     /// Whether the worker has tried to start an item. In a rerun with nothing new, it never does.
     has_tried_item: bool,
 }
@@ -79,7 +80,7 @@ impl Survey {
             settings: settings.clone(),
             items: items.clone(),
             last_listing: LastListing::WithoutVersions,
-            has_waited: false,
+            summaries_before_wait: None,
             has_tried_item: false,
         }
     }
@@ -155,7 +156,7 @@ impl Survey {
         open: Vec<Index>,
         waited: Duration,
     ) -> Result<Polled> {
-        let has_waited = std::mem::take(&mut self.has_waited);
+        let summaries_before_wait = self.summaries_before_wait.take();
         let LastListing::WithVersions(listing) = &self.last_listing else {
             let found = self.read(open).await?;
             let is_done = found.into_iter().map(|it| it == Some(Found::Done));
@@ -164,14 +165,18 @@ impl Survey {
         let info = record.read().await?;
         let now = self.latest_time(&info).await?;
 
-        let mut result = self.look_up(listing, &Notes::of(&info), now);
+        let notes = Notes::of(&info);
+        let mut result = self.look_up(listing, &notes, now);
         let to_read: usize = result.unread.iter().map(|segment| segment.records.len()).sum();
         // Don't wait for another worker's survey if our reads cost no more than listing our items.
         let is_worth_waiting = to_read > FEW + self.items.len() / NAMES_PER_READ;
 
         // A surveyor that has died is still a holder, so its survey doesn't count as ended.
-        let has_survey_ended = has_waited && info.holders.is_empty();
-        if has_survey_ended && is_worth_waiting && self.may_be_out_of_date(listing) {
+        if let Some(before) = &summaries_before_wait
+            && info.holders.is_empty()
+            && is_worth_waiting
+            && self.may_be_out_of_date(listing, *before != notes.summaries)
+        {
             return Ok(Polled::ListAgain);
         }
 
@@ -186,7 +191,7 @@ impl Survey {
                 return self.read_and_share(listing, guard, notes, now).await.map(Polled::Known);
             }
             if is_worth_waiting {
-                self.has_waited = true;
+                self.summaries_before_wait = summaries_before_wait.or(Some(notes.summaries));
                 return Ok(Polled::Wait);
             }
         }
@@ -195,16 +200,16 @@ impl Survey {
     }
 
     /// Returns whether an out-of-date `listing` is the likely reason why another worker's survey
-    /// didn't cover it. The other reason is that the survey was of another list, such as a shard,
-    /// and then listing again would gain nothing.
-    fn may_be_out_of_date(&self, listing: &Listing) -> bool {
+    /// didn't cover it. The survey may instead have been of another list, such as a shard, or have
+    /// been interrupted before it left summaries. Listing again would then gain nothing.
+    fn may_be_out_of_date(&self, listing: &Listing, has_new_summaries: bool) -> bool {
         let foreign_names = listing.batch_size() - self.items.len();
         if self.has_tried_item {
             foreign_names <= self.items.len()
         } else {
             // This may be a rerun with nothing new, which must list only once. So allow no sign of
-            // another list: the one foreign name is the batch's own record.
-            foreign_names <= 1
+            // either other reason. The one foreign name is the batch's own record.
+            has_new_summaries && foreign_names <= 1
         }
     }
 

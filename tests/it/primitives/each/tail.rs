@@ -1,6 +1,7 @@
 //! When a worker that has waited for another worker's survey lists the batch again, and what that
 //! second listing may hide (hazard H80).
 
+use leaselock::Payload;
 use leaselock_test_support::bucket::Verb;
 
 use super::*;
@@ -34,22 +35,27 @@ impl Fleet {
         requests.lock().unwrap().iter().filter(|&&verb| verb == Verb::List).count()
     }
 
-    /// Runs a worker on `items` while the batch's record is held, as it is during a survey. Once the
-    /// worker has listed and is waiting, awaits `meanwhile`, and then frees the record without
-    /// leaving a summary. Checks that the worker lists again at that point, and returns its report.
+    /// Runs a worker on `items` while the batch's record is held and has no summaries, as during a
+    /// first survey. Once the worker has listed and is waiting, awaits `meanwhile`, and then ends
+    /// that survey with the summaries that the record had before. Checks that the worker lists
+    /// again at that point, and returns its report.
     async fn wait_out_a_survey(
         &self,
         items: &[String],
         meanwhile: impl Future<Output = ()>,
     ) -> Report {
         let record = self.process().await.store.lock("job/=batch");
+        let notes = self.run(record.inspect()).await.expect("reads").payload.expect("has notes");
         let guard = self.run(record.acquire()).await.expect("is free");
+        let no_notes = Payload::from_json_str("{}").expect("is JSON");
+        self.run(guard.set_payload(no_notes)).await.expect("writes");
         let (process, requests) = self.logged_process().await;
 
         let survey = async {
             self.world.clock.pass(2 * SECOND).await;
             assert_eq!(*requests.lock().unwrap(), [Verb::List]);
             meanwhile.await;
+            guard.set_payload(notes).await.expect("writes");
             guard.release().await.expect("releases");
         };
         let worker = self.worker(&process, process.store.each("job"), items, |_| End::Succeeds);
@@ -132,6 +138,24 @@ async fn rerun_lists_once_per_worker_although_the_surveyor_is_killed() {
     let listings = fleet.run(join_all((0..8).map(|_| fleet.listings_of_rerun(&items)))).await;
 
     assert!(fleet.world.clock.now().since(start) >= 30 * SECOND, "nobody waited for the survey");
+    assert_eq!(listings, [1; 8]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rerun_lists_once_per_worker_although_the_survey_is_interrupted() {
+    let items = files(200);
+    let fleet = Fleet::with_unsurveyed_history(&items).await;
+    let surveyor = fleet.process().await;
+    let guard = fleet.run(surveyor.store.lock("job/=batch").acquire()).await.expect("is free");
+
+    // A surveyor that is cancelled, or whose reads fail, frees the record and leaves no summary.
+    let interrupt = async {
+        fleet.world.clock.pass(2 * SECOND).await;
+        guard.release().await.expect("releases");
+    };
+    let reruns = join_all((0..8).map(|_| fleet.listings_of_rerun(&items)));
+    let (listings, ()) = fleet.run(futures::future::join(reruns, interrupt)).await;
+
     assert_eq!(listings, [1; 8]);
 }
 

@@ -78,16 +78,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("src/recipes/each/survey.rs", "if «self.has_tried_item» {", "true")],
     },
     Mutant {
-        name: "survey-lists-after-dead-surveyor",
-        mistake: "in a rerun with nothing new, workers list again once a dead surveyor has expired",
+        name: "survey-lists-after-interruption",
+        mistake: "in a rerun with nothing new, workers list again after an interrupted survey",
         caught_by: Rust(
             "it",
-            "primitives::each::tail::rerun_lists_once_per_worker_although_the_surveyor_is_killed",
+            "primitives::each::tail::rerun_lists_once_per_worker_although_the_survey_is_interrupted",
         ),
         edits: &[replace(
             "src/recipes/each/survey.rs",
-            "info.holders.is_empty()",
-            "info.state != LockState::Held",
+            "*before != notes.summaries",
+            "*before == notes.summaries",
         )],
     },
     Mutant {
