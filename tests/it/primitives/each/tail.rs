@@ -20,7 +20,7 @@ impl Fleet {
         let log = Arc::clone(&requests);
         process.connection.on_request(move |request| {
             if request.key.as_ref() == "job" || request.key.as_ref().starts_with("job/f") {
-                log.lock().unwrap().push(request.verb);
+                log.lock().expect("is not poisoned").push(request.verb);
             }
             Fate::Plain
         });
@@ -32,7 +32,7 @@ impl Fleet {
         let (process, requests) = self.logged_process().await;
         let each = process.store.each("job");
         each.run(list, async |_, _| Err("ran again")).await.expect("all are done");
-        requests.lock().unwrap().iter().filter(|&&verb| verb == Verb::List).count()
+        requests.lock().expect("is not poisoned").iter().filter(|&&verb| verb == Verb::List).count()
     }
 
     /// Runs a worker on `items` while the batch's record is held and has no summaries, as during a
@@ -53,14 +53,14 @@ impl Fleet {
 
         let survey = async {
             self.world.clock.pass(2 * SECOND).await;
-            assert_eq!(*requests.lock().unwrap(), [Verb::List]);
+            assert_eq!(*requests.lock().expect("is not poisoned"), [Verb::List]);
             meanwhile.await;
             guard.set_payload(notes).await.expect("writes");
             guard.release().await.expect("releases");
         };
         let worker = self.worker(&process, process.store.each("job"), items, |_| End::Succeeds);
         let (report, ()) = self.run(futures::future::join(worker, survey)).await;
-        assert_eq!(requests.lock().unwrap()[..2], [Verb::List, Verb::List]);
+        assert_eq!(requests.lock().expect("is not poisoned")[..2], [Verb::List, Verb::List]);
         report.expect("survives")
     }
 }
