@@ -87,7 +87,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             ),
             declare(
                 "crates/proto/src/machine/leases/held.rs",
-                "valid_from: ClockReading,\n    ///",
+                "\n    «valid_from»: ClockReading,",
                 "pub(crate)",
             ),
         ],

@@ -40,7 +40,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             ),
             insert(
                 "crates/proto/src/machine/mod.rs",
-                "// Leases and acquisitions learn the outcome before",
+                "match write.source {\n            WriteSource::Leases => self.on_leases_write_finished",
                 "if write.source != WriteSource::Update { write.start.at = cx.now; }",
             ),
         ],
@@ -74,7 +74,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[
             declare(
                 "src/storage/records/store.rs",
-                "// Contenders measure a holder's silence",
+                "let if_none_match = cached.and_then(Version::e_tag);",
                 "let mut sent = None;",
             ),
             insert(

@@ -180,7 +180,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             ),
             insert(
                 "crates/proto/src/machine/acquire/decide/turn.rs",
-                "// In a crowd, one listing saves us",
+                "if is_crowded(record)\n            && let Some((listing, received))",
                 "if let Some(listing) = self.queue.listing() {
                     for ticket in record.holders.iter().filter_map(HolderEntry::ticket_id) {
                         if listing.all().all(|listed| listed.ticket.id != ticket) {
