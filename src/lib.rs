@@ -1,38 +1,6 @@
 //! Distributed locks on object storage (Amazon S3, Azure Blob Storage, Google Cloud Storage), with
 //! no lock server to run.
 //!
-//! A distributed lock is a lease in one small record, changed only by conditional writes
-//! (compare-and-swap). It suits serverless functions, batch jobs and data pipelines, and also works
-//! on S3-compatible stores, a directory, or any [`object_store::ObjectStore`] with conditional
-//! writes. The library renews leases in the background.
-//!
-//! # Guarantees and their limits
-//!
-//! 1. **A lock has at most one holder in the store:** its record never names two, even if the hosts'
-//!    clocks are wrong. Two processes can still work at the same time if somebody deletes the
-//!    record, if an operator frees the lock without waiting for its holder, if the holder's process
-//!    forks, or if its virtual machine is cloned.
-//! 2. **Every holder gets a larger [fencing token](LockGuard::token) than all before it.** Your
-//!    storage can use this number to tell a former holder from the current one. In rare cases, a token
-//!    can repeat after somebody deletes the record.
-//! 3. **A holder learns that it lost its lease before another process gets the lock.** For this, the
-//!    hosts' clocks must run at rates within 13 % of each other, and keep running while a host is
-//!    suspended or paused. It can fail if the store's clock and a host's clock are both wrong. They
-//!    are one clock if the store, or a proxy that writes its own `Date` header, runs on that host. If you
-//!    turn on [late renewals](StoreBuilder::late_renewals), [`LockGuard::is_held`] still turns false
-//!    in time, but [`LockGuard::lost`] can complete too late. A process can also freeze just after
-//!    `is_held` returns true, and write when it wakes up.
-//! 4. **The lock of a crashed holder becomes available again,** as long as the store responds. By
-//!    default, a waiter gets it 31 to 36 s after the last renewal. It can take longer if the crashed
-//!    holder had itself waited in the lock's queue. There is no guarantee that a released lock
-//!    passes quickly to another host, or that waiters get it in strict FIFO order.
-//! 5. **A [fence](fencing) refuses the writes of earlier holders.** Once a new holder has marked an
-//!    object with its token, no earlier holder can write that object through a fence. This protects
-//!    the object only if all its writers use a fence, and nobody deletes it.
-//!
-//! All processes must use the same bucket, and never a replica or a cache of it. The bucket's
-//! conditional writes must be atomic and durable.
-//!
 //! # Example
 //!
 //! ```
@@ -50,6 +18,32 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! A distributed lock is a lease in one small record, changed only by conditional writes
+//! (compare-and-swap). It suits serverless functions, batch jobs and data pipelines, and also works
+//! on S3-compatible stores, a directory, or any [`object_store::ObjectStore`] with conditional
+//! writes. The library renews leases in the background.
+//!
+//! # Guarantees
+//!
+//! 1. **A lock has at most one holder in the store:** its record never names two, even if the
+//!    hosts' clocks are wrong.
+//! 2. **Each holder gets a larger [fencing token](LockGuard::token) than all earlier holders,** as
+//!    long as the lock's record isn't deleted.
+//! 3. **A holder can detect a lost lease before another process gets the lock,** by calling
+//!    [`LockGuard::is_held`], as long as the clocks are reliable enough and the lock isn't forced
+//!    open or its record deleted.
+//! 4. **A crashed holder's lock becomes available again,** as long as the store responds.
+//! 5. **A [fence](fencing) refuses the writes of earlier holders** once a new holder has claimed
+//!    the object, as long as all writers use a fence and the object isn't deleted.
+//!
+//! **Each guarantee has limits, so read [Guarantees] before you rely on one.** For example, a
+//! process can freeze just after `is_held` returns true, and write after it has lost the lock.
+//!
+//! All processes must use the same bucket, and never a replica or a cache of it. The bucket's
+//! conditional writes must be atomic and durable.
+//!
+//! [Guarantees]: https://github.com/OWNER/leaselock/blob/main/docs/concepts/guarantees.md
 //!
 //! # Work and its errors
 //!
@@ -136,14 +130,9 @@
 //! TLS uses rustls, with the crypto provider that the process has installed, or else with
 //! aws-lc-rs.
 //!
-//! To use ring in place of aws-lc-rs, choose the features `aws-base`, `azure-base` or `gcp-base`, and add
-//! `ring`. Your program then builds faster. It also starts faster, because aws-lc may compute for tens of
-//! milliseconds before its first random number. Do this only in a program, and not in a library, because it
-//! affects the whole process: opening the first store installs ring as the crypto provider, unless one is
-//! already installed. If you build a [client of your own](Store::from_object_store) before that, first call
-//! `let _ = rustls::crypto::ring::default_provider().install_default();`, or the client panics. That needs a
-//! dependency on rustls 0.23 with its feature `ring`. Put `#[allow(deprecated)]` before the statement, because
-//! since 0.23.48 rustls warns that this provider has no post-quantum algorithms.
+//! For faster builds and startup, use ring instead: choose `aws-base`, `azure-base` or `gcp-base`,
+//! and add `ring`. Do this only in a program, not in a library, because opening the first cloud
+//! store then installs ring for the whole process, unless a provider is already installed.
 
 // Some of the library serves only the directory store.
 #![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]

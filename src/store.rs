@@ -140,6 +140,12 @@ impl Store {
     /// since 0.14.3 so does the GCS client. On S3 and GCS, `with_disable_bulk_delete` turns that off.
     /// On Azure, a batch needs write permission on the container, and OneLake refuses it, so prefer a
     /// URL there.
+    ///
+    /// With the `ring` feature, building your own cloud client panics if the process has no rustls
+    /// crypto provider yet. Opening a cloud store by its URL installs one. Otherwise, first call
+    /// `let _ = rustls::crypto::ring::default_provider().install_default();`, which needs a
+    /// dependency on rustls 0.23 with its `ring` feature. Put `#[allow(deprecated)]` on that
+    /// statement: since 0.23.48, rustls warns that this provider has no post-quantum algorithms.
     pub fn from_object_store(objects: Arc<dyn ObjectStore>) -> StoreBuilder {
         StoreBuilder::new(StoreLocation::Objects(objects))
     }
