@@ -15,7 +15,8 @@ site() (
     scripts/docs/build_site.py
     # Links to other sites are left out, so that the result depends on this repository alone.
     local check=(lychee --offline --include-fragments --no-progress)
-    "${check[@]}" ./*.md 'docs/**/*.md' {python,node,verify,localstack,crates/*}/README.md
+    "${check[@]}" ./*.md 'docs/**/*.md' {python,node,verify,localstack,crates/*}/README.md \
+        {cli,python,node}/ARCHITECTURE.md
     "${check[@]}" --root-dir "$PWD/target/site" --exclude-path '404.html|print.html|/rustdoc/' 'target/site/**/*.html'
 )
 

@@ -4,8 +4,9 @@
 //! nothing of each other, so they can start, stop and die at any time. What this module adds is the order
 //! in which a worker tries the items, and the rule for when it may stop.
 //!
-//! A batch never begins again under its prefix, and no worker erases a success. A batch's status is not
-//! stored, but [counted](Each::inspect) from the records of its items.
+//! The items under one prefix form a *batch*. A batch never begins again under its prefix, and no
+//! worker erases a success. A batch's status is not stored, but [counted](Each::inspect) from the
+//! records of its items.
 
 mod agenda;
 mod batch;

@@ -1,7 +1,8 @@
 //! [`BatchRecord`]: the one record that a batch has of its own, `PREFIX/=batch`.
 //!
-//! It is a key of `once`, whose result is the [`Plan`]. That result never expires, because it is how `show`,
-//! `history` and `status` tell a batch from other keys with a common prefix.
+//! The record is a `once` key. Its result is the [`Plan`], which the batch's first call records and
+//! which never changes. The plan never expires either, because it is how `show`, `history` and
+//! `status` tell a batch from other keys with a common prefix.
 //!
 //! Its payload has the [`Notes`], which a worker changes under a plain hold of the key.
 

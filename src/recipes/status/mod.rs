@@ -1,9 +1,9 @@
 //! The status of all scheduled jobs: see [`Store::status`](crate::Store::status). It needs the
 //! feature `schedule`.
 //!
-//! A store may have millions of payments and items, so we never list its keys. The calls of a scheduled
-//! job write a marker under the prefix `=jobs/`. We list only that, and evaluate each job from its one
-//! record.
+//! A store may have millions of payments and items, so we never list its keys. Instead, a
+//! scheduled job's calls write a *marker*, the key `=jobs/NAME`. We list only the markers, and
+//! evaluate each job from its one record.
 
 mod judge;
 mod periods;
