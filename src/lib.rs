@@ -30,15 +30,16 @@
 //!    hosts' clocks are wrong.
 //! 2. **Each holder gets a larger [fencing token](LockGuard::token) than all earlier holders,** as
 //!    long as the lock's record isn't deleted.
-//! 3. **A holder can detect a lost lease before another process gets the lock,** by calling
-//!    [`LockGuard::is_held`], as long as the clocks are reliable enough and the lock isn't forced
-//!    open or its record deleted.
+//! 3. **A holder can normally detect a lost lease before another process gets the lock,** by
+//!    calling [`LockGuard::is_held`], though this depends on the clocks.
 //! 4. **A crashed holder's lock becomes available again,** as long as the store responds.
 //! 5. **A [fence](fencing) refuses the writes of earlier holders** once a new holder has claimed
 //!    the object, as long as all writers use a fence and the object isn't deleted.
 //!
 //! **Each guarantee has limits, so read [Guarantees] before you rely on one.** For example, a
 //! process can freeze just after `is_held` returns true, and write after it has lost the lock.
+//! Two processes can also work at once if the record is deleted, the lock is forced open, or the
+//! holder forks or is cloned.
 //!
 //! All processes must use the same bucket, and never a replica or a cache of it. The bucket's
 //! conditional writes must be atomic and durable.
