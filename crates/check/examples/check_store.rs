@@ -1,4 +1,5 @@
-//! Prints the findings about `LocalFileSystem`, which cannot update conditionally.
+//! Checks `LocalFileSystem` and prints the findings. It fails because it doesn't support
+//! conditional updates.
 //!
 //! `cargo run -p leaselock-check --example check_store`
 

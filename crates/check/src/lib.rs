@@ -20,14 +20,15 @@ use object_store::{
 pub use crate::report::{Diagnosis, Dialect, Finding, Verdict};
 pub use crate::steps::{Check, Depth, SCRATCH_PREFIX};
 
-/// The names of some steps, as [`Finding::check`] has them.
+/// Names of selected steps, for comparing with [`Finding::check`].
 pub mod step {
     pub use crate::steps::{DELETE, MISSING, UPDATE};
 }
 
-/// The store under test, whose errors are `E`. Every [`ObjectStore`] is one, with its client's timeouts.
+/// The store under test, with error type `E`.
 ///
-/// Implement it if you know more about failed requests, or simulate time.
+/// Every [`ObjectStore`] implements this trait, using its client's timeouts. Implement it yourself
+/// to classify failed requests more precisely, or to simulate time.
 #[async_trait]
 #[allow(clippy::disallowed_methods, reason = "an implementation can replace these clocks")]
 pub trait Subject<E: Display>: Sync {
@@ -39,8 +40,10 @@ pub trait Subject<E: Display>: Sync {
         options: PutOptions,
     ) -> RequestResult<UpdateVersion, E>;
 
-    /// Reads an object, unless it has this ETag. Only "not modified" is [`Failure::Refused`] here. A
-    /// failed precondition is [`Failure::Rejected`], because it does not say that the object is unchanged.
+    /// Reads an object, unless its ETag matches `if_none_match`.
+    ///
+    /// Return [`Failure::Refused`] only for "not modified". Report a failed precondition as
+    /// [`Failure::Rejected`], because it doesn't imply that the object is unchanged.
     async fn read(&self, key: &Path, if_none_match: Option<String>) -> RequestResult<Object, E>;
 
     /// Deletes an object, if the store permits it.
@@ -49,45 +52,50 @@ pub trait Subject<E: Display>: Sync {
     /// Lists the objects under the prefix `folder`.
     async fn listing(&self, folder: &Path) -> Result<Vec<ObjectMeta>, E>;
 
-    /// Whether [`Depth::Full`] lets writers race. Return false only for a server that is known to
-    /// apply conditions atomically. The check asks after its sequential steps, which include reads.
+    /// Returns whether [`Depth::Full`] should race writers against each other.
+    ///
+    /// Return `false` only if the server is known to apply conditions atomically. This is called
+    /// after the sequential steps, so the subject has already seen responses to reads.
     fn needs_races(&self) -> bool {
         true
     }
 
-    /// How many requests the check should send concurrently. It uses up to 64, and may always use
-    /// 21, because a race is worthless unless all its writers start together.
+    /// Returns how many requests the check should send concurrently.
+    ///
+    /// The check sends up to 64 at once. It may send 21 even if this returns less, because a race
+    /// is meaningful only if all its writers start together.
     fn max_requests(&self) -> usize {
         usize::MAX
     }
 
-    /// A monotonic clock with any origin, and the wall clock.
+    /// Returns the current monotonic time (from an arbitrary origin) and wall-clock time.
     fn now(&self) -> (Duration, SystemTime) {
         static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
         (ORIGIN.elapsed(), SystemTime::now())
     }
 
-    /// Sleeps, by default with the timer of the current tokio runtime.
+    /// Sleeps for `time`. The default implementation uses the current tokio runtime's timer.
     async fn sleep(&self, time: Duration) {
         tokio::time::sleep(time).await;
     }
 
-    /// Fresh random bits.
+    /// Returns a new random number.
     fn random(&self) -> u64 {
         getrandom::u64().expect("the operating system has randomness")
     }
 }
 
-/// An object as it was read.
+/// An object returned by a read.
 #[derive(Debug)]
 pub struct Object {
-    /// Its version and time.
+    /// The object's version and modification time.
     pub meta: ObjectMeta,
-    /// Its content type and metadata.
+    /// The object's content type and metadata.
     pub attributes: Attributes,
-    /// Its content.
+    /// The object's content.
     pub body: Bytes,
-    /// The `Server` header of the response, or empty. Some servers have known faults.
+    /// The response's `Server` header, or an empty string. Used to recognise servers with known
+    /// faults.
     pub server: String,
 }
 
@@ -97,17 +105,17 @@ pub type RequestResult<T, E> = Result<T, Failure<E>>;
 /// Why a request did not succeed.
 #[derive(Debug)]
 pub enum Failure<E> {
-    /// The condition of a write or a read does not hold.
+    /// The condition on the write or read was not met.
     Refused,
-    /// There is no such object.
+    /// The object doesn't exist.
     Absent,
-    /// The response has no ETag and no version.
+    /// The response had neither an ETag nor a version.
     NoVersion,
-    /// The store may have applied the request. The check retries it.
+    /// The outcome is unknown: the store may have applied the request. The check retries these.
     Unclear(E),
-    /// The store did not get the request, but may get a later one.
+    /// The request didn't reach the store, though a later one might.
     Unreachable(E),
-    /// The store rejects all such requests, for example because of a missing permission.
+    /// The store rejects every request of this kind, for example because a permission is missing.
     Rejected(E),
 }
 

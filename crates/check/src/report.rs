@@ -1,4 +1,4 @@
-//! The result of a check: whether a store can hold locks, step by step.
+//! The results of a check: one finding per step, and whether the store can be used for locks.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -9,30 +9,32 @@ use serde_json::json;
 
 use crate::Failure;
 
-// The consequences of failed steps are noun phrases, so that they fit after "the result would be".
+// Consequences of failed steps. Each is a noun phrase that completes "the result would be ...".
 pub(crate) const TWO_HOLDERS: &str = "two concurrent holders of one lock";
 pub(crate) const NO_LOCKS: &str = "locks that cannot be acquired, renewed or released";
 pub(crate) const NO_WAITERS: &str = "waiters that fail, or never take over from a dead holder";
 
-/// The report about one store.
+/// The result of checking a store.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Diagnosis<E = object_store::Error> {
     /// The result of each step, in order.
     pub findings: Vec<Finding<E>>,
-    /// The store's properties, as far as the steps have shown them.
+    /// The store's properties, to the extent that the steps revealed them.
     pub dialect: Dialect,
 }
 
-/// The differences between stores that can hold locks.
+/// Behaviour that varies among stores that are suitable for locks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
-    /// Whether the bucket keeps versions. Google's always seem to.
+    /// Whether the bucket has versioning enabled. Google Cloud Storage buckets always appear to.
     pub has_versions: bool,
-    /// Whether conditions need ETags without their quotes. Ceph and stores based on it refuse every update
-    /// with quotes. Cloudflare R2 refuses every update without them.
+    /// Whether ETags in conditions must be sent without quotes.
+    ///
+    /// Ceph and stores based on it refuse every update with a quoted ETag, while Cloudflare R2
+    /// refuses every update with an unquoted one.
     pub bare_e_tags: bool,
-    /// Whether the store keeps the metadata of objects.
+    /// Whether the store preserves object metadata.
     pub keeps_metadata: bool,
 }
 
@@ -40,20 +42,21 @@ pub struct Dialect {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Finding<E = object_store::Error> {
-    /// The step, in a few words.
+    /// A short description of the step.
     pub check: &'static str,
     /// Whether the step passed.
     pub verdict: Verdict,
-    /// The store's behaviour.
+    /// What the store was observed to do.
     pub seen: String,
-    /// The effect on locks, if the step did not pass.
+    /// How locks would be affected, if the step didn't pass.
     pub consequence: Option<&'static str>,
-    /// Whether the store has acknowledged a write that it had to refuse, so that two writers won. No
-    /// outage explains that, and no later pass disproves it.
+    /// Whether the store acknowledged a write that it should have refused, letting two writers win.
+    ///
+    /// This is conclusive: an outage can't explain it, and a later pass doesn't disprove it.
     pub is_proof: bool,
-    /// The error, if the step ended with one.
+    /// The error that ended the step, if any.
     pub error: Option<E>,
-    /// The duration of the whole step. The requests of a race are sent at the same time.
+    /// How long the whole step took. In a race, the requests are sent concurrently.
     pub took: Duration,
 }
 
@@ -61,21 +64,22 @@ pub struct Finding<E = object_store::Error> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Verdict {
-    /// The store did the right thing.
+    /// The store behaved correctly.
     Passed,
-    /// Plain locks work, but something else does not work, or costs more.
+    /// Plain locks work, but another feature is unavailable or more expensive.
     Warning,
-    /// The store gave no clear response. Try again.
+    /// The store's response was inconclusive. Run the check again.
     Unclear,
-    /// The store cannot hold locks, or not with these credentials.
+    /// The store can't be used for locks, at least not with these credentials.
     Failed,
-    /// An earlier step failed, so this one did not run.
+    /// The step was skipped because an earlier one failed.
     NotTried,
 }
 
 impl Dialect {
-    /// The condition that an object has the `expected` version, or does not exist, in the form that
-    /// this store accepts.
+    /// Builds a write condition in the form that this store accepts.
+    ///
+    /// The object must have the `expected` version or, if that is `None`, must not exist.
     pub fn condition(self, expected: Option<UpdateVersion>) -> PutMode {
         let Some(mut version) = expected else { return PutMode::Create };
         if self.bare_e_tags {
@@ -86,7 +90,7 @@ impl Dialect {
 }
 
 impl Verdict {
-    /// The verdict as a lowercase string, such as `not_tried`.
+    /// Returns the verdict as a lowercase string, such as `not_tried`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Passed => "passed",
@@ -99,12 +103,12 @@ impl Verdict {
 }
 
 impl<E> Finding<E> {
-    /// Whether the step failed, or was unclear.
+    /// Returns whether the step failed or was unclear.
     pub fn speaks_against(&self) -> bool {
         matches!(self.verdict, Verdict::Failed | Verdict::Unclear)
     }
 
-    /// A finding that gets its step and its duration when it joins the report.
+    /// Creates a finding. `check` and `took` are filled in when it's added to the diagnosis.
     pub(crate) fn new(verdict: Verdict, seen: impl Into<String>) -> Self {
         let seen = seen.into();
         let took = Duration::ZERO;
@@ -129,7 +133,7 @@ impl<E> Finding<E> {
 }
 
 impl<E: Display> From<Failure<E>> for Finding<E> {
-    /// A step that ended without a usable response.
+    /// Creates the finding for a step that got no usable response.
     fn from(failure: Failure<E>) -> Self {
         let unclear =
             Self { verdict: Verdict::Unclear, ..Self::failed("no clear response", NO_LOCKS) };
@@ -146,18 +150,19 @@ impl<E: Display> From<Failure<E>> for Finding<E> {
 }
 
 impl<E: Display> Diagnosis<E> {
-    /// Whether the store can hold locks: no step failed, and none was unclear. Rare faults may stay
-    /// undetected.
+    /// Returns whether the store can be used for locks, meaning that no step failed or was unclear.
+    ///
+    /// Faults that occur only rarely may go undetected.
     pub fn is_fit(&self) -> bool {
         !self.findings.iter().any(Finding::speaks_against)
     }
 
-    /// Adds a step of your own that has passed.
+    /// Records that a custom step passed.
     pub fn add_pass(&mut self, check: &'static str, seen: impl Into<String>, took: Duration) {
         self.findings.push(Finding { check, took, ..Finding::passed(seen) });
     }
 
-    /// Adds a step of your own that has not passed, and without which plain locks still work.
+    /// Records a warning for a custom step that didn't pass, but that plain locks don't depend on.
     pub fn add_warning(
         &mut self,
         check: &'static str,
@@ -169,14 +174,14 @@ impl<E: Display> Diagnosis<E> {
     }
 }
 
-/// The fields are `fit` and `findings`.
+/// Serializes the fields `fit` and `findings`.
 impl<E: Display> Serialize for Diagnosis<E> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         json!({ "fit": self.is_fit(), "findings": self.findings }).serialize(serializer)
     }
 }
 
-/// The fields are `check`, `verdict`, `seen`, `consequence`, `error` and `took_ms`.
+/// Serializes the fields `check`, `verdict`, `seen`, `consequence`, `error` and `took_ms`.
 impl<E: Display> Serialize for Finding<E> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         json!({

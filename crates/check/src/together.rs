@@ -1,7 +1,8 @@
-//! A race between two processes that use one store from two hosts, mounts, endpoints or regions.
+//! Races two processes that access the same store from different hosts, mounts, endpoints or
+//! regions.
 //!
-//! On some shares, and behind some endpoints, each side decides alone who wins. No check from one side shows
-//! that.
+//! With some network shares and endpoints, each side evaluates write conditions on its own, so a
+//! writer can win on both sides. A check that runs on only one side can't detect this.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -16,19 +17,23 @@ use crate::{Check, Diagnosis, Finding};
 const LOST_UPDATES: &str = "two concurrent holders of one lock, one at each end";
 const STOPPED: &str = "the other process has stopped";
 
-/// The pause between two reads of an object that the other side writes.
+/// How often to poll an object that the other process writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RACING_TIME: Duration = Duration::from_secs(2);
 
 impl<E: Display> Check<'_, E> {
-    /// Waits at most `limit` for another process with the same prefix and `name`, and races against it for two
-    /// seconds. Store faults are reported as findings.
+    /// Races against another process that calls this with the same prefix and `name`.
+    ///
+    /// Waits up to `limit` for that process to appear, then races for two seconds. Store faults are
+    /// reported as findings.
     ///
     /// # Cancel safety
-    /// Dropping the future may leave scratch objects, which make the next check with this name unclear.
+    /// Dropping the future may leave scratch objects behind. The next check with the same `name`
+    /// then has an unclear result.
     pub async fn run_together(mut self, name: &str, limit: Duration) -> Diagnosis<E> {
         const MEET: &str = "find the other process";
-        // Each side writes its id into one seat, its own first.
+        // The processes find each other through two objects, the seats. Each writes its id into one
+        // of them, and `meet` moves ours to `seats[0]`.
         let mut seats = ["a", "b"].map(|seat| self.key(&format!("{name}-{seat}")));
         let id = format!("{:016x}", self.store.random());
         match self.meet(&mut seats, &id, limit).await {
@@ -45,7 +50,7 @@ impl<E: Display> Check<'_, E> {
         self.diagnosis
     }
 
-    /// Returns the id of the other process.
+    /// Takes a free seat, waits for the other process to take the other, and returns its id.
     async fn meet(
         &self,
         seats: &mut [Path; 2],
@@ -55,7 +60,7 @@ impl<E: Display> Check<'_, E> {
         if !self.create(&seats[0], id).await {
             seats.reverse();
             if !self.create(&seats[0], id).await {
-                // A killed process may have left both objects.
+                // Both seats may be leftovers from a killed process.
                 self.store.remove(&seats[1]).await;
                 let seen = "two other processes use this name, or the store accepts no writes";
                 return Err(Finding::new(Unclear, format!("{seen}: try again")));
@@ -63,7 +68,7 @@ impl<E: Display> Check<'_, E> {
         }
         let end = self.store.now().0.saturating_add(limit);
         loop {
-            // Both sides created this object, and one overwrote the other.
+            // If our seat holds another id, both creates succeeded and the other overwrote ours.
             if self.text(&seats[0]).await.is_some_and(|(text, _)| text != id) {
                 return Err(Finding::failed("both created the same object", LOST_UPDATES));
             }
@@ -77,10 +82,13 @@ impl<E: Display> Check<'_, E> {
         }
     }
 
-    /// Both sides increment one number. If both replace the same version, an increment is lost. Unclear updates
-    /// cannot cause a loss: they only make the number larger.
+    /// Increments a shared counter from both sides, and looks for lost updates.
+    ///
+    /// An increment is lost if both sides replace the same version. An update with an unknown
+    /// outcome can't be mistaken for a loss, since it can only make the counter larger than
+    /// expected.
     async fn race_against(&self, id: &str, other: &str, limit: Duration) -> Finding<E> {
-        // The keys contain the ids, so that objects of an earlier race do not count.
+        // Keys include a process id, so leftovers from an earlier race can't interfere.
         let counter = self.key(&format!("{}-count", id.min(other)));
         if id < other {
             self.create(&counter, "0").await;
@@ -95,15 +103,15 @@ impl<E: Display> Check<'_, E> {
             let Some((text, version)) = self.text(&counter).await else { continue };
             let next = format!("{} {}", count(&text) + 1, self.store.random());
             won += u64::from(self.put_once(&counter, Some(&version), next.into()).await.is_ok());
-            // The side that is nearer to the store must let the other one win, too.
+            // Back off randomly, so that the side closer to the store doesn't win every time.
             let factor = 4.0 * self.store.random() as f64 / u64::MAX as f64;
             self.store.sleep(now().saturating_sub(began).mul_f64(factor)).await;
         }
         self.create(&self.key(id), &won.to_string()).await;
         let theirs = self.await_text(&self.key(other), limit).await.as_deref().map(count);
         let counted = self.text(&counter).await.map_or(0, |(text, _)| count(&text));
-        // Each side deletes the objects of the other one, which it has read. The last one also deletes the
-        // number.
+        // Each side deletes the other's objects once it has read them. The last to finish also
+        // deletes the counter.
         self.store.remove(&self.key(other)).await;
         if self.text(&self.key(id)).await.is_none() {
             self.store.remove(&counter).await;

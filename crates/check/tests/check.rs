@@ -1,4 +1,4 @@
-//! The check on stores that honour conditions, and on stores that do not.
+//! Runs the check against correct stores and against stores with injected faults.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,17 +13,17 @@ use object_store::{Error, ObjectMeta, PutMode, PutOptions, UpdateVersion};
 
 enum Fault {
     IgnoresConditions,
-    /// Other writers get in between the test of a condition and its write.
+    /// Other writers can get in between the condition check and the write.
     NotAtomic,
-    /// Only updates are not atomic, and take a while.
+    /// Creates are atomic, but updates are slow and not atomic.
     SlowUpdates,
-    /// Each write arrives twice, and the client gets the second answer.
+    /// Each write arrives twice, and the client gets the response to the second copy.
     Copies,
-    /// As `NotAtomic`, but the subject claims that it needs no races.
+    /// Like `NotAtomic`, but `needs_races` returns `false`.
     NotAtomicButVouchedFor,
-    /// As `NotAtomic`, and about every fourth writer does not reach the store.
+    /// Like `NotAtomic`, but about one write in four also fails to reach the store.
     NotAtomicAndHardToReach(AtomicUsize),
-    /// It answers as the conditions demand, but applies every write.
+    /// Responds as if it honoured conditions, but applies every write.
     AppliesRefusedWrites,
 }
 
@@ -42,7 +42,7 @@ impl Subject<Error> for Faulty {
             _ => None,
         };
         if let Fault::NotAtomicAndHardToReach(writes) = &self.1 {
-            // The steps before the races take five writes, which have to get through.
+            // Let the first five writes through, so that the steps before the races pass.
             let count = writes.fetch_add(1, Ordering::SeqCst);
             if count > 5 && count.is_multiple_of(4) {
                 let error = Error::Generic { store: "Faulty", source: "no connection".into() };

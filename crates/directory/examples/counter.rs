@@ -1,4 +1,4 @@
-//! Four threads increment one number by compare-and-swap, and lose no increment.
+//! Four threads increment a shared counter using compare-and-swap, so no increment is lost.
 //!
 //! `cargo run -p leaselock-directory --example counter`
 
@@ -30,7 +30,7 @@ async fn increment(store: &DirectoryStore, key: &Path) -> Result<u64> {
         let next = std::str::from_utf8(&found.bytes().await?)?.parse::<u64>()? + 1;
         match store.put_opts(key, next.to_string().into(), mode.into()).await {
             Ok(_) => return Ok(next),
-            // Another writer was faster.
+            // Another writer got there first. Read the new value and retry.
             Err(Error::Precondition { .. }) => {}
             Err(error) => return Err(error.into()),
         }

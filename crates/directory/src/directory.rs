@@ -1,4 +1,7 @@
-//! The operations of the store, which block. The store runs them on its threads.
+//! Blocking implementations of put, get and delete, which `DirectoryStore` runs on its thread pool.
+//!
+//! These operations also *sweep* directories: they remove the temporary files that killed or frozen
+//! processes have left behind.
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -24,12 +27,13 @@ use crate::threads::{IsAwaited, Threads, abandoned};
 use crate::version::NewVersion;
 
 const SWEEP_EVERY_SECONDS: u64 = 60;
-/// This only bounds the memory. A directory that we forget is swept once more.
+/// Bounds the memory used by `swept`. Forgetting a directory only costs an extra sweep.
 const MAX_SWEPT_DIRECTORIES: usize = 1024;
-/// How often a write makes its directories, if other processes keep removing them while they are empty.
+/// Maximum number of attempts for a write whose parent directories other processes keep removing
+/// while they're still empty.
 const MAX_PUT_ATTEMPTS: u32 = 5;
-/// A longer body is read only when the caller asks for it, so that the caller can refuse a huge object by its size.
-/// A shorter one is read at once, which saves a second trip to our threads.
+/// Bodies up to this size are read immediately, which saves a second trip to the thread pool.
+/// Larger ones are read on demand, so that the caller can reject a huge object based on its size.
 const MAX_EAGER_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
@@ -37,9 +41,9 @@ pub(crate) struct Directory {
     pub(crate) threads: Threads,
     pub(crate) root: Root,
     pub(crate) file_system: FileSystem,
-    /// Whether the last timestamp had a fraction of a second.
+    /// Whether the last timestamp we saw had sub-second precision.
     pub(crate) has_fractions: AtomicBool,
-    /// The time of the last sweep of each directory, in seconds by the file system's clock.
+    /// When each directory was last swept, in seconds by the file system's clock.
     pub(crate) swept: Mutex<HashMap<PathBuf, i64>>,
 }
 
@@ -54,7 +58,7 @@ impl Directory {
         let new = NewVersion::new(payload, &options.attributes)?;
         for _ in 1..MAX_PUT_ATTEMPTS {
             match self.try_put(location, &new, options, is_awaited) {
-                // Another process has removed an empty directory that we were about to use.
+                // Another process removed an empty directory that we were about to use. Retry.
                 Err(error) if is_missing_file(&error) => {}
                 result => return result,
             }
@@ -73,7 +77,7 @@ impl Directory {
         let failed = |error| file_error(&object.path, error);
         while is_awaited() {
             let observed = object.observe().map_err(failed)?;
-            // This saves a write that is certain to fail. The rename decides the others.
+            // Fail early if the condition is already false. Otherwise the rename decides who wins.
             check_mode(location, &options.mode, observed.as_ref())?;
             let written = match observed.as_ref().filter(|observed| !observed.is_empty()) {
                 Some(observed) => object.replace(observed, new),
@@ -113,7 +117,7 @@ impl Directory {
         } else if range.end - range.start <= MAX_EAGER_BYTES {
             future::ok(version.body(range.clone()).map_err(failed)?).boxed()
         } else {
-            // The file stays open, so we never read the body of a later version.
+            // `version` keeps the file open, so we can't end up reading a later version's body.
             let directory = Arc::clone(self);
             let path = object.path;
             let range = range.clone();
@@ -146,13 +150,15 @@ impl Directory {
         let object = self.object(location, false)?;
         let failed = |error| file_error(&object.path, error);
 
-        // A frozen creator could otherwise publish its version after the deletion, with the time at
-        // which it wrote it. Readers could then not tell that the creation has arrived late.
+        // Sweep first, to remove any version that a frozen creator has staged. Otherwise it could
+        // publish that version after the deletion. The version would keep its old timestamp, so
+        // readers couldn't tell that the creation was applied late.
         let parent = object.path.parent().unwrap_or(&self.root.0);
         let now = Staged::clock(parent).map_err(failed)?;
         self.sweep(parent, &now).map_err(failed)?;
 
-        // The deletion renames the reference of the observed version, and fails if a writer was faster.
+        // Deleting renames the observed version's reference, so it fails if a writer got there
+        // first.
         if let Some(observed) = object.observe().map_err(failed)?
             && observed.current().is_some_and(|tag| tag.e_tag() == e_tag)
             && object.delete(&observed).map_err(failed)?
@@ -174,14 +180,14 @@ impl Directory {
         }
     }
 
-    /// As `sweep`, for callers that do not depend on its success.
+    /// Like `sweep`, but only logs a failure. For callers that don't rely on the sweep.
     pub(crate) fn try_sweep(&self, directory: &FilePath, now: &Metadata) {
         if let Err(error) = self.sweep(directory, now) {
             tracing::debug!(directory = %directory.display(), %error, "sweep failed");
         }
     }
 
-    /// Removes leftovers of killed and frozen processes, if the last sweep was long enough ago.
+    /// Removes the leftovers of killed or frozen processes, unless `directory` was swept recently.
     fn sweep(&self, directory: &FilePath, now: &Metadata) -> std::io::Result<()> {
         let now = now.mtime();
         let swept = || self.swept.lock().unwrap_or_else(PoisonError::into_inner);
@@ -190,7 +196,8 @@ impl Directory {
         }
         object::sweep(directory, now)?;
 
-        // We note the sweep only now, or a deletion in another thread could overtake it.
+        // Record the sweep only after it has finished. Otherwise a deletion on another thread could
+        // skip its own sweep and go ahead while ours is still running.
         let mut swept = swept();
         if swept.len() >= MAX_SWEPT_DIRECTORIES {
             swept.clear();
@@ -200,7 +207,7 @@ impl Directory {
     }
 }
 
-/// Refuses a write that `mode` does not allow over the `observed` object.
+/// Fails if `mode` doesn't allow a write, given the `observed` state of the object.
 fn check_mode(location: &Path, mode: &PutMode, observed: Option<&ObservedObject>) -> Result<()> {
     let current = observed.and_then(ObservedObject::current).map(|tag| tag.e_tag());
     let path = location.to_string();

@@ -1,4 +1,4 @@
-//! The errors of the store, and what the errors of files become.
+//! The store's error type, and conversions from I/O errors to `object_store` errors.
 
 use std::io;
 use std::path::{Path as FilePath, PathBuf};
@@ -8,29 +8,32 @@ use object_store::path::Path;
 
 pub(crate) const STORE: &str = "DirectoryStore";
 
-/// An error that needs manual intervention, with the affected path. It is the source of an
+/// An error that needs manual intervention.
+///
+/// Each variant includes the affected path. This type is returned as the source of an
 /// [`object_store::Error`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DirectoryError {
     /// The store's directory does not exist.
     #[error("there is no directory {}", .0.display())]
     Absent(PathBuf),
-    /// The store's directory is a bucket that this program has mounted.
+    /// The store's directory is a mounted bucket. The second field names the program that mounted
+    /// it.
     #[error("{0:?} is a bucket mounted by {1}, where several concurrent writers can win")]
     MountedBucket(PathBuf, &'static str),
-    /// A symbolic link leads out of the store's directory.
+    /// A symbolic link points outside the store's directory.
     #[error("{0:?} is a symbolic link that leads out of the store's directory")]
     OutsideRoot(PathBuf),
-    /// Something is mounted inside the store's directory.
+    /// There is a mount point inside the store's directory.
     #[error("{0:?} is a mount point, and so leads out of the store's directory")]
     MountPoint(PathBuf),
-    /// A file blocks an object until a person removes it.
+    /// A file is in the way of an object, and must be removed by hand.
     #[error("{0:?} is in the way: it is not an object of the store")]
     Obstacle(PathBuf),
-    /// The files of an object are damaged in this way.
+    /// An object's files are damaged. The second field describes how.
     #[error("{0:?} must be repaired by hand: {1}")]
     Damaged(PathBuf, String),
-    /// No object can be stored under this key, for this reason.
+    /// The key can't be used for an object. The second field gives the reason.
     #[error("{0:?} cannot be stored in a directory: {1}")]
     IllegalKey(String, String),
 }
@@ -52,7 +55,7 @@ impl From<DirectoryError> for Error {
     }
 }
 
-/// A failed operation on a file.
+/// An I/O error, with the path that it occurred on.
 #[derive(Debug, thiserror::Error)]
 #[error("{path:?}: {source}")]
 struct FileError {
@@ -82,13 +85,13 @@ pub(crate) fn file_error(path: &FilePath, source: io::Error) -> Error {
     }
 }
 
-/// Whether `error` comes from an operation that did not find its file or directory.
+/// Returns whether `error` was caused by a missing file or directory.
 pub(crate) fn is_missing_file(error: &Error) -> bool {
     let Error::Generic { source, .. } = error else { return false };
     source.downcast_ref().is_some_and(|it: &FileError| it.source.kind() == io::ErrorKind::NotFound)
 }
 
-/// `None` if the operation did not find its file.
+/// Converts a "not found" error into `Ok(None)`.
 pub(crate) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

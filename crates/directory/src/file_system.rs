@@ -1,4 +1,5 @@
-//! The properties of a directory's file system that matter for locks.
+//! Detects the kind of file system that the store is on, and works around the caches of network
+//! file systems.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -7,8 +8,8 @@ use std::path::Path;
 
 use crate::error::{DirectoryError, found};
 
-/// Programs that mount a bucket as a directory. `/proc/self/mountinfo` shows them as the type after `fuse.`,
-/// or as the source.
+/// Programs that mount a bucket as a directory. In `/proc/self/mountinfo`, the program's name
+/// appears either in the file system type, after `fuse.`, or as the mount source.
 const BUCKETS: &[&str] =
     &["s3fs", "rclone", "gcsfuse", "goofys", "geesefs", "blobfuse", "blobfuse2", "mountpoint-s3"];
 
@@ -16,12 +17,12 @@ const BUCKETS: &[&str] =
 pub(crate) struct FileSystem {
     /// Whether the file system is local to this machine. Unknown file systems count as remote.
     pub(crate) is_local: bool,
-    /// The type and the source of a remote file system, or else the number of its device.
+    /// The type and source of a remote mount. Falls back to the device number.
     pub(crate) mount: String,
 }
 
 impl FileSystem {
-    /// Refuses a mounted bucket.
+    /// Identifies the file system that contains `root`. Fails if it's a mounted bucket.
     pub(crate) fn of(root: &Path, meta: &Metadata) -> Result<Self, DirectoryError> {
         let is_local = is_local(root);
         let mount = if is_local { None } else { mount(meta) };
@@ -31,15 +32,16 @@ impl FileSystem {
         }
     }
 
-    /// Whether listings may be outdated until this machine changes a name.
+    /// Returns whether directory listings may be stale until this machine changes an entry.
     pub(crate) fn lists_late(&self) -> bool {
         self.mount.starts_with("fuse.sshfs ")
     }
 
-    /// The metadata of `path`, without following a link. `None` if there is no such name.
+    /// Returns the metadata of `path` without following links, or `None` if it doesn't exist.
     ///
-    /// The client of a share remembers that a name was missing, on NFS for up to a minute, although another host
-    /// may have created it since. Callers act on an absence, so we make the client forget that, and ask again.
+    /// Network file system clients cache negative lookups (NFS for up to a minute), even if another
+    /// host has since created the file. Callers rely on `None` being accurate, so after a miss we
+    /// invalidate the cached lookup and try again.
     pub(crate) fn look_up(&self, path: &Path) -> io::Result<Option<Metadata>> {
         let first = found(fs::symlink_metadata(path))?;
         if first.is_some() || self.is_local {
@@ -47,19 +49,22 @@ impl FileSystem {
         }
         let Some(parent) = path.parent() else { return Ok(None) };
 
-        // When a directory is opened, NFS asks the server whether it has changed, and if so forgets its names.
+        // Opening a directory makes NFS ask the server whether it changed, and if so, drop its
+        // cached entries.
         if found(File::open(parent))?.is_none() {
             return Ok(None);
         }
-        // FUSE and SMB forget a missing name when a call is about to create it. This call gets that far even
-        // without the right to write, and then always fails, because no directory can be linked into itself.
+        // FUSE and SMB drop a negative lookup when a call is about to create that name. `hard_link`
+        // gets that far even without write permission. It then always fails, because a directory
+        // can't be linked into itself.
         let _ = fs::hard_link(parent, path);
 
         found(fs::symlink_metadata(path))
     }
 }
 
-/// Whether something is mounted at `path`. Linux tells that since version 5.8, and without asking a server.
+/// Returns whether `path` is a mount point. Linux reports this since 5.8, without contacting a
+/// server.
 #[cfg(target_os = "linux")]
 pub(crate) fn is_mount_point(path: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
@@ -69,18 +74,18 @@ pub(crate) fn is_mount_point(path: &Path) -> bool {
         .is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// Whether another file system is mounted at `path`.
+/// Returns whether a different file system is mounted at `path`.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn is_mount_point(path: &Path) -> bool {
     let device = |path: &Path| fs::symlink_metadata(path).ok().map(|meta| meta.dev());
     matches!((device(path), path.parent().and_then(device)), (Some(own), Some(above)) if own != above)
 }
 
-/// Whether `root` is on a file system of this machine. Unknown file systems count as remote, and so do all
-/// outside Linux.
+/// Returns whether `root` is on a local file system. Unknown file systems count as remote, as does
+/// every file system on platforms other than Linux.
 fn is_local(root: &Path) -> bool {
-    /// bcachefs, btrfs, ext2 to ext4, F2FS, overlayfs, ramfs, tmpfs, XFS, ZFS: `statfs(2)` and the kernel's
-    /// `magic.h`.
+    /// Magic numbers of bcachefs, btrfs, ext2 to ext4, F2FS, overlayfs, ramfs, tmpfs, XFS and ZFS.
+    /// See `statfs(2)` and the kernel's `magic.h`.
     const LOCAL: [i64; 9] = [
         0xca45_1a4e,
         0x9123_683e,
@@ -100,13 +105,13 @@ fn is_local(root: &Path) -> bool {
     kind(root).is_some_and(|kind| LOCAL.contains(&kind))
 }
 
-/// The type and the source of the file system, from `/proc/self/mountinfo`.
+/// Looks up the mount's file system type and source in `/proc/self/mountinfo`.
 #[cfg(target_os = "linux")]
 fn mount(meta: &Metadata) -> Option<String> {
     let device = format!("{}:{}", rustix::fs::major(meta.dev()), rustix::fs::minor(meta.dev()));
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
     let mount = mounts.lines().find(|line| line.split(' ').nth(2) == Some(&device))?;
-    // The options come last, and differ between clients.
+    // Drop the last field, the mount options, because they differ between clients.
     Some(mount.split_once(" - ")?.1.rsplit_once(' ')?.0.to_owned())
 }
 
@@ -125,7 +130,7 @@ fn bucket(mount: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    /// These lines come from rclone 1.75, s3fs 1.90 and sshfs 3.7.
+    /// The mount strings were taken from rclone 1.75, s3fs 1.90 and sshfs 3.7.
     #[test]
     fn mounted_buckets_are_recognised_by_name() {
         assert_eq!(bucket("fuse.rclone remote:locks"), Some("rclone"));

@@ -1,4 +1,4 @@
-//! Removes the directories that are left when all objects in them have been deleted.
+//! Removes the empty directories that remain after their objects have been deleted.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -9,7 +9,7 @@ use crate::file_system::is_mount_point;
 use crate::object::{OBJECT, RESERVED};
 use crate::threads::IsAwaited;
 
-/// Removes the empty directories below `folder`, except those that have changed after `limit`.
+/// Recursively removes the empty directories below `folder`, except those modified after `limit`.
 pub(crate) fn remove_empty(
     folder: &Path,
     limit: Option<SystemTime>,
@@ -24,7 +24,7 @@ pub(crate) fn remove_empty(
             continue;
         }
 
-        // We take its time first, because the removal of a directory inside it changes that.
+        // Read the modification time before recursing, because removing a subdirectory updates it.
         let path = entry.path();
         let Some(meta) = found(entry.metadata())? else { continue };
         if !meta.is_dir() || is_mount_point(&path) {
@@ -34,7 +34,8 @@ pub(crate) fn remove_empty(
 
         remove_empty(&path, limit, is_awaited)?;
         if limit.is_none_or(|limit| changed <= limit) {
-            // This fails unless the directory is empty, which shares report in many ways.
+            // This fails if the directory isn't empty. Network file systems report that with many
+            // different errors, so ignore them all.
             let _ = fs::remove_dir(&path);
         }
     }

@@ -1,4 +1,4 @@
-//! Tests that run two writers of one object in every possible order of their file operations.
+//! Runs two writers on the same object, in every possible interleaving of their file operations.
 
 use std::sync::mpsc::channel;
 use std::thread;
@@ -13,7 +13,7 @@ use crate::pauses::{PAUSES, PausedThread, pause_point};
 #[derive(Clone, Debug, PartialEq)]
 enum Act {
     Create,
-    /// Updates the first version.
+    /// A conditional update that expects the object's initial version.
     Update,
     Overwrite,
     Delete,
@@ -29,7 +29,7 @@ const BODIES: [&str; 2] = ["of the first writer", "of the second writer"];
 
 impl World {
     fn new(exists: bool) -> Self {
-        // In memory, syncing costs nothing.
+        // Prefer an in-memory file system, where syncing is free.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let store = DirectoryStore::open(directory.path()).unwrap();
         let mut world = Self { _directory: directory, store, first: None };
@@ -54,7 +54,7 @@ impl World {
         self.put(body, mode).map(drop)
     }
 
-    /// The body that a reader finds. An incomplete object panics.
+    /// Reads the object's body, or returns `None` if it doesn't exist. Panics on any other error.
     fn body(&self) -> Option<String> {
         match self.store.0.get(&path(), &GetOptions::default()) {
             Ok(got) => {
@@ -71,8 +71,8 @@ fn path() -> Path {
     Path::from("x.lock")
 }
 
-/// Runs both writers once. Where both can continue, the next number in `choices` selects the writer. Missing
-/// numbers are added.
+/// Runs both writers in one interleaving. Whenever both can proceed, the next element of `choices`
+/// selects which one does. If `choices` runs out, it's extended with zeros.
 fn run(world: &World, acts: &[Act; 2], choices: &mut Vec<usize>) -> [Result<()>; 2] {
     thread::scope(|scope| {
         let writers = [0, 1].map(|at| {
@@ -101,7 +101,7 @@ fn run(world: &World, acts: &[Act; 2], choices: &mut Vec<usize>) -> [Result<()>;
             };
             let writer = running[chosen];
             writers[writer].2.send(()).unwrap();
-            // A writer that has ended closes its channel.
+            // A writer closes its channel when it finishes.
             if writers[writer].1.recv().is_err() {
                 running.remove(chosen);
             }
@@ -112,7 +112,8 @@ fn run(world: &World, acts: &[Act; 2], choices: &mut Vec<usize>) -> [Result<()>;
     })
 }
 
-/// Runs both writers in every order, and calls `check` with their success and the object's final body.
+/// Runs both writers in every interleaving. After each, calls `check` with which writers succeeded
+/// and the object's final body.
 fn in_every_order(acts: [Act; 2], exists: bool, check: impl Fn([bool; 2], Option<&str>)) {
     let mut choices = Vec::new();
     let mut orders = 0;
@@ -128,7 +129,7 @@ fn in_every_order(acts: [Act; 2], exists: bool, check: impl Fn([bool; 2], Option
         }
         let won = [ended[0].is_ok(), ended[1].is_ok()];
         check(won, world.body().as_deref());
-        // Leftovers of the two writers do not block the next write.
+        // Whatever the two writers left behind must not block the next write.
         world.put("next", PutMode::Overwrite).unwrap();
         assert_eq!(world.body().as_deref(), Some("next"));
         orders += 1;
@@ -137,7 +138,8 @@ fn in_every_order(acts: [Act; 2], exists: bool, check: impl Fn([bool; 2], Option
         }
         let is_last = choices.is_empty() || (choices.len() == 1 && acts[0] == acts[1]);
         if is_last {
-            // If both do the same, it does not matter which one begins.
+            // If both writers do the same thing, the orders in which the second starts are
+            // symmetric.
             break;
         }
         choices.last_mut().into_iter().for_each(|last| *last = 1);
@@ -194,8 +196,9 @@ fn overwritten_object_holds_the_body_or_is_deleted() {
     });
 }
 
-/// sshfs 3.7.3 can list a directory without a name that is being renamed, and then repeat that listing from its cache.
-/// Beside a busy writer, 4 of 2,016 reads took a living object for deleted.
+/// sshfs 3.7.3 can omit a file that is being renamed from a listing, and then serve that listing
+/// again from its cache. With a busy concurrent writer, 4 of 2,016 reads wrongly reported the
+/// object as deleted.
 #[test]
 fn share_that_repeats_an_incomplete_listing_hides_no_object() {
     use std::fs;

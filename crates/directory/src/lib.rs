@@ -1,16 +1,17 @@
 #![doc = include_str!("../README.md")]
-// Elsewhere the crate is empty, so that a portable program can depend on it and on its dependents.
+// On other platforms the crate is empty, so portable programs can still depend on it, directly or
+// indirectly.
 #![cfg(unix)]
 
-// Each module imports only those below it in this list, which a test of the repository checks:
+// Each module may import only those below it in this list. A test in the repository enforces this.
 //
-// - this file: the `ObjectStore`, which hands each operation to a thread
-// - `list`, `folders`: walks through the tree
-// - `directory`: writing, reading and deleting an object by its key
-// - `path`: from a key to a directory inside the root
-// - `object`: the files of one object, and the renames that make an update atomic
-// - `version`: the format of one such file
-// - `threads`, `file_system`, `error`: what all of them use
+// - this file: implements `ObjectStore` by running each operation on a thread pool
+// - `list`, `folders`: walk the directory tree
+// - `directory`: writes, reads and deletes objects by key
+// - `path`: maps a key to a directory inside the root
+// - `object`: manages one object's files, using renames to make updates atomic
+// - `version`: defines the format of a version file
+// - `threads`, `file_system`, `error`: shared by all of the above
 
 mod directory;
 mod error;
@@ -56,55 +57,65 @@ use crate::version::last_modified;
 
 pub use crate::error::DirectoryError;
 
-/// How far the date of a new file may be behind the time.
+/// How far a new file's timestamp may lag behind the actual time.
 ///
-/// Linux dates files by a clock that one processor advances in ticks of up to 10 ms. In a busy virtual
-/// machine that processor can stall, and another steps in only after five more ticks (`MAX_STALLED_JIFFIES`
-/// in `kernel/time/tick-sched.c`). That makes 60 ms, and the rest is a reserve.
+/// Linux timestamps files with a coarse clock, which one CPU advances in ticks of up to 10 ms. In a
+/// busy virtual machine that CPU can stall, and another takes over only after five more ticks
+/// (`MAX_STALLED_JIFFIES` in `kernel/time/tick-sched.c`). That adds up to 60 ms. The rest is a
+/// safety margin.
 const MAX_LAG: Duration = Duration::from_millis(100);
-/// The lag on file systems without fractions of a second: 2 s on FAT, 1 s on many others.
+/// The maximum lag without sub-second timestamps. The resolution is 2 s on FAT, and 1 s on many
+/// other file systems.
 const MAX_COARSE_LAG: Duration = Duration::from_secs(2);
 
-/// An [`ObjectStore`] over a directory, with atomic create and conditional update.
+/// An [`ObjectStore`] backed by a directory, with atomic creates and conditional updates.
 ///
-/// Both are atomic among all processes and threads that use the directory through this type.
+/// Both operations are atomic across all processes and threads that access the directory through
+/// this type.
 ///
-/// The object `etl/nightly.lock` is the directory `etl/nightly.lock#`. In it, the name of the file `now.E`
-/// refers to the current version `v.E`: a line about the object, then its body. An update renames `now.E`,
-/// and only one writer can do that.
+/// Each object is stored as a directory: `etl/nightly.lock` becomes `etl/nightly.lock#`. Inside it,
+/// the file `v.E` holds version `E`, as a header line followed by the body. A second file, `now.E`,
+/// marks that version as current. An update takes effect by renaming `now.E`, which only one writer
+/// can do.
 ///
 /// # Guarantees
 ///
-/// - Body, attributes and `ETag` change together. A process killed at any moment leaves the complete old or
-///   new object.
-/// - Every write has its own random `ETag`, even if the bodies are equal.
-/// - No process waits for another, even if that one is stopped or dead.
-/// - A successful write survives a power failure, if the disk honours `fsync`. So does the state on which it
-///   depended. A *read* or a refusal may depend on a write that becomes durable some milliseconds later.
-/// - `last_modified` is the file system's time when the body was written. It lies within the call, ± 100 ms,
-///   or ± 2 s on file systems without sub-second timestamps.
-/// - A read finds an object that another host has created, even if the client of a share has cached a
-///   negative lookup. On NFS this relies on the default option `cto`.
-/// - All users of the directory can use all objects in it, no matter who created them.
+/// - The body, attributes and `ETag` change together. Killing a process at any point leaves either
+///   the complete old object or the complete new one.
+/// - Every write gets its own random `ETag`, even if the body is unchanged.
+/// - No process ever waits for another, so a stopped or dead process can't block the others.
+/// - A successful write survives a power failure, as does the state that it depended on, provided
+///   the disk honours `fsync`. However, a *read* or a refused write may reflect a write that
+///   becomes durable only some milliseconds later.
+/// - `last_modified` is the file system's time when the body was written. It falls within the
+///   duration of the call, ± 100 ms (± 2 s on file systems without sub-second timestamps).
+/// - A read finds an object that another host has created, even if the network file system's client
+///   has cached a negative lookup. On NFS this relies on the `cto` mount option, which is the
+///   default.
+/// - Every user of the directory can use every object in it, regardless of who created the object.
 ///
 /// # Not guaranteed
 ///
-/// - Anything on a bucket that is mounted as a directory. The store refuses the mounts that it knows by name.
-/// - Objects whose names differ only by case, on case-insensitive file systems.
-/// - Access to plain files: a file that you put there yourself is not an object.
+/// - None of the above holds for a bucket that is mounted as a directory. The store refuses such
+///   mounts if it recognises them by name.
+/// - On a case-insensitive file system, objects whose names differ only by case aren't kept apart.
+/// - Plain files aren't accessible. A file that you put in the directory yourself is not an object.
 ///
 /// # Symbolic links and mounts
 ///
-/// Directories may be links that stay inside the root. Listings skip them. Other links to directories fail
-/// with [`Error::PermissionDenied`]. Its source is [`DirectoryError::OutsideRoot`] if the link leads out of
-/// the root. An object cannot be a link. A mount point inside the root is skipped and refused in the same way,
-/// with [`DirectoryError::MountPoint`].
+/// A directory may be a symbolic link, as long as its target is inside the root. Listings skip such
+/// links. Using any other link to a directory fails with [`Error::PermissionDenied`], whose source
+/// is [`DirectoryError::OutsideRoot`] if the link points outside the root. An object itself can't
+/// be a link.
+///
+/// Mount points inside the root are also skipped by listings, and using one fails in the same way,
+/// with [`DirectoryError::MountPoint`] as the source.
 ///
 /// # Cancel safety
 ///
-/// A running operation completes on one of the store's threads even if its future is dropped. So a dropped
-/// write may take effect later, but never partially. An operation that still waits for a thread is
-/// cancelled.
+/// Once an operation has started on one of the store's threads, it completes even if its future is
+/// dropped. A dropped write may therefore still take effect later, but never partially. An
+/// operation that is still waiting for a thread is cancelled.
 #[derive(Clone)]
 pub struct DirectoryStore(Arc<Directory>);
 
@@ -115,11 +126,13 @@ impl fmt::Debug for DirectoryStore {
 }
 
 impl DirectoryStore {
-    /// Opens the store in `root`. Blocks for some file operations, and writes nothing.
+    /// Opens the store in the existing directory `root`.
+    ///
+    /// This performs a few blocking file operations, but writes nothing.
     ///
     /// # Errors
     ///
-    /// - [`Error::NotFound`]: there is no such directory. Perhaps a share is not mounted.
+    /// - [`Error::NotFound`]: the directory doesn't exist, perhaps because a share isn't mounted.
     /// - [`Error::NotSupported`]: the directory is a mounted bucket.
     /// - [`Error::PermissionDenied`]: this user cannot enter the directory.
     /// - [`Error::Generic`]: `root` is not a directory.
@@ -128,7 +141,7 @@ impl DirectoryStore {
         let failed = |error| file_error(&root.0, error);
         let meta = std::fs::metadata(&root.0).map_err(failed)?;
         let file_system = FileSystem::of(&root.0, &meta)?;
-        // The client of a share may invent the time of a directory.
+        // Trust the directory's timestamp only locally: a network client may have made it up.
         let has_fractions = AtomicBool::new(file_system.is_local && meta.mtime_nsec() != 0);
         let (threads, swept) = (Threads::start().map_err(failed)?, Mutex::default());
         Ok(Self(Arc::new(Directory { threads, root, file_system, has_fractions, swept })))
@@ -138,39 +151,46 @@ impl DirectoryStore {
     ///
     /// # Errors
     ///
-    /// Those of [`open`](Self::open). [`Error::PermissionDenied`] also if this user cannot create the
-    /// directory.
+    /// Returns the same errors as [`open`](Self::open). Also returns [`Error::PermissionDenied`] if
+    /// this user cannot create the directory.
     pub fn create(root: impl Into<PathBuf>) -> Result<Self> {
         let root = root.into();
         path::create_root(&root).map_err(|error| file_error(&root, error))?;
         Self::open(root)
     }
 
-    /// The path of the directory, and the type and source of its mount. `None` if its file system is local.
+    /// Describes the network share that the store is on, or returns `None` if the file system is
+    /// local.
+    ///
+    /// The description contains the directory's path, and the type and source of its mount.
     pub fn share(&self) -> Option<String> {
         let FileSystem { is_local, mount } = &self.0.file_system;
         (!is_local).then(|| format!("{} {mount}", self.0.root.0.display()))
     }
 
-    /// How far [`store_time`](Self::store_time) and `last_modified` may be behind: 100 ms or 2 s. Before the
-    /// first `store_time`, it may be 2 s on any file system.
+    /// Returns how far [`store_time`](Self::store_time) and `last_modified` may lag behind the
+    /// actual time.
+    ///
+    /// This is 100 ms if the file system has sub-second timestamps, and 2 s otherwise. Until
+    /// `store_time` is first called, it may be 2 s on any file system.
     pub fn max_lag(&self) -> Duration {
         if self.0.has_fractions.load(Ordering::Relaxed) { MAX_LAG } else { MAX_COARSE_LAG }
     }
 
-    /// The file system's current time, read from a temporary file.
+    /// Returns the file system's current time, by creating a temporary file and reading its
+    /// timestamp.
     ///
-    /// Compare it with the `last_modified` of objects, even if another machine keeps the time. Both may be up to
-    /// [`max_lag`](Self::max_lag) behind.
+    /// The result is comparable with an object's `last_modified`, even if the timestamps come from
+    /// another machine's clock. Both may lag by up to [`max_lag`](Self::max_lag).
     ///
     /// # Errors
     ///
     /// - [`Error::PermissionDenied`]: this user cannot write to the directory.
-    /// - [`Error::Generic`]: any other failure of the file system.
+    /// - [`Error::Generic`]: any other file system error.
     ///
     /// # Cancel safety
     ///
-    /// Changes no object.
+    /// This method is cancel safe, since it doesn't modify any object.
     pub async fn store_time(&self) -> Result<DateTime<Utc>> {
         self.run(|inner, _| {
             let failed = |error| file_error(&inner.root.0, error);
@@ -182,53 +202,61 @@ impl DirectoryStore {
         .await
     }
 
-    /// Deletes the object at `location` if it has this `e_tag`. Of a deletion and updates that expect the
-    /// same version, only one succeeds.
+    /// Deletes the object at `location` if its current `ETag` is `e_tag`.
+    ///
+    /// If this races with updates that expect the same version, only one of the operations
+    /// succeeds.
     ///
     /// # Errors
     ///
-    /// - [`Error::Precondition`]: the object has another version, or does not exist. Nothing was deleted.
-    /// - [`Error::NotFound`]: not even the object's parent directory exists.
-    /// - [`Error::PermissionDenied`]: this user cannot change the object.
-    /// - [`Error::Generic`]: any other failure of the file system. The object may be deleted or not.
+    /// - [`Error::Precondition`]: the object has a different version or doesn't exist. Nothing was
+    ///   deleted.
+    /// - [`Error::NotFound`]: the object's parent directory doesn't exist.
+    /// - [`Error::PermissionDenied`]: this user cannot modify the object.
+    /// - [`Error::Generic`]: any other file system error. The object may or may not have been
+    ///   deleted.
     ///
     /// # Cancel safety
     ///
-    /// A dropped deletion may take effect later, but only on that version.
+    /// If the future is dropped, the deletion may still take effect later, but only on the version
+    /// identified by `e_tag`.
     pub async fn delete_if(&self, location: &Path, e_tag: &str) -> Result<()> {
         let location = location.clone();
         let e_tag = e_tag.to_owned();
         self.run(move |inner, _| inner.delete_if(&location, &e_tag)).await
     }
 
-    /// Where the object at `location` is or would be stored, below the root. That differs from
-    /// `location` only if one of its parent directories is a symbolic link.
+    /// Returns the path, relative to the root, where the object at `location` is or would be
+    /// stored.
+    ///
+    /// This differs from `location` only if one of its parent directories is a symbolic link.
     ///
     /// # Errors
     ///
-    /// [`Error::PermissionDenied`]: a link leads out of the root.
+    /// [`Error::PermissionDenied`]: a link points outside the root.
     ///
     /// # Cancel safety
     ///
-    /// Changes nothing.
+    /// This method is cancel safe, since it doesn't modify anything.
     pub async fn resolve(&self, location: &Path) -> Result<PathBuf> {
         let location = location.clone();
         self.run(move |inner, _| inner.root.resolve(&location)).await
     }
 
-    /// Removes the empty directories below `folder`, which a deletion leaves behind. With
-    /// `unchanged_since`, it keeps those that have changed after that time. A write that races with the
-    /// removal recreates its directory.
+    /// Removes empty directories below `folder`, such as those left behind by deleting objects.
+    ///
+    /// If `unchanged_since` is set, directories modified after that time are kept. A write that
+    /// races with the removal recreates its directory.
     ///
     /// # Errors
     ///
-    /// - [`Error::PermissionDenied`]: this user cannot read a directory. One that cannot be removed is not an
-    ///   error.
-    /// - [`Error::Generic`]: any other failure of the file system.
+    /// - [`Error::PermissionDenied`]: this user cannot read a directory. Failing to remove a
+    ///   directory is not an error.
+    /// - [`Error::Generic`]: any other file system error.
     ///
     /// # Cancel safety
     ///
-    /// Changes no object, and stops soon after its future is dropped.
+    /// This method doesn't modify any object, and stops soon after its future is dropped.
     pub async fn remove_empty_folders(
         &self,
         folder: &Path,
@@ -246,23 +274,25 @@ impl DirectoryStore {
         .await
     }
 
-    /// Lists the objects below `folder` whose keys continue with `start` after that prefix and its
-    /// slash. `start` is a part of one name, such as `19` for `payments/1999`, and may be empty.
+    /// Lists the objects whose keys begin with `{folder}/{start}`, one page at a time.
     ///
-    /// Each page takes a few file operations, however large the tree is, so a caller can tell a
-    /// file system that hangs from a long listing. A page may therefore be empty. Nothing is read
-    /// ahead of the caller, and the memory does not grow with the number of objects.
+    /// `start` is the beginning of a single path segment, and may be empty. For example, the folder
+    /// `payments` with the start `19` matches `payments/1999`.
     ///
-    /// The objects are sorted by key if no directory has more than 1,024 entries. An object that is
-    /// created or deleted during the listing may be missing, and one that is deleted and created
-    /// again may appear twice. All others appear once.
+    /// Each page takes only a few file operations, however large the tree is, so a caller can
+    /// distinguish a hung file system from a long listing. As a result, a page may be empty. Pages
+    /// are read only on demand, and memory use doesn't grow with the number of objects.
+    ///
+    /// Objects are sorted by key as long as no directory has more than 1,024 entries. An object
+    /// that is created or deleted during the listing may be missing, and one that is deleted and
+    /// recreated may appear twice. Every other object appears exactly once.
     ///
     /// # Errors
     ///
-    /// An error is the last item.
+    /// The stream ends after the first error.
     ///
     /// - [`Error::PermissionDenied`]: this user cannot read a directory, or an object is damaged.
-    /// - [`Error::Generic`]: any other failure of the file system.
+    /// - [`Error::Generic`]: any other file system error.
     pub fn list_pages(
         &self,
         folder: &Path,
@@ -281,7 +311,7 @@ impl DirectoryStore {
         stream::once(pages).try_flatten().boxed()
     }
 
-    /// The next page, and the rest of the `walk`. `None` after the last page.
+    /// Returns the next page along with the remaining `walk`, or `None` if the walk has finished.
     async fn next_page(self, mut walk: Walk) -> Result<Option<(Vec<ObjectMeta>, Walk)>> {
         if walk.is_finished() {
             return Ok(None);
@@ -293,7 +323,7 @@ impl DirectoryStore {
         .await
     }
 
-    /// Runs `work` on a thread of this directory.
+    /// Runs `work` on this store's thread pool.
     fn run<T, W>(&self, work: W) -> impl Future<Output = Result<T>> + use<T, W>
     where
         T: Send + 'static,
@@ -315,9 +345,9 @@ impl fmt::Display for DirectoryStore {
 impl ObjectStore for DirectoryStore {
     /// # Errors
     ///
-    /// After [`Error::AlreadyExists`] and [`Error::Precondition`], nothing was written. After
-    /// [`Error::Generic`] with an I/O error as its source, such as a failed disk, the object may be the old
-    /// or the new one.
+    /// After [`Error::AlreadyExists`] or [`Error::Precondition`], nothing was written. After an
+    /// [`Error::Generic`] caused by an I/O error, such as a disk failure, the write may or may not
+    /// have been applied.
     async fn put_opts(
         &self,
         location: &Path,
@@ -328,7 +358,7 @@ impl ObjectStore for DirectoryStore {
         self.run(move |inner, is_awaited| inner.put(&location, payload, &options, is_awaited)).await
     }
 
-    /// Keeps the parts in memory, and writes the object on completion.
+    /// Buffers the parts in memory, and writes the object when the upload completes.
     async fn put_multipart_opts(
         &self,
         location: &Path,
@@ -344,7 +374,8 @@ impl ObjectStore for DirectoryStore {
 
     /// # Errors
     ///
-    /// [`Error::NotFound`], also for directories and the store's own files.
+    /// Returns [`Error::NotFound`] if there is no object at `location`, including when it names a
+    /// directory or one of the store's internal files.
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let location = location.clone();
         let directory = Arc::clone(&self.0);
@@ -374,7 +405,7 @@ impl ObjectStore for DirectoryStore {
         self.run(move |inner, _| inner.list_level(prefix)).await
     }
 
-    /// Copies the attributes, too.
+    /// Copies both the body and the attributes.
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
         let source = self.get_opts(from, GetOptions::default()).await?;
         let options = PutOptions {
@@ -390,7 +421,7 @@ impl ObjectStore for DirectoryStore {
     }
 }
 
-/// A multipart upload in memory.
+/// A multipart upload that is buffered in memory.
 #[derive(Debug)]
 struct Upload {
     store: DirectoryStore,

@@ -1,10 +1,10 @@
-//! Lists the objects of a directory store.
+//! Lists the objects in a directory store.
 //!
-//! A directory may have millions of entries, which the file system returns in no useful order. To
-//! sort them all, we would have to read and keep them all before the first result. So a [`Folder`]
-//! reads its names in batches and sorts each batch, and a [`Walk`] goes through the tree one page
-//! at a time. A listing of small directories is thus sorted, and one of large directories starts
-//! at once and needs no more memory.
+//! A directory can have millions of entries, which the file system returns in arbitrary order.
+//! Sorting them all would mean reading every entry into memory before returning the first result.
+//! Instead, a [`Folder`] reads its entries in batches and sorts each batch, while a [`Walk`]
+//! traverses the tree one page at a time. Small directories are therefore listed in order, and
+//! large ones are listed without an initial delay and in bounded memory.
 
 use std::fs::{self, DirEntry, ReadDir};
 use std::path::PathBuf;
@@ -18,20 +18,20 @@ use crate::file_system::is_mount_point;
 use crate::object::{DirectoryObject, OBJECT, RESERVED};
 use crate::path::NAME_MAX;
 
-/// How many names of a directory are read and sorted together.
+/// Number of directory entries that are read and sorted together.
 const NAMES_PER_BATCH: usize = 1024;
-/// How many [steps](Folder::step) make a page. A step can take several round trips on a share, and
-/// the caller may limit the time for a page, so this is small.
+/// Number of [steps](Folder::step) per page. Kept small because a step can take several round trips
+/// on a network file system, and the caller may have a timeout for each page.
 const STEPS_PER_PAGE: usize = 32;
 
-/// A listing of a tree that is under way.
+/// An in-progress, depth-first listing of a directory tree.
 pub(crate) struct Walk {
-    /// The directory that is being read, after those above it.
+    /// A stack of open directories. The last is being read, and the others are its ancestors.
     folders: Vec<Folder>,
 }
 
 impl Walk {
-    /// Begins to list the objects whose keys continue with `start` after `prefix` and its slash.
+    /// Starts listing the objects whose keys begin with `{prefix}/{start}`.
     pub(crate) fn begin(directory: &Directory, prefix: Path, start: String) -> Result<Self> {
         Ok(Self { folders: Folder::open(directory, prefix, start)?.into_iter().collect() })
     }
@@ -40,7 +40,7 @@ impl Walk {
         self.folders.is_empty()
     }
 
-    /// Does a bounded amount of work, and returns the objects that this has found, if any.
+    /// Does a bounded amount of work, and returns the objects found. The page may be empty.
     pub(crate) fn next_page(&mut self, directory: &Directory) -> Result<Vec<ObjectMeta>> {
         let mut objects = Vec::new();
         for _ in 0..STEPS_PER_PAGE {
@@ -61,7 +61,7 @@ impl Walk {
 }
 
 impl Directory {
-    /// The objects directly below `prefix`, and the directories that contain others.
+    /// Lists the objects directly below `prefix`, and the subdirectories that contain any objects.
     pub(crate) fn list_level(&self, prefix: Path) -> Result<ListResult> {
         let mut objects = Vec::new();
         let mut common_prefixes = Vec::new();
@@ -91,7 +91,7 @@ impl Directory {
     }
 }
 
-/// What one step through a directory has found.
+/// The result of one step through a directory.
 enum Step {
     Object(ObjectMeta),
     Folder(Path),
@@ -99,27 +99,27 @@ enum Step {
     End,
 }
 
-/// One directory that is being read.
+/// A directory that is being read.
 struct Folder {
     prefix: Path,
-    /// What the names have to begin with.
+    /// Only entries whose names begin with this are listed.
     start: String,
     path: PathBuf,
     /// `None` once all names have been read.
     unread: Option<ReadDir>,
-    /// The rest of the current batch, with the next entry last.
+    /// The rest of the current batch, in reverse order so that `pop` returns the next entry.
     batch: Vec<Entry>,
 }
 
 struct Entry {
-    /// What the entry adds to a key: the name of an object, or that of a directory and a slash.
-    /// Sorting by it gives the order of whole keys, in which `a.lock` comes before `a/b.lock`.
+    /// The entry's part of the key: an object's name, or a directory's name followed by a slash.
+    /// Sorting by this matches the order of full keys, where `a.lock` comes before `a/b.lock`.
     key_part: String,
     file: DirEntry,
 }
 
 impl Folder {
-    /// `None` if there is no such directory.
+    /// Opens the directory for `prefix`. Returns `None` if it doesn't exist.
     fn open(directory: &Directory, prefix: Path, start: String) -> Result<Option<Self>> {
         let Directory { root, file_system, .. } = directory;
         let path = match root.directory(file_system, &prefix, prefix.as_ref(), false) {
@@ -131,8 +131,10 @@ impl Folder {
         Ok(Some(Self { prefix, start, path, unread: Some(unread), batch: Vec::new() }))
     }
 
-    /// Examines the next entry, or reads the next batch of names. It skips links, mount points, names
-    /// that no object can have, and anything that is removed meanwhile.
+    /// Examines the next entry, or reads a new batch if the current one is exhausted.
+    ///
+    /// Skips links, mount points, names that aren't valid in a key, and entries that were removed
+    /// after the batch was read.
     fn step(&mut self, directory: &Directory) -> Result<Step> {
         let Some(Entry { key_part, file }) = self.batch.pop() else { return self.read_batch() };
 
@@ -154,7 +156,7 @@ impl Folder {
         }
     }
 
-    /// Reads the next names, and keeps those that are asked for and are not the store's own.
+    /// Reads the next batch of entries, keeping those that match `start` and aren't reserved.
     fn read_batch(&mut self) -> Result<Step> {
         let Some(unread) = &mut self.unread else { return Ok(Step::End) };
         for _ in 0..NAMES_PER_BATCH {

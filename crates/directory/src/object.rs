@@ -1,4 +1,7 @@
-//! One object as a directory: compare-and-swap by renaming.
+//! Stores one object as a directory, and implements compare-and-swap with an atomic rename.
+//!
+//! Each write adds a *version* file with a random tag (`E` below). The name of an empty file, the
+//! *reference*, says which version is current:
 //!
 //! ```text
 //! x.lock#/now.E      the only reference: version E is current. An empty file, only listed and renamed
@@ -8,15 +11,17 @@
 //!
 //! # Invariant
 //!
-//! There is at most one reference, and no name is used twice. Of all writers that replace version E, only one
-//! finds `now.E` and renames it. No process holds anything that others wait for. A process that was stopped
-//! no longer finds the name when it continues.
+//! There is at most one reference, and no name is ever reused. To replace version E, a writer
+//! writes its new version and then renames `now.E` to refer to it. If several writers try, only one
+//! finds `now.E`, and the other renames fail. No process holds anything that others have to wait
+//! for. If a frozen process resumes after E was replaced, its rename simply fails too.
 //!
-//! A winner removes the versions that it observed before it wrote its own. Their writers started from a
-//! reference that no longer exists, so they can only lose.
+//! The winner then removes the versions that it observed before writing its own. This is safe even
+//! if their writers are still running: they started from a reference that no longer exists, so they
+//! can only lose.
 //!
-//! `flock` would give the same guarantee on local file systems only. Several network file systems grant it on
-//! each client separately.
+//! We don't use `flock`, because it would give the same guarantee only on local file systems.
+//! Several network file systems grant it to each client independently.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
@@ -35,39 +40,41 @@ use crate::version::{NewVersion, StoredVersion, Tag};
 #[cfg(test)]
 use crate::pauses::pause_point;
 
-/// A point at which tests pause a writer.
+/// Does nothing outside tests, which use these calls to pause a writer.
 #[cfg(not(test))]
 fn pause_point() {}
 
-/// The beginning of the store's own names, which are never objects.
+/// Prefix of the store's internal file names. An object's name never starts with it.
 pub(crate) const RESERVED: &str = ".leaselock-";
 const TEMPORARY: &str = ".tmp";
 
-/// The end of the name of an object's directory. Paths that `object_store` makes from text never contain it.
+/// Suffix of an object's directory name. Paths that `object_store` builds from strings never
+/// contain this character.
 pub(crate) const OBJECT: char = '#';
 
 const NOW: &str = "now.";
 const GONE: &str = "gone.";
 const VERSION: &str = "v.";
 
-/// How often to list an object's directory until its state is consistent.
+/// Maximum number of times to list an object's directory while waiting for a consistent state.
 ///
-/// A listing shows two references only while one is renamed, and misses a version only after it was replaced.
-/// If that repeats, another process writes without pause, or the file system shows old names for a while.
+/// A listing shows two references only during a rename, and misses a version only after it has been
+/// replaced. If that keeps happening, either another process is writing continuously or the file
+/// system is temporarily returning stale entries.
 const MAX_LISTINGS: u32 = 100;
-/// How many listings run without a pause.
+/// Number of listings to try back to back before we start sleeping between them.
 const QUICK_LISTINGS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The age at which a temporary name is left over from a killed process. A creator needs only milliseconds
-/// between its first file and the rename.
+/// A temporary file or directory older than this is assumed to be left over from a killed process.
+/// A creator needs only milliseconds from its first file to the rename.
 const STALE_SECONDS: i64 = 10 * 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reference {
     /// Refers to the current version.
     Now(Tag),
-    /// Refers to no version: the object was deleted.
+    /// Marks the object as deleted. The tag doesn't refer to any version.
     Gone(Tag),
 }
 
@@ -80,27 +87,28 @@ impl Reference {
     }
 }
 
-/// The content of an object's directory.
+/// What a listing of an object's directory showed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ObservedObject {
-    /// `None` shortly before the directory of a deleted object is removed, too.
+    /// `None` briefly during a deletion, just before the directory itself is removed.
     reference: Option<Reference>,
     versions: BTreeSet<Tag>,
 }
 
 impl ObservedObject {
-    /// The current version, unless the object was deleted.
+    /// Returns the current version's tag, or `None` if the object was deleted.
     pub(crate) fn current(&self) -> Option<Tag> {
         if let Some(Reference::Now(tag)) = self.reference { Some(tag) } else { None }
     }
 
-    /// Whether only the empty directory of a deleted object is left. A new object may replace it.
+    /// Returns whether this is just a deleted object's empty directory, which a new object may
+    /// replace.
     pub(crate) fn is_empty(&self) -> bool {
         self.reference.is_none() && self.versions.is_empty()
     }
 }
 
-/// The directory of one object, which need not exist.
+/// An object's directory, which may not exist.
 #[derive(Debug)]
 pub(crate) struct DirectoryObject<'a> {
     pub(crate) path: PathBuf,
@@ -108,9 +116,11 @@ pub(crate) struct DirectoryObject<'a> {
 }
 
 impl DirectoryObject<'_> {
-    /// Lists the directory until its state is consistent. Returns `None` if there is no directory.
+    /// Lists the directory, retrying until its state is consistent. Returns `None` if the directory
+    /// doesn't exist.
     pub(crate) fn observe(&self) -> io::Result<Option<ObservedObject>> {
-        // The versions of the last listings that had no reference, and how many in a row showed just these.
+        // The versions in the latest listing that had no reference, and how many consecutive
+        // listings showed exactly those.
         let mut without_reference: Option<(BTreeSet<Tag>, u32)> = None;
         for attempt in 0..MAX_LISTINGS {
             pause_before(attempt);
@@ -137,7 +147,7 @@ impl DirectoryObject<'_> {
             without_reference = Some((versions, repeats));
         }
         Err(io::Error::new(
-            // The cache of a share may have seen a rename half done, so a retry may help there.
+            // A network client may have cached a half-finished rename, so a retry may help there.
             if self.file_system.is_local {
                 io::ErrorKind::InvalidData
             } else {
@@ -148,39 +158,48 @@ impl DirectoryObject<'_> {
         ))
     }
 
-    /// Makes the cache of sshfs forget the listing, by creating and removing a subdirectory named `look`. Returns
-    /// false if the server does not have the object's directory, which the cache would list until it expires.
+    /// Invalidates sshfs's cached listing by creating and removing a subdirectory named `look`.
     ///
-    /// A user without write permission sees changes late. So may one who does not own the directory, while other hosts
-    /// read it too. If a process is killed here, the next one tidies up.
+    /// Returns `false` if the object's directory doesn't exist on the server. The cache would keep
+    /// listing it until the cache entry expired.
+    ///
+    /// A user without write permission can't invalidate the cache, and so sees changes late. The
+    /// same can happen to a user who doesn't own the directory, while other hosts are reading it
+    /// too. If a process is killed here, the next one removes the leftover `look`.
     fn refresh_listing(&self) -> bool {
         let name = self.path.join("look");
         let created = fs::create_dir(&name).is_ok();
         let removed = fs::remove_dir(&name).is_ok();
 
-        // Only a call that succeeds clears the cache. Both can fail although the object exists, because readers on
-        // other hosts create and remove `look` too. sshfs 3.7.3 even answers "not found" to a mkdir if one of them
-        // removes `look` right afterwards. So the errors tell us nothing, and we ask in another way.
+        // Only a successful call invalidates the cache. Both calls can fail even though the object
+        // exists, because readers on other hosts also create and remove `look`. sshfs 3.7.3 even
+        // fails a mkdir with "not found" if another reader removes `look` right afterwards. The
+        // errors therefore tell us nothing, and we need a different test.
         created || removed || self.touch_finds_directory()
     }
 
-    /// Sets the times of the object's directory, which no cache can answer, and returns whether the server has it.
-    /// Any error but "not found" counts as yes, so that a holder never loses its lock over a doubt.
+    /// Returns whether the object's directory exists on the server, by updating its timestamps. No
+    /// cache can answer that call. Any error other than "not found" counts as existing, so that an
+    /// inconclusive result never costs a holder its lock.
     ///
-    /// A success clears the cache as well. But only the owner of a directory may set its times through sshfs, which
-    /// is why this is only the fallback.
+    /// A successful call also invalidates the cache. This is only the fallback because sshfs lets
+    /// only a directory's owner set its timestamps.
     fn touch_finds_directory(&self) -> bool {
         let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
         let times = Timestamps { last_access: now, last_modification: now };
         utimensat(CWD, &self.path, &times, AtFlags::empty()) != Err(Errno::NOENT)
     }
 
-    /// How many equal listings without a reference show that there is none.
+    /// Returns how many identical listings without a reference we need before concluding that there
+    /// is none.
     ///
-    /// One listing can miss a reference that is renamed meanwhile. On a local disk a second one settles that. A share
-    /// may answer it from its cache, though, which other processes of this machine can fill with the same incomplete
-    /// listing. A holder would then take its record for deleted, so we keep asking for a while. That is rarely
-    /// needed for a deleted object, because its versions go before its reference does.
+    /// A single listing can miss a reference that is being renamed. On a local disk, a second
+    /// listing settles the question. A network client, however, may serve the second from its
+    /// cache, which other local processes can refill with the same incomplete listing. A holder
+    /// would then think that its record had been deleted, so we keep listing for longer.
+    ///
+    /// This rarely slows down reads of an object that really was deleted, because its versions are
+    /// removed before its reference.
     fn listings_that_prove_absence(&self, versions: &BTreeSet<Tag>) -> u32 {
         if self.file_system.is_local || versions.is_empty() { 2 } else { QUICK_LISTINGS + 10 }
     }
@@ -199,40 +218,44 @@ impl DirectoryObject<'_> {
         Ok(Some((references, versions)))
     }
 
-    /// The current version, or `None` if there is no object.
+    /// Opens the current version, or returns `None` if the object doesn't exist.
     pub(crate) fn current(&self) -> io::Result<Option<(Tag, StoredVersion)>> {
         for attempt in 0..MAX_LISTINGS {
             pause_before(attempt);
             let Some(tag) = self.observe()?.and_then(|it| it.current()) else { return Ok(None) };
             match StoredVersion::open(&self.version(tag)) {
-                // Some file systems show only the beginning of a new file at first.
+                // Retry if the file is incomplete: some file systems show only the start of a new
+                // file at first.
                 Ok(version) if version.is_whole() || attempt + 1 == MAX_LISTINGS => {
                     return Ok(Some((tag, version)));
                 }
-                // Another process has replaced the version.
+                // `NotFound` means that another process has replaced the version, so retry in that
+                // case.
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
-        // This proves neither damage nor a deletion: the listing may be old, and the object alive.
+        // Don't report damage or a deletion: the listing may be stale, and the object intact.
         Err(io::Error::other(
             "the listed version is missing. A share may list old names for a minute. If this persists, the \
              file is lost, or this client does not show symbolic links",
         ))
     }
 
-    /// Replaces the `observed` object. Returns `None` if another process was faster.
+    /// Replaces the `observed` object. Returns the new tag, or `None` if another process got there
+    /// first.
     ///
     /// # Errors
     ///
-    /// After an error, the object may be the old or the new one.
+    /// After an error, the object may or may not have been replaced.
     pub(crate) fn replace(
         &self,
         observed: &ObservedObject,
         new: &NewVersion,
     ) -> io::Result<Option<Tag>> {
         let Some(reference) = observed.reference else {
-            // Only versions of a deleted object are left. A listing cannot miss a reference for this long,
+            // Only a deleted object's versions seem to be left. Wait and list again before removing
+            // them. If the listing is the same, we didn't just miss a reference during a rename,
             // because each rename comes with a new version.
             std::thread::sleep(PAUSE);
             if self.observe()?.as_ref() == Some(observed) {
@@ -244,7 +267,8 @@ impl DirectoryObject<'_> {
         let tag = Tag::random();
         let lost = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         let written = match new.write(&self.version(tag), self.file_system.is_local) {
-            // A writer that has already lost skips the sync, which would only slow down the winner's disk.
+            // Skip the sync if we've already lost the race. It would only slow down the winner's
+            // disk.
             Ok(Some(file)) => self.find(reference).and_then(|_| file.sync_all()),
             written => written.map(drop),
         };
@@ -253,7 +277,8 @@ impl DirectoryObject<'_> {
             Ok(()) => self.rename_reference(reference, Reference::Now(tag)),
             Err(_) => Err(io::ErrorKind::NotFound.into()),
         };
-        // After any other error, the rename may have happened, or may still happen.
+        // Remove our version only if we definitely lost. After any other error, the rename may have
+        // happened, or may still happen.
         if renamed.as_ref().is_err_and(lost) {
             let _ = fs::remove_file(self.version(tag));
         }
@@ -261,17 +286,17 @@ impl DirectoryObject<'_> {
             Err(error) if lost(&error) => return Ok(None),
             done => done?,
         }
-        // The write has happened: no error from here on may look as if it had not.
+        // The write has taken effect, so later errors must not have a kind that suggests otherwise.
         sync(&self.path).map_err(io::Error::other)?;
         self.remove_versions(observed);
         Ok(Some(tag))
     }
 
-    /// Creates the object. Returns `None` if another process was faster.
+    /// Creates the object. Returns the new tag, or `None` if another process got there first.
     ///
     /// # Errors
     ///
-    /// After an error, the object may exist or not.
+    /// After an error, the object may or may not exist.
     pub(crate) fn create(&self, new: &NewVersion, root: &Path) -> io::Result<Option<Tag>> {
         let parent = self.path.parent().unwrap_or(root);
         let staged = Staged::directory(parent)?;
@@ -288,7 +313,7 @@ impl DirectoryObject<'_> {
         {
             return self.clear_leftovers(error);
         }
-        // The process that created a directory above may have died before it was durable.
+        // Sync every ancestor up to the root: its creator may have died before making it durable.
         for above in parent.ancestors() {
             sync(above).map_err(io::Error::other)?;
             if above == root {
@@ -298,9 +323,10 @@ impl DirectoryObject<'_> {
         Ok(Some(tag))
     }
 
-    /// Removes what may have blocked the rename of a new object. Returns `None` if the caller can try again.
+    /// Called when renaming a new object into place failed. Removes any empty directory that was in
+    /// the way, and returns `Ok(None)` if the caller can retry.
     fn clear_leftovers(&self, refused: io::Error) -> io::Result<Option<Tag>> {
-        // On some file systems, the empty directory of a deleted object blocks the rename.
+        // On some file systems, a deleted object's empty directory blocks the rename.
         let removed = fs::remove_dir(&self.path);
         match self.observe()? {
             None if removed.is_err() => Err(refused),
@@ -312,12 +338,13 @@ impl DirectoryObject<'_> {
                 }
                 removed => removed.map(|()| None),
             },
-            // Another process has created the object. Network file systems report that in many ways.
+            // Another process created the object. We can't tell that from `refused`, because
+            // network file systems report it with many different errors.
             _ => Ok(None),
         }
     }
 
-    /// Deletes the `observed` object. Returns false if another process was faster.
+    /// Deletes the `observed` object. Returns `false` if another process got there first.
     pub(crate) fn delete(&self, observed: &ObservedObject) -> io::Result<bool> {
         let Some(reference @ Reference::Now(_)) = observed.reference else { return Ok(false) };
         let gone = Reference::Gone(Tag::random());
@@ -328,14 +355,14 @@ impl DirectoryObject<'_> {
         }
         sync(&self.path).map_err(io::Error::other)?;
         self.remove_versions(observed);
-        // In a sticky directory such as /tmp, other users could not replace this user's empty directory. So
-        // the reference stays.
+        // Keep the reference if the parent is sticky, like /tmp. Otherwise we could leave an empty
+        // directory that other users aren't allowed to replace.
         let parent = self.path.parent().and_then(|parent| fs::metadata(parent).ok());
         if parent.is_some_and(|parent| parent.mode() & 0o1000 != 0) {
             return Ok(true);
         }
-        // The next creator renames the reference, or finds no directory. Both cannot happen, because only an
-        // empty directory is removed.
+        // The next creator either renames this reference or finds the directory gone. The two are
+        // mutually exclusive, because the directory can be removed only while it's empty.
         pause_point();
         if fs::remove_file(self.path.join(gone.name())).is_ok() {
             pause_point();
@@ -344,14 +371,15 @@ impl DirectoryObject<'_> {
         Ok(true)
     }
 
-    /// Renames the reference. This is the moment at which a write happens.
+    /// Renames the reference. This is the commit point of a write.
     ///
     /// # Errors
     ///
-    /// [`NotFound`](io::ErrorKind::NotFound): the rename did not happen, and never will.
+    /// [`NotFound`](io::ErrorKind::NotFound) means that the rename didn't happen and never will.
     fn rename_reference(&self, from: Reference, to: Reference) -> io::Result<()> {
         let renamed = fs::rename(self.path.join(from.name()), self.path.join(to.name()));
-        // The client may have sent the rename twice, because the first response got lost.
+        // A network client may resend the rename after a lost response, and report the second
+        // attempt's failure. If the target exists, the rename succeeded.
         if renamed.is_err() && found(self.find(to))?.is_some() { Ok(()) } else { renamed }
     }
 
@@ -360,8 +388,8 @@ impl DirectoryObject<'_> {
         meta.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Removes the versions that were observed before this write. Failures are ignored: the next writer
-    /// removes them.
+    /// Removes the versions that were observed before this write. Ignores failures, since the next
+    /// writer removes whatever is left.
     fn remove_versions(&self, before: &ObservedObject) {
         for version in &before.versions {
             pause_point();
@@ -380,7 +408,7 @@ fn pause_before(attempt: u32) {
     }
 }
 
-/// A file or directory with a temporary name. Dropping it removes what still has that name.
+/// A temporary file or directory. It's removed on drop, unless it has been renamed.
 #[derive(Debug)]
 pub(crate) struct Staged {
     path: PathBuf,
@@ -398,7 +426,8 @@ impl Staged {
         Ok(staged)
     }
 
-    /// The metadata of a new file, whose `mtime` is the file system's present time.
+    /// Reads the file system's clock: returns the metadata of a new temporary file, whose `mtime`
+    /// is the current time.
     pub(crate) fn clock(parent: &Path) -> io::Result<Metadata> {
         File::create_new(&Self::new(parent).path)?.metadata()
     }
@@ -406,13 +435,13 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // After a rename, nothing has this name.
+        // After a rename, the path no longer exists and both calls fail harmlessly.
         let _ = fs::remove_file(&self.path).or_else(|_| fs::remove_dir_all(&self.path));
     }
 }
 
-/// Creates a directory for all users of its parent, unless another process is faster. It has the right owner
-/// and mode from the first moment.
+/// Creates a directory that all users of its parent can use, unless another process creates it
+/// first. It's staged under a temporary name, so it never appears with the wrong owner or mode.
 pub(crate) fn create_directory(file_system: &FileSystem, path: &Path) -> io::Result<Metadata> {
     let staged = Staged::directory(path.parent().unwrap_or(path))?;
     let renamed = fs::rename(&staged.path, path);
@@ -422,10 +451,11 @@ pub(crate) fn create_directory(file_system: &FileSystem, path: &Path) -> io::Res
 
 /// Gives a new directory the owner, group and mode of its parent.
 fn inherit_owner(path: &Path, parent: &Metadata) -> io::Result<()> {
-    // This process may be root in another user's directory, and that user could replace the new directory at
-    // this moment. Changing the owner of an empty directory reveals nothing.
+    // We may be running as root in another user's directory, and that user could swap the new
+    // directory for something else at any moment. So open it without following links, and check
+    // that it's empty. Changing the owner of an empty directory exposes nothing.
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;
-    // The flags are small positive numbers on every Unix.
+    // The cast is lossless: these flags are small positive numbers on every Unix.
     let made = OpenOptions::new().read(true).custom_flags(flags.bits() as i32).open(path)?;
     let is_own = |entry: &rustix::io::Result<DirEntry>| {
         entry.as_ref().is_ok_and(|entry| [&b"."[..], b".."].contains(&entry.file_name().to_bytes()))
@@ -433,19 +463,22 @@ fn inherit_owner(path: &Path, parent: &Metadata) -> io::Result<()> {
     if !Dir::read_from(&made)?.all(|entry| is_own(&entry)) {
         return Err(io::Error::other("another process put something into a new directory"));
     }
-    // Failures are ignored: a file system without owners or modes keeps no user out. Only root may change the
-    // owner. Other users may set a group that they are in.
+    // Only root may change the owner, so fall back to setting just the group, which any member of
+    // that group may do. Ignore failures: a file system without owners or modes doesn't lock any
+    // user out.
     let (meta, group) = (made.metadata()?, Some(parent.gid()));
     if meta.uid() == parent.uid() || fchown(&made, Some(parent.uid()), group).is_err() {
         let _ = if meta.gid() == parent.gid() { Ok(()) } else { fchown(&made, None, group) };
     }
-    // The sticky bit is left out: with it, users could not rename each other's references.
+    // Omit the sticky bit, which would stop users from renaming each other's references.
     let _ = made.set_permissions(Permissions::from_mode(parent.mode() & 0o2777));
     Ok(())
 }
 
-/// Removes temporary names that killed processes left in `directory`. `now` is the file system's time in
-/// seconds since the epoch. It fails if one of them may have stayed, because a deletion relies on that.
+/// Removes the temporary files and directories that killed processes have left in `directory`.
+/// `now` is the file system's time, in seconds since the epoch.
+///
+/// Fails if a leftover may remain, because a conditional delete relies on all of them being gone.
 pub(crate) fn sweep(directory: &Path, now: i64) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -457,7 +490,7 @@ pub(crate) fn sweep(directory: &Path, now: i64) -> io::Result<()> {
             continue;
         }
         match remove_if_stale(&entry, directory, now) {
-            // Its creator or another sweep has been faster.
+            // Its creator or another sweep has already renamed or removed it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result?,
         }
@@ -470,15 +503,15 @@ fn remove_if_stale(entry: &fs::DirEntry, directory: &Path, now: i64) -> io::Resu
         return Ok(());
     }
     tracing::debug!(path = %entry.path().display(), "removing what a killed process left");
-    // The rename takes it away in one step. Its creator may only be frozen, and must not publish it half
-    // removed.
+    // Rename it atomically first, then let dropping `aside` delete it. Its creator may only be
+    // frozen, and must not be able to publish a half-deleted directory.
     let aside = Staged::new(directory);
     fs::rename(entry.path(), &aside.path)
 }
 
 pub(crate) fn sync(directory: &Path) -> io::Result<()> {
     match File::open(directory)?.sync_all() {
-        // Some network file systems do not support this call. Their renames are synchronous.
+        // Some network file systems can't sync a directory, but their renames are synchronous.
         Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(()),
         result => result,
     }
@@ -490,12 +523,12 @@ mod tests {
 
     use super::*;
 
-    /// Only a change makes sshfs forget its cached listing.
+    /// sshfs drops its cached listing only when the directory is modified.
     #[test]
     fn reader_on_sshfs_changes_the_directory_even_if_mkdir_and_rmdir_fail() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
-        // On sshfs, readers on other hosts make both calls fail. Here a file is in their way.
+        // On sshfs, readers on other hosts can make both calls fail. Simulate that with a file.
         fs::write(path.join("look"), "").unwrap();
         File::open(path).unwrap().set_modified(UNIX_EPOCH).unwrap();
         let file_system = FileSystem { is_local: false, mount: "fuse.sshfs host:/srv".to_owned() };
@@ -512,8 +545,8 @@ mod tests {
         let leftover = directory.path().join(format!("{RESERVED}1{TEMPORARY}"));
         fs::create_dir(&leftover).unwrap();
         let later = leftover.metadata().unwrap().mtime() + 2 * STALE_SECONDS;
-        // Permissions would not stop root. So we spell the directory with so many dots that the path to
-        // which the leftover is renamed becomes too long.
+        // Make the rename fail. Permissions wouldn't stop root, so instead pad the path with `.`
+        // components until the rename's target is too long.
         let mut long_path = directory.path().to_owned();
         while Staged::new(&long_path).path.try_exists().is_ok() {
             long_path.push(".");

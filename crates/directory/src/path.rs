@@ -1,4 +1,4 @@
-//! Finds the directory of an object inside the root.
+//! Maps an object's key to its directory, and makes sure that it stays inside the root.
 
 use std::path::{Path as FilePath, PathBuf};
 use std::{fs, io};
@@ -10,7 +10,7 @@ use crate::error::{DirectoryError, file_error, found, generic, not_found};
 use crate::file_system::{FileSystem, is_mount_point};
 use crate::object::{OBJECT, RESERVED, create_directory, sync};
 
-/// The limit of nearly every file system, less the `#` of an object's directory.
+/// The file name limit of nearly every file system, minus one byte for an object's `#` suffix.
 pub(crate) const NAME_MAX: usize = 254;
 
 /// The canonical path of the store's directory.
@@ -18,7 +18,7 @@ pub(crate) const NAME_MAX: usize = 254;
 pub(crate) struct Root(pub(crate) PathBuf);
 
 impl Root {
-    /// The directory must exist.
+    /// Canonicalises `path`, which must be an existing directory.
     pub(crate) fn open(path: &FilePath) -> Result<Self> {
         match found(fs::canonicalize(path)).map_err(|error| file_error(path, error))? {
             Some(real) if real.is_dir() => Ok(Self(real)),
@@ -27,7 +27,8 @@ impl Root {
         }
     }
 
-    /// The directory of the object `location`. With `create`, missing parents are created.
+    /// Returns the directory of the object at `location`. If `create` is set, creates any missing
+    /// parent directories.
     pub(crate) fn locate(
         &self,
         file_system: &FileSystem,
@@ -46,14 +47,14 @@ impl Root {
             Some(meta) if meta.is_symlink() => self.follow(&object).map(|_| object)?,
             Some(meta) if !meta.is_dir() => object,
             Some(_) => return refuse_mount_point(&object).map(|()| object),
-            // The object would hide a file with the same name.
+            // Don't create an object that would shadow a plain file of the same name.
             None if create && is_file(directory.join(name)) => directory.join(name),
             None => return Ok(object),
         };
         Err(DirectoryError::Obstacle(obstacle).into())
     }
 
-    /// The real path of `directory`, which is a parent of `location`.
+    /// Returns the real path of `directory`, a parent of `location`, with links resolved.
     pub(crate) fn directory(
         &self,
         file_system: &FileSystem,
@@ -68,7 +69,7 @@ impl Root {
             let failed = |error| file_error(&next, error);
             let meta = match file_system.look_up(&next).map_err(failed)? {
                 Some(meta) => meta,
-                // The creator of an object in it makes it durable.
+                // No sync is needed yet. Creating an object in the directory syncs its ancestors.
                 None if create => create_directory(file_system, &next).map_err(failed)?,
                 None => return Err(not_found(location, format!("{next:?} does not exist"))),
             };
@@ -78,7 +79,8 @@ impl Root {
                 let reason = format!("{real:?} is not a directory, so nothing can be below it");
                 return Err(illegal(location, &reason, create));
             }
-            // `follow` has looked at the target of a link, which may be the root.
+            // `follow` has already checked a link's target. That may be the root, which is allowed
+            // to be a mount point.
             if !meta.is_symlink() {
                 refuse_mount_point(&real)?;
             }
@@ -86,11 +88,13 @@ impl Root {
         Ok(real)
     }
 
-    /// The path of `location` below the root, with its directories that are links replaced by their targets.
+    /// Returns the path of `location` relative to the root, resolving links among its parent
+    /// directories.
     pub(crate) fn resolve(&self, location: &Path) -> Result<PathBuf> {
         let mut real = self.0.clone();
         for part in location.parts() {
-            // At this point, `real` is known to be a directory above the object.
+            // Resolve before pushing, so that we follow only parent directories, never the object
+            // itself.
             if real.is_symlink() {
                 real = self.follow(&real)?;
             }
@@ -99,7 +103,8 @@ impl Root {
         Ok(real.strip_prefix(&self.0).unwrap_or(&real).to_owned())
     }
 
-    /// The target of a link, which must be inside the root.
+    /// Returns a link's target. Fails if it's outside the root, or at or below a mount point inside
+    /// it.
     fn follow(&self, link: &FilePath) -> Result<PathBuf> {
         let target = fs::canonicalize(link).ok().filter(|target| target.starts_with(&self.0));
         let target = target.ok_or_else(|| DirectoryError::OutsideRoot(link.to_owned()))?;
@@ -108,8 +113,11 @@ impl Root {
     }
 }
 
-/// What we know of the root's file system need not be true of another. And if two stores had the same folder
-/// mounted, they would share some of their objects, but not others to which those refer.
+/// Fails if `path` is a mount point. We refuse these for two reasons:
+///
+/// - What we know about the root's file system may not hold for the mounted one.
+/// - Two stores that mounted the same directory would share some objects, but not the other objects
+///   that those refer to.
 fn refuse_mount_point(path: &FilePath) -> Result<()> {
     if is_mount_point(path) {
         return Err(DirectoryError::MountPoint(path.to_owned()).into());
@@ -117,7 +125,7 @@ fn refuse_mount_point(path: &FilePath) -> Result<()> {
     Ok(())
 }
 
-/// Creates the directory and its parents if they are missing.
+/// Creates `root` and any missing parents, and syncs the new directory entries.
 pub(crate) fn create_root(root: &FilePath) -> io::Result<()> {
     let root = &std::path::absolute(root)?;
     let missing: Vec<_> = root.ancestors().take_while(|path| !path.exists()).collect();
@@ -142,7 +150,7 @@ fn check_names(location: &Path, create: bool) -> Result<()> {
     Ok(())
 }
 
-/// The error for a path that no object can have: a write fails, and a read finds nothing.
+/// Returns the error for an invalid key: `IllegalKey` for a write, and `NotFound` otherwise.
 fn illegal(location: &Path, reason: &str, write: bool) -> Error {
     if write {
         DirectoryError::IllegalKey(location.to_string(), reason.to_owned()).into()

@@ -1,5 +1,6 @@
-//! The threads of one directory store. A file system that hangs blocks only these, never requests to another
-//! store.
+//! The thread pool of a directory store.
+//!
+//! Each store has its own pool, so a hung file system never blocks requests to another store.
 
 use std::io;
 use std::panic::catch_unwind;
@@ -11,43 +12,45 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::error::generic;
 
-/// How many calls to one directory run at the same time. More calls wait.
+/// Maximum number of concurrent operations per store. Further operations are queued.
 const MAX_THREADS: usize = 32;
 
-/// Threads never end. So a process can still renew its leases when the system refuses new threads.
+/// Keeps idle threads alive indefinitely, so that a process can still renew its leases when the OS
+/// refuses to create new threads.
 const KEEP_ALIVE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 #[derive(Debug)]
 pub(crate) struct Threads {
     runtime: Option<Runtime>,
-    /// The process with the threads. Its forks have none.
+    /// The id of the process that owns the threads. A forked child doesn't inherit them.
     process: u32,
 }
 
 impl Threads {
-    /// Starts the first thread.
+    /// Creates the pool and starts its first thread.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// Fails if the OS refuses to create a thread.
     pub(crate) fn start() -> io::Result<Self> {
         catch_unwind(|| {
-            // Only the runtime's threads for blocking calls are used.
+            // We use only the runtime's blocking pool.
             let runtime = Builder::new_current_thread()
                 .max_blocking_threads(MAX_THREADS)
                 .thread_keep_alive(KEEP_ALIVE)
                 .thread_name("leaselock-files")
                 .build()?;
-            // tokio panics here if the system refuses a thread.
+            // tokio panics here if the OS refuses to create a thread.
             drop(runtime.spawn_blocking(|| ()));
             Ok(Self { runtime: Some(runtime), process: std::process::id() })
         })
         .unwrap_or_else(|_| Err(io::Error::other("the system has no thread left for this process")))
     }
 
-    /// Runs `work` on a thread, unless this future is dropped before a thread is free.
+    /// Runs `work` on the pool. If this future is dropped before a thread is free, `work` never
+    /// runs.
     ///
     /// # Errors
-    /// `work` panicked.
+    /// Fails if `work` returns an error or panics.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(IsAwaited<'_>) -> Result<T> + Send + 'static,
@@ -67,20 +70,20 @@ impl Drop for Threads {
     fn drop(&mut self) {
         let Some(runtime) = self.runtime.take() else { return };
         if self.process == std::process::id() {
-            // A thread that hangs in the kernel must not delay the caller.
+            // Don't wait for the threads, since one may be stuck in the kernel.
             runtime.shutdown_background();
         } else {
-            // A thread of the parent process may have held the pool's mutex during the fork. Here, that mutex
-            // stays locked forever.
+            // We're in a forked child, so leak the runtime. If one of the parent's threads held the
+            // pool's mutex during the fork, it stays locked forever in this process.
             std::mem::forget(runtime);
         }
     }
 }
 
-/// Whether the caller still waits for the result of a call.
+/// A callback that returns whether the caller is still waiting for the operation's result.
 pub(crate) type IsAwaited<'a> = &'a dyn Fn() -> bool;
 
-/// The result of a call whose caller has stopped waiting. It is never shown.
+/// The error for an operation whose caller has stopped waiting. No user ever sees it.
 pub(crate) fn abandoned() -> Error {
     generic("the caller no longer waits for this")
 }

@@ -1,4 +1,4 @@
-//! One version of an object: a line of JSON about it, then its body.
+//! The on-disk format of one version of an object: a one-line JSON header, followed by the body.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::generic;
 
-/// The names of attributes in the line about the object. Metadata has `metadata:` before its name.
+/// The names of the standard attributes in the header. User metadata is stored as
+/// `metadata:<name>`.
 const NAMES: [(Attribute, &str); 6] = [
     (Attribute::ContentDisposition, "content-disposition"),
     (Attribute::ContentEncoding, "content-encoding"),
@@ -28,14 +29,15 @@ const NAMES: [(Attribute, &str); 6] = [
     (Attribute::StorageClass, "storage-class"),
 ];
 
-/// The longest target of a symbolic link on Linux. Some file systems allow only a quarter of it.
+/// Maximum length of a symbolic link's target on Linux. Some file systems allow only a quarter of
+/// this.
 const LONGEST_LINK: usize = 4095;
 
-/// The longest line about an object, in bytes. Whoever may write the directory can put a huge file
-/// without a line break there, which must not fill the memory of its readers.
+/// Maximum length of the header line, in bytes. Without a limit, anyone with write access to the
+/// directory could exhaust a reader's memory with a huge file that has no line break.
 const LONGEST_HEAD: u64 = 1 << 20;
 
-/// The random name of one write.
+/// A random id that is unique to one write. Used in file names and as the `ETag`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tag(u128);
 
@@ -70,17 +72,17 @@ struct Head {
 
 #[derive(Debug)]
 pub(crate) struct StoredVersion {
-    /// `None` for a link, whose target was read completely.
+    /// `None` if the version is stored as a link, in which case `read` holds all of it.
     file: Option<File>,
     meta: Metadata,
-    /// The bytes that were read, from the beginning.
+    /// The bytes read so far, from the start of the version.
     read: Vec<u8>,
     /// The offset of the body.
     start: u64,
     head: Head,
 }
 
-/// The bytes of a version to write.
+/// An encoded version (header and body) that is ready to be written.
 pub(crate) struct NewVersion(PutPayload);
 
 impl NewVersion {
@@ -93,20 +95,21 @@ impl NewVersion {
         Ok(Self([line.into()].into_iter().chain(body).collect()))
     }
 
-    /// Writes the version, and returns the file to sync, if any.
+    /// Writes the version to `path`. Returns the file that the caller must sync, if there is one.
     ///
-    /// With `links`, a short version becomes the target of a symbolic link, which needs no sync of its own.
-    /// Local file systems make the targets of links durable when the directory is synced.
+    /// If `links` is set, a small version is stored as the target of a symbolic link. That saves a
+    /// sync, because on local file systems, syncing the directory also makes link targets durable.
     pub(crate) fn write(&self, path: &Path, links: bool) -> io::Result<Option<File>> {
-        // The target may be too long for this file system, or contain a byte that no target can have.
+        // Fall back to a file if the target is too long for this file system or contains a NUL
+        // byte.
         let link = || symlink(OsStr::from_bytes(&Bytes::from(self.0.clone())), path);
         if links && self.0.content_length() <= LONGEST_LINK && link().is_ok() {
             return Ok(None);
         }
         let mut file = File::create_new(path)?;
         self.0.iter().try_for_each(|chunk| file.write_all(chunk))?;
-        // All users who can search the directory may read the file. A file system without modes needs no
-        // permission.
+        // Make the file readable by every user who can enter the directory. Ignore failures: on a
+        // file system without modes, no permission is needed.
         let _ = file.set_permissions(Permissions::from_mode(0o444));
         Ok(Some(file))
     }
@@ -126,9 +129,9 @@ impl StoredVersion {
     }
 
     fn open_file(path: &Path) -> io::Result<Self> {
-        // With NONBLOCK, opening a pipe does not wait for its writer.
+        // `NONBLOCK` keeps `open` from waiting for a writer if the path is a named pipe.
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
-        // The flags are small positive numbers on every Unix.
+        // The cast is lossless: these flags are small positive numbers on every Unix.
         let file = OpenOptions::new().read(true).custom_flags(flags.bits() as i32).open(path)?;
         let meta = file.metadata()?;
         if !meta.is_file() {
@@ -136,12 +139,12 @@ impl StoredVersion {
         }
         let (mut reader, mut read) = (BufReader::new(file), Vec::new());
         reader.by_ref().take(LONGEST_HEAD).read_until(b'\n', &mut read)?;
-        // A small body came with the same read.
+        // Keep what is already buffered, so that a small body needs no second read.
         read.extend(reader.buffer());
         Ok(Self::parse(Some(reader.into_inner()), meta, read))
     }
 
-    /// Parses the line about the object.
+    /// Parses the header line. If it's missing or invalid, the version counts as incomplete.
     fn parse(file: Option<File>, meta: Metadata, read: Vec<u8>) -> Self {
         let end = read.iter().position(|byte| *byte == b'\n');
         let parsed = end.and_then(|end| Some((end, serde_json::from_slice(&read[..end]).ok()?)));
@@ -152,12 +155,12 @@ impl StoredVersion {
         Self { file, meta, read, start, head }
     }
 
-    /// Whether the version is complete. Otherwise, the body is the part that exists.
+    /// Returns whether the version is complete. If it isn't, the body is whatever part exists.
     pub(crate) fn is_whole(&self) -> bool {
         self.head.size == self.size()
     }
 
-    /// The size of the body in bytes.
+    /// Returns the actual size of the body, in bytes.
     fn size(&self) -> u64 {
         self.meta.len().saturating_sub(self.start)
     }
@@ -173,7 +176,7 @@ impl StoredVersion {
         if let Some(read) = self.read.get(to_usize(start)?..to_usize(end)?) {
             return Ok(read.to_vec().into());
         }
-        // A plain allocation would abort the process if the system refuses it.
+        // Reserve fallibly, since a failed allocation would otherwise abort the process.
         let length = to_usize(end - start)?;
         let mut body = Vec::new();
         body.try_reserve_exact(length)?;
@@ -202,7 +205,7 @@ fn encode(attributes: &Attributes) -> Result<BTreeMap<String, String>, Error> {
     attributes.iter().map(|(attribute, value)| Ok((name(attribute)?, value.to_string()))).collect()
 }
 
-/// Ignores the names of newer versions.
+/// Decodes attributes, ignoring unknown names, which a newer release may have written.
 fn decode(encoded: &BTreeMap<String, String>) -> Attributes {
     let attribute = |name: &str| match name.strip_prefix("metadata:") {
         Some(name) => Some(Attribute::Metadata(name.to_owned().into())),

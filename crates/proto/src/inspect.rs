@@ -1,10 +1,11 @@
-//! Turns a record into the [`LockInfo`] that readers see.
+//! [`LockInfo`] and related types: read-only views of a lock's record.
 
-// `LockInfo` is a type of its own so that the format of records can grow without changing the API.
-// Its field names are part of the `--json` output.
+// `LockInfo` is separate from `Record` so that the stored format can evolve without changing the
+// API. Its field names are part of the `--json` output.
 //
-// A reader sees a record only once, so it cannot time a lease as a waiter does. It can only tell
-// the age of a lease by comparing the store's current time with the record's Last-Modified time.
+// A reader sees a record only once, so unlike a waiter, it can't watch a lease to see whether it's
+// renewed. It can only compute a lease's age from the store's current time and the record's
+// Last-Modified time.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,69 +27,82 @@ use crate::types::holder::Owner;
 use crate::types::time::{ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
-/// The record of a lock, or of work that runs once, at the time of a read.
+/// The state of a lock, or of work that runs once, at the time its record was read.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct LockInfo {
     /// The lock's name, or the work's key.
     pub name: String,
-    /// The kind; `None` without a readable record.
+    /// The kind of lock, or `None` if the record is missing or unreadable.
     pub kind: Option<Kind>,
-    /// The state.
+    /// A summary of the lock's state, such as free or held.
     pub state: LockState,
-    /// The highest token ever issued.
+    /// The highest fencing token ever issued.
     pub token: Option<FencingToken>,
-    /// The holders.
+    /// The holders listed in the record.
     pub holders: Vec<HolderInfo>,
-    /// The number of permits of a semaphore.
+    /// The total number of permits, if this is a semaphore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// The waiters in the queue, in its order. A process usually appears once, however many of its
-    /// tasks wait, and a waiter that only polls does not appear.
+    /// The queued waiters, in queue order.
     ///
-    /// The queue is only listed if the record shows that somebody waits, so the first one may be
-    /// missing for a moment. This is empty without list permission, and in a
+    /// A process usually appears once, however many of its tasks are waiting. Waiters that poll
+    /// without joining the queue don't appear.
+    ///
+    /// The queue is listed only if the record indicates that there are waiters, so the first waiter
+    /// may briefly be missing. This is always empty without list permission, and in a
     /// [`Busy`](crate::ErrorKind::Busy) error.
     pub waiters: Vec<WaiterInfo>,
-    /// The payload that a holder last set.
+    /// The payload most recently set by a holder.
     pub payload: Option<Payload>,
-    /// The result of work that runs once.
+    /// The stored result, for work that runs once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub done: Option<Completed>,
-    /// How many attempts at work that runs once have gone wrong since its last success or
-    /// `forget`. A crash counts once somebody has taken the key over.
+    /// For work that runs once, the number of unsuccessful attempts since the last success or
+    /// `forget`.
+    ///
+    /// A crash is counted only after another caller has taken over the key.
     #[serde(skip_serializing_if = "is_zero")]
     pub attempts: u32,
-    /// The time until `retry_after` allows the next attempt. Only a
-    /// [`Busy`](crate::ErrorKind::Busy) error for that reason has it.
+    /// The time remaining until `retry_after` allows another attempt.
+    ///
+    /// Set only in a [`Busy`](crate::ErrorKind::Busy) error caused by `retry_after`.
     #[serde(skip)]
     pub retry_in: Option<Duration>,
-    /// The start, in RFC 3339, of the period for which the work was not run because that period is
-    /// over. Only a [`Busy`](crate::ErrorKind::Busy) error for that reason has it.
+    /// If the work wasn't run because its period is over, the start of that period in RFC 3339
+    /// format.
+    ///
+    /// Set only in the resulting [`Busy`](crate::ErrorKind::Busy) error.
     #[serde(skip)]
     pub ended_period: Option<String>,
-    /// Of work with a schedule: the latest period in which it was called. The state, the result and
-    /// the attempts are those of this period, even if it is over.
+    /// For scheduled work, the latest period in which it was called.
+    ///
+    /// `state`, `done` and `attempts` all refer to this period, even if it's over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub period: Option<PeriodInfo>,
-    /// Up to 16 past holds, oldest first. The [last failure](Self::last_failure) and the
-    /// [last success](Self::last_success) stay however old they are, so holds may be missing after
-    /// them. The others are the latest.
+    /// Up to 16 past holds, oldest first.
+    ///
+    /// These are the most recent holds, except that up to four are kept regardless of age,
+    /// including the [last failure](Self::last_failure) and the [last success](Self::last_success).
+    /// There may be a gap after each of those.
     pub history: Vec<PastHolder>,
-    /// The time of the last write, by the store's clock, if the store reports it.
+    /// When the record was last written, by the store's clock. `None` if the store doesn't report
+    /// it.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub last_modified: Option<SystemTime>,
-    /// Why the record is unreadable.
+    /// If the record is unreadable, the reason.
     pub problem: Option<String>,
-    /// What to do about that [`problem`](Self::problem).
+    /// Advice on how to fix the [`problem`](Self::problem).
     #[serde(skip)]
     #[doc(hidden)]
     pub problem_hint: Option<&'static str>,
-    /// If the [history](Self::history) is full: the time from which no hold is missing in it, by the
-    /// store's clock if that is known. `None` if it has every hold since the record was created.
+    /// If the [history](Self::history) is full, the time since which it includes every hold.
+    ///
+    /// Uses the store's clock where that is known. `None` if the history includes every hold since
+    /// the record was created.
     #[serde(skip)]
     pub complete_since: Option<SystemTime>,
-    /// The store's time of the read, if that came at no cost.
+    /// The store's time at the read, if it was available without an extra request.
     #[serde(skip)]
     #[doc(hidden)]
     pub read_at: Option<WallTime>,
@@ -104,25 +118,26 @@ pub enum LockState {
     Absent,
     /// The lock has no holder.
     Free,
-    /// The lock has a holder. A key that is [held as a plain lock](HolderInfo::is_run) keeps its result
-    /// and its attempts meanwhile.
+    /// The lock has a holder. While a key is [held as a plain lock](HolderInfo::is_run), it keeps
+    /// its result and its attempt count.
     Held,
-    /// By the store's clock, the lease has expired: any process may take the lock over.
+    /// The lease has expired by the store's clock, so any process may take over the lock.
     ///
-    /// The reader's clock has to agree, in case the store's is wrong. So this state can come late if the
-    /// reader's clock is behind, or the holder's was ahead.
+    /// To guard against a wrong store clock, the reader's clock must agree. This state may
+    /// therefore be reported late if the reader's clock is behind, or the holder's was ahead.
     Expired,
-    /// Work that runs once is done, and its result is valid.
+    /// Work that runs once has completed, and its result hasn't expired.
     Done,
-    /// Work that runs once has no holder and no result, and has failed
-    /// [attempts](LockInfo::attempts). It runs again unless the caller's limit is reached.
+    /// Work that runs once has unsuccessful [attempts](LockInfo::attempts), and has neither a
+    /// holder nor a result. The next caller runs it again, unless that caller's attempt limit has
+    /// been reached.
     Failed,
-    /// The record is unreadable. The lock counts as held.
+    /// The record is unreadable, so the lock is treated as held.
     Unreadable,
 }
 
 impl LockState {
-    /// The name in lower case.
+    /// Returns the state's name in lower case.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Absent => "absent",
@@ -142,84 +157,90 @@ impl fmt::Display for LockState {
     }
 }
 
-/// A holder's entry in the record.
+/// Information about one holder of a lock.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct HolderInfo {
-    /// The id of the acquisition.
+    /// The id of this acquisition.
     pub id: HolderId,
-    /// The fencing token.
+    /// The holder's fencing token.
     pub token: FencingToken,
-    /// Exclusive or shared.
+    /// Whether the hold is exclusive or shared.
     pub mode: Mode,
-    /// The number of permits of a semaphore; otherwise 1.
+    /// The number of permits held. Always 1 unless the lock is a semaphore.
     pub permits: u32,
-    /// Whether it is running the work of a key. Any other holder of a key has it
-    /// as a plain lock, which only keeps that work from running.
+    /// Whether this holder is running the key's work.
+    ///
+    /// Otherwise it holds the key as a plain lock, which only prevents the work from running.
     #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
-    /// The id of the ticket with which the holder has waited, if that is still renewed in place of the
-    /// lease. The times below are then those of the acquisition.
+    /// The id of the holder's queue ticket, if the holder is still renewing that ticket instead of
+    /// a lease in this record.
+    ///
+    /// In that case, the times below aren't updated after the acquisition.
     pub ticket: Option<HolderId>,
-    /// The length of the lease after each renewal.
+    /// How long the lease lasts after each renewal.
     #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
-    /// The number of renewals.
+    /// How many times the lease has been renewed.
     pub renewals: u64,
-    /// The time of the acquisition, by the holder's wall clock.
+    /// When the lock was acquired, by the holder's wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub acquired_at: SystemTime,
-    /// The time of the last renewal, by the holder's wall clock.
+    /// When the lease was last renewed, by the holder's wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub renewed_at: SystemTime,
-    /// The end of the lease, by the holder's wall clock.
+    /// When the lease expires, by the holder's wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub expires_at: SystemTime,
-    /// Whether the lease is renewed automatically, or was renewed by hand. Otherwise a break ends
-    /// it immediately.
+    /// Whether the lease is renewed automatically or has been renewed manually.
+    ///
+    /// If this is `false`, breaking the lease ends it immediately.
     pub renewing: bool,
-    /// Whether an operator has broken the lease. The entry stays until its release or its end.
+    /// Whether an operator has broken the lease. The holder stays in the record until it releases
+    /// the lease or the lease expires.
     pub broken: bool,
-    /// The estimated time to the end of the lease, by the store's clock, if that is known.
+    /// The estimated time left on the lease, by the store's clock. `None` if unknown.
     #[serde(rename = "remaining_ms", serialize_with = "ms")]
     pub remaining: Option<Duration>,
     /// Who holds the lease.
     pub owner: Owner,
 }
 
-/// A waiter's ticket in the queue of a lock.
+/// Information about one waiter, taken from its *ticket* (its place in the lock's queue).
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct WaiterInfo {
-    /// The id of the ticket. The holder's id will begin like it.
+    /// The ticket's id. When the waiter becomes a holder, its holder id will start with the same
+    /// digits.
     pub id: HolderId,
-    /// Exclusive or shared.
+    /// Whether the waiter wants exclusive or shared access.
     pub mode: Mode,
-    /// The requested number of permits of a semaphore; otherwise 1.
+    /// The number of permits requested. Always 1 unless the lock is a semaphore.
     pub permits: u32,
-    /// The start of the wait, by the waiter's wall clock. A waiter whose clock is far off corrects
-    /// it by the store's.
+    /// When the wait began, by the waiter's wall clock. If that clock is far off, the waiter
+    /// corrects this time using the store's clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub since: SystemTime,
-    /// The owner. A string that did not fit into the ticket's name is truncated, and ends with `…`.
+    /// Who is waiting. Strings too long for the ticket's name are truncated and end with `…`.
     pub owner: Owner,
 }
 
-/// A period of work that runs once in each period of a schedule.
+/// One period of a scheduled job, whose work runs once per period.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PeriodInfo {
-    /// The firing time with which the period begins.
+    /// The firing time that starts the period.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub start: SystemTime,
-    /// The next firing time.
+    /// The next firing time, which ends the period.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub end: SystemTime,
     /// The schedule, followed by its time zone unless that is UTC.
     pub schedule: String,
-    /// How many consecutive periods had no success just before this one.
+    /// The number of consecutive periods immediately before this one that had no success.
     pub missed: u32,
-    /// The offsets from UTC of `start` and `end`, in seconds, if the record has them.
+    /// The UTC offsets of `start` and `end` in seconds, if the record has them.
     #[serde(skip)]
     #[doc(hidden)]
     pub offsets: Option<(i32, i32)>,
@@ -229,45 +250,48 @@ pub struct PeriodInfo {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Completed {
-    /// The result. `None` if the work was done, but its result could not be stored.
+    /// The stored result, or `None` if the work completed but its result couldn't be stored.
     pub result: Option<Payload>,
-    /// Why the result could not be stored, if it is missing.
+    /// If `result` is `None`, the reason it couldn't be stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result_missing: Option<String>,
-    /// The SHA-256 digest of the run's fingerprint in hexadecimal, if
-    /// it had one.
+    /// The hex-encoded SHA-256 digest of the run's fingerprint, if it had one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// The schedule of the run, if it had one. A call with [another](PeriodInfo::schedule) may have begun
-    /// its period.
+    /// The run's schedule, if it had one.
+    ///
+    /// This can differ from [the period's schedule](PeriodInfo::schedule) if a call with a
+    /// different schedule started the period.
     #[serde(skip)]
     pub schedule: Option<String>,
-    /// The time of the result, by the runner's wall clock.
+    /// When the result was recorded, by the wall clock of the process that ran the work.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub at: SystemTime,
     /// The fencing token of the run.
     pub token: FencingToken,
-    /// How long the result is valid; `None` means forever.
+    /// How long the result remains valid. `None` means forever.
     #[serde(rename = "retention_ms", serialize_with = "ms")]
     pub retention: Option<Duration>,
-    /// The owner that did the work.
+    /// Who ran the work.
     pub owner: Owner,
 }
 
 impl LockInfo {
-    /// The holder that is [running the work](HolderInfo::is_run) of this key, if there is one. After a
-    /// crash it stays until somebody takes over, so look at the [state](Self::state) too.
+    /// Returns the holder that is [running this key's work](HolderInfo::is_run), if any.
+    ///
+    /// A crashed holder is still returned until another caller takes over, so check the
+    /// [state](Self::state) too.
     pub fn run(&self) -> Option<&HolderInfo> {
         self.holders.iter().find(|holder| holder.is_run)
     }
 
-    /// Whether the holder appears to have died or lost its connection, at the time `now`.
+    /// Returns whether, as of `now`, the holder appears to have died or lost its connection.
     ///
-    /// This is true if the state is [`Expired`](LockState::Expired), which needs the store's clock. Without
-    /// that clock, this uses the holder's own timestamps. They prove nothing, so never take a lock based on
-    /// this.
+    /// This is true if the state is [`Expired`](LockState::Expired), which can only be determined
+    /// with the store's clock. If that clock is unavailable, this falls back to the holder's own
+    /// timestamps. Those prove nothing, so never take a lock based on this result.
     pub fn seems_expired(&self, now: SystemTime) -> bool {
-        /// How far the clocks of two hosts may differ without one being wrong.
+        /// The largest clock skew between two hosts that we consider normal.
         const USUAL_SKEW: Duration = Duration::from_secs(10);
 
         match self.holders.as_slice() {
@@ -279,21 +303,22 @@ impl LockInfo {
         }
     }
 
-    /// The last hold that [went wrong](record::EndReason::may_be_half_done), also if others have succeeded
-    /// since. Of a key, only [runs](PastHolder::is_run) count.
+    /// Returns the most recent hold that [went wrong](record::EndReason::may_be_half_done), even if
+    /// later ones succeeded.
+    ///
+    /// For a key, only [runs](PastHolder::is_run) are considered.
     pub fn last_failure(&self) -> Option<&PastHolder> {
         let kind = self.kind?;
         self.history.iter().rfind(|hold| hold.counts_for(kind) && hold.ended.may_be_half_done())
     }
 
-    /// The last hold that succeeded, also if others have failed since,
-    /// or its result was erased.
+    /// Returns the most recent successful hold, even if later ones failed or its result was erased.
     pub fn last_success(&self) -> Option<&PastHolder> {
         let kind = self.kind?;
         self.history.iter().rfind(|hold| hold.ended.is_success_of(kind))
     }
 
-    /// The failed attempts as a phrase, such as `2 attempts went wrong (the last: failed, exit 3)`.
+    /// Describes the failed attempts, e.g. `2 attempts went wrong (the last: failed, exit 3)`.
     fn describe_attempts(&self) -> String {
         let count = match self.attempts {
             1 => "1 attempt".to_owned(),
@@ -321,10 +346,9 @@ impl LockInfo {
         }
     }
 
-    /// Describes a record without checking for expiry, so every holder counts as alive.
+    /// Describes a record without checking for expiry, so every holder is treated as alive.
     ///
-    /// `last_modified` and `store_time` are only used to estimate the time that each lease has
-    /// left.
+    /// `last_modified` and `store_time` are used only to estimate the time left on each lease.
     #[doc(hidden)]
     pub fn from_record(
         name: &str,
@@ -346,7 +370,7 @@ impl LockInfo {
             let remaining = estimate_remaining(entry, last_modified, store_time);
             HolderInfo::from_entry(record, entry, remaining)
         });
-        // Every record has a limit, but for the other kinds it says nothing.
+        // Every record has a limit, but it's meaningful only for semaphores.
         let limit = if record.kind == Kind::Semaphore { Some(record.limit) } else { None };
         let complete_since = match record.recent_history().first() {
             Some(oldest) if record.history.len() >= MAX_HISTORY => {
@@ -382,9 +406,11 @@ impl LockInfo {
         }
     }
 
-    /// As [`from_record`](Self::from_record), but also checks by the store's clock whether the
-    /// leases or the result have expired. Nothing counts as expired unless both times are known.
-    /// `margin` is the error of the store's dates.
+    /// Like [`from_record`](Self::from_record), but also uses the store's clock to check whether
+    /// the leases or the result have expired.
+    ///
+    /// Nothing is reported as expired unless both `last_modified` and `store_time` are known.
+    /// `margin` is the maximum error in the store's timestamps.
     #[doc(hidden)]
     pub fn with_expiry_checked(
         name: &str,
@@ -397,8 +423,8 @@ impl LockInfo {
         let mut info = Self::from_record(name, record, last_modified, store_time);
         let evidence = expiry_evidence(last_modified, store_time, now, margin);
 
-        // A single live holder keeps the lock held. We check the state first because `all` is also
-        // true for a record without holders.
+        // The lock is expired only if every holder is. Check the state first, because `all` is
+        // vacuously true for a record without holders.
         if info.state == LockState::Held
             && let Some(evidence) = evidence
             && record.holders.iter().all(|entry| has_expired(entry, evidence))
@@ -406,8 +432,8 @@ impl LockInfo {
             info.state = LockState::Expired;
         }
 
-        // A result stays in the record after its retention, but the next caller runs the work
-        // again.
+        // An expired result stays in the record, but the next caller will run the work again, so
+        // report the key as free.
         if info.state == LockState::Done
             && record.done.as_ref().is_some_and(|done| is_result_expired(done, evidence))
         {
@@ -416,19 +442,20 @@ impl LockInfo {
         info
     }
 
-    /// The holds in the [history](Self::history) that have ended at `since` or later.
+    /// Returns the holds in the [history](Self::history) that ended at or after `since`.
     ///
-    /// It goes by [the store's clock](PastHolder::to_by_store), because a host whose clock is behind
-    /// would hide its failures.
+    /// This uses [the store's clock](PastHolder::to_by_store). Otherwise we'd miss the failures of
+    /// a host whose clock is behind.
     #[doc(hidden)]
     pub fn history_since(&self, since: SystemTime) -> &[PastHolder] {
-        // The history is in order, so all holds after the first recent one count, whatever their dates.
+        // The history is in order, so include everything after the first match, whatever its
+        // timestamp.
         let first = self.history.iter().take_while(|hold| hold.ended_at() < since).count();
         &self.history[first..]
     }
 
-    /// Adds what a `listing` of the queue shows beside `record`: the waiters, and whether the holders
-    /// have stopped renewing their tickets.
+    /// Fills in `waiters` from a `listing` of the queue. Also sets the state to `Expired` if every
+    /// holder in `record` depends on a ticket that it has stopped renewing.
     #[doc(hidden)]
     pub fn add_queue(&mut self, record: &Record, listing: &Listing) {
         let waiting = listing.waiting().iter().filter(|listed| !listed.ticket.has_priority());
@@ -444,8 +471,8 @@ impl LockInfo {
     }
 }
 
-/// Collects what the protocol needs to check for expiry by the store's clock. `None` if the store
-/// has not told us both its time and when the record was written.
+/// Collects the inputs for checking expiry by the store's clock. Returns `None` unless the store
+/// has reported both its current time and when the record was written.
 fn expiry_evidence(
     last_modified: Option<WallTime>,
     store_time: Option<StoreTimeBounds>,
@@ -455,41 +482,45 @@ fn expiry_evidence(
     let StoreTimeBounds { at_least, at, .. } = store_time?;
     let last_modified = last_modified?;
 
-    // Our wall clock has to agree with the store's, in case that is wrong (hazard H44). The two are
-    // compared for the moment `at`, when we learned the store's time, so we calculate back to it.
+    // Our wall clock must agree with the store's, in case the store's is wrong (hazard H44).
+    // They're compared as of `at`, when we learned the store's time, so work out our wall time at
+    // that moment.
     let wall = now.wall.minus(now.boot.since(at));
     Some(StoreTime { at_least, at, wall, last_modified, margin })
 }
 
-/// Whether the lease of `entry` had already expired when we learned the store's time.
+/// Returns whether `entry`'s lease had already expired when we learned the store's time.
 fn has_expired(entry: &HolderEntry, evidence: StoreTime) -> bool {
-    // An entry that only its ticket keeps alive is never rewritten, so its age says nothing.
+    // An entry that is kept alive only by its ticket is never renewed, so its age is meaningless.
     if entry.own_ttl().is_none() {
         return false;
     }
 
-    // `end_of` adds the time that was left to `at`, so the two are equal if none was left.
+    // `end_of` returns `at` plus the time remaining, so equality means that none remained.
     evidence.end_of(entry) == Some(evidence.at)
 }
 
-/// Estimates the time until the TTL of `entry` has passed, by the store's clock. `None` if a time
-/// is unknown, or if the entry lasts as long as a ticket, whose record we have not read.
+/// Estimates how much of `entry`'s TTL remains, by the store's clock.
+///
+/// Returns `None` if either time is unknown, or if the entry is kept alive by a ticket, since we
+/// haven't read the ticket's record.
 fn estimate_remaining(
     entry: &HolderEntry,
     last_modified: Option<WallTime>,
     store_time: Option<StoreTimeBounds>,
 ) -> Option<Duration> {
-    // Others may have rewritten the record since the last renewal, for example to say that they
-    // wait. The entry then remembers the earlier Last-Modified time, and that one counts (hazard
-    // H45).
+    // Other processes may have rewritten the record since the last renewal, for example to signal
+    // that they're waiting. In that case, use the earlier Last-Modified time saved in the entry
+    // (hazard H45).
     let renewed = entry.written_by_store(last_modified?);
     let age = store_time?.at_least.since(renewed);
     Some(entry.own_ttl()?.saturating_sub(age))
 }
 
-// This is here because `Error` belongs to a lower layer, which does not know `LockInfo`.
+// These methods live here because `Error` is in a lower layer, which can't import `LockInfo`.
 impl Error {
-    /// The error of an acquisition that has stopped waiting. Its message says who was in the way.
+    /// Creates the error for an acquisition that gave up waiting. The message says who or what
+    /// blocked it.
     #[doc(hidden)]
     pub fn busy(info: LockInfo) -> Self {
         let name = &info.name;
@@ -521,7 +552,7 @@ impl Error {
         Self::new(ErrorKind::Busy, message).with_detail(info)
     }
 
-    /// The error for a key whose attempts have reached the caller's limit.
+    /// Creates the error for a key that has reached the caller's attempt limit.
     #[doc(hidden)]
     pub fn gave_up(info: LockInfo) -> Self {
         let message = format!("{:?} is given up: {}", info.name, info.describe_attempts());
@@ -530,11 +561,10 @@ impl Error {
             .with_detail(info)
     }
 
-    /// Who holds the lock, if this error is [`Busy`](ErrorKind::Busy). Of several holders, this is
-    /// the one that came first.
+    /// Returns the lock's holder if this error is [`Busy`](ErrorKind::Busy).
     ///
-    /// A lock can be busy without a holder, for example while earlier waiters are about to acquire
-    /// it.
+    /// If there are several holders, returns the earliest. A lock can also be busy with no holder,
+    /// for example while waiters ahead in the queue are about to acquire it.
     pub fn holder(&self) -> Option<&HolderInfo> {
         if self.kind() != ErrorKind::Busy {
             return None;
@@ -542,7 +572,7 @@ impl Error {
         self.lock_info()?.holders.first()
     }
 
-    /// The record of the lock as the acquisition last saw it, if this error is
+    /// Returns the lock's state as the acquisition last saw it, if this error is
     /// [`Busy`](ErrorKind::Busy) or [`GaveUp`](ErrorKind::GaveUp).
     pub fn lock_info(&self) -> Option<&LockInfo> {
         self.detail()
@@ -550,11 +580,11 @@ impl Error {
 }
 
 impl Completed {
-    /// The result of the work with this key.
+    /// Returns the stored result. `key` is used only in the error message.
     ///
     /// # Errors
-    /// [`ResultMissing`](ErrorKind::ResultMissing): the work is done, but its result could not be
-    /// stored.
+    /// Returns [`ResultMissing`](ErrorKind::ResultMissing) if the work completed but its result
+    /// couldn't be stored.
     #[doc(hidden)]
     pub fn require_result(&self, key: &str) -> Result<&Payload> {
         let why = self.result_missing.as_deref().unwrap_or_default();
@@ -562,7 +592,7 @@ impl Completed {
     }
 }
 
-/// The error for work that is done, but whose result was not stored for the reason `why`.
+/// Creates the error for work that completed but whose result wasn't stored. `why` is the reason.
 pub fn result_missing(key: &str, why: &str) -> Error {
     let message = format!(
         "the work of {key:?} is done and will not run again, but its result was not stored: {why}"
@@ -590,7 +620,7 @@ impl From<record::OnceResult> for Completed {
 }
 
 impl HolderInfo {
-    /// Whether this hold says how the job of a record of this `kind` is doing: see
+    /// Returns whether this hold counts towards the job's status in a record of this `kind`. See
     /// [`PastHolder::counts_for`].
     #[doc(hidden)]
     pub fn counts_for(&self, kind: Kind) -> bool {
@@ -621,7 +651,7 @@ impl HolderInfo {
 }
 
 impl PeriodInfo {
-    /// Describes the field `period` of a record.
+    /// Converts a record's `period` field.
     #[doc(hidden)]
     pub fn from_entry(period: &record::PeriodEntry) -> Self {
         Self {
@@ -651,7 +681,7 @@ mod tests {
     use super::*;
     use crate::types::time::BootTime;
 
-    /// A lock with one holder, whose TTL is 30 s.
+    /// Returns the JSON of a lock with one holder and a TTL of 30 s.
     fn held_json() -> Vec<u8> {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/it/format/golden/held.json");
         std::fs::read(path).expect("is a record")
@@ -661,7 +691,7 @@ mod tests {
         Record::decode_of(Kind::Lock, &held_json()).expect("is a lock")
     }
 
-    /// Describes the record as a reader sees it `age` after the last renewal.
+    /// Returns what a reader would see `age` after the last renewal.
     fn read_after(record: &Record, age: Duration) -> LockInfo {
         let written = record.holders[0].renewed_at;
         let now = written.plus(age);
@@ -697,7 +727,7 @@ mod tests {
         let stored: serde_json::Value = serde_json::from_slice(&held_json()).expect("is JSON");
         let mut info = serde_json::json!(read_after(&held_record(), Duration::ZERO));
 
-        // Apart from these fields, a holder looks exactly as it does in the record.
+        // Apart from these fields, a holder serializes exactly as it does in the record.
         let holder = info["holders"][0].as_object_mut().expect("is there");
         assert_eq!(holder.remove("remaining_ms"), Some(30_000.into()));
         assert_eq!(holder.remove("ticket"), Some(serde_json::Value::Null));

@@ -1,24 +1,27 @@
-//! The lock protocol of [leaselock](https://docs.rs/leaselock), without any I/O.
+//! The lock protocol behind [leaselock](https://docs.rs/leaselock), without any I/O.
 //!
-//! **Depend on `leaselock` instead.** This crate is a part of it, and any release may change what
-//! `leaselock` does not re-export.
+//! **This is an internal crate, so depend on `leaselock` instead.** Anything that `leaselock`
+//! doesn't re-export may change in any release.
 //!
-//! Nothing here sends a request, reads a clock, draws a random number or starts a task. The caller
-//! supplies all of that, which lets a model checker explore the code that ships. Each module imports
-//! only those below it:
+//! This crate never sends a request, reads a clock, generates a random number or spawns a task. The
+//! caller does all of that, which lets a model checker explore the same code that runs in
+//! production.
 //!
-//! | module | has |
+//! A lock's state is stored in one JSON object, its *record*. Each module below imports only those
+//! listed after it:
+//!
+//! | module | contents |
 //! | --- | --- |
-//! | [`machine`] | what one process does next with one record |
-//! | [`inspect`] | what readers see of a record |
-//! | [`lease`] | the options, operations and losses of a lease |
-//! | [`storage`] | a store's responses |
-//! | [`protocol`] | the rules, as pure functions from a record to a record |
-//! | [`record`] | the format of records and tickets |
+//! | [`machine`] | the state machine that decides what a process does next with one record |
+//! | [`inspect`] | read-only views of a record |
+//! | [`lease`] | lease options, operations on a lease, and reasons for losing one |
+//! | [`storage`] | the types of a store's responses |
+//! | [`protocol`] | the protocol's rules, as pure functions from one record to the next |
+//! | [`record`] | the stored format of records, and of the tickets that waiters queue with |
 //! | [`types`] | errors, ids, tokens, times and backoff |
 //!
-//! `leaselock` re-exports some of these types, such as [`Error`]. Their methods that are only meant
-//! for `leaselock` itself are hidden from the documentation.
+//! `leaselock` re-exports some of these types, such as [`Error`]. Methods on them that are meant
+//! only for `leaselock` itself are hidden from the documentation.
 
 pub mod inspect;
 pub mod lease;
@@ -28,6 +31,6 @@ pub mod record;
 pub mod storage;
 pub mod types;
 
-// The examples of these types run here, and have to read as they do in `leaselock`.
+// These types' doctests run in this crate, and must use the same paths as in `leaselock`.
 pub use record::Payload;
 pub use types::error::{Error, ErrorKind};

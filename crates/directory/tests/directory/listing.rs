@@ -1,4 +1,4 @@
-//! Listings of large trees, which come in pages.
+//! Tests paged listings of large directory trees.
 
 use std::fs;
 
@@ -9,11 +9,11 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use crate::store;
 
-/// More than a listing reads of one directory at a time.
+/// More entries than a listing reads from a directory in one batch.
 const MANY: usize = 2_500;
 
-/// A store with the objects `flat/0` to `flat/2499`. They are made by hand, because each `put`
-/// would wait for the disk.
+/// Creates a store with the objects `flat/0` to `flat/2499`. Writes their files directly, because
+/// each `put` would wait for a disk sync.
 fn flat_store() -> (tempfile::TempDir, DirectoryStore) {
     let (directory, store) = store();
     for number in 0..MANY {
@@ -83,8 +83,8 @@ async fn start_selects_objects_and_folders_by_their_names() {
     assert_eq!(listed, expected);
 }
 
-/// Deletions leave their folders behind. A caller with a timeout for each page must not take a walk
-/// through many of them for a file system that hangs.
+/// Deleting objects leaves empty directories behind. Walking many of them must keep yielding pages,
+/// or a caller with a per-page timeout would conclude that the file system had hung.
 #[tokio::test]
 async fn folders_without_objects_yield_empty_pages() {
     let (directory, store) = store();

@@ -1,4 +1,5 @@
-//! `DirectoryStore` in one process: the semantics of the `ObjectStore` trait, and the files in the directory.
+//! Single-process tests of `DirectoryStore`, covering `ObjectStore` semantics and the on-disk
+//! layout.
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test")]
 
@@ -39,7 +40,7 @@ fn small_attributes() -> Attributes {
     ])
 }
 
-/// Attributes that are longer than one read of a file.
+/// Returns attributes that are too long to fit in a single buffered read.
 fn large_attributes() -> Attributes {
     let mut attributes = small_attributes();
     attributes.insert(Attribute::Metadata("pad".into()), "x".repeat(70_000).into());
@@ -211,7 +212,7 @@ fn racing_threads_have_one_winner() {
     }
 }
 
-/// Lets several threads write at once, and returns the body of the only winner.
+/// Races `threads` writers, asserts that exactly one wins, and returns the winner's body.
 fn race(
     store: &DirectoryStore,
     path: &Path,
@@ -264,7 +265,8 @@ async fn plain_file_blocks_an_object_of_its_name() {
     assert_eq!(names(&store, None).await, ["b"]);
 }
 
-/// `chgrp locks D && chmod 2770 D` must be enough to share a directory, whatever the users' umasks are.
+/// `chgrp locks D && chmod 2770 D` must be enough to share a directory, regardless of the users'
+/// umasks.
 #[tokio::test]
 async fn files_inherit_the_permissions_of_the_directory() {
     for mode in [0o2770, 0o700, 0o1777] {
@@ -272,11 +274,11 @@ async fn files_inherit_the_permissions_of_the_directory() {
         fs::set_permissions(directory.path(), Permissions::from_mode(mode)).unwrap();
         let path = Path::from("team/x.lock");
         store.put(&path, "1".into()).await.unwrap();
-        // The second body is too long for the target of a link. Links have no mode.
+        // Links have no mode, so write a body that is too long to be stored as a link target.
         store.put(&path, "2".repeat(5000).into()).await.unwrap();
         let mode_of = |path: &FilePath| path.metadata().unwrap().mode() & 0o7777;
         let object = directory.path().join("team/x.lock#");
-        // The sticky bit is not inherited: it would prevent other users from renaming files.
+        // The sticky bit isn't inherited, because it would stop other users from renaming files.
         assert_eq!(mode_of(&directory.path().join("team")), mode & 0o2777);
         assert_eq!(mode_of(&object), mode & 0o2777);
         for name in files(&object) {
@@ -285,7 +287,8 @@ async fn files_inherit_the_permissions_of_the_directory() {
     }
 }
 
-/// A network file system can show an incomplete file for a while. A disk can lose the end of a file for good.
+/// A file can be incomplete temporarily, on a network file system, or permanently, if the disk lost
+/// its end. A read waits for the rest, and eventually returns what is there.
 #[tokio::test]
 async fn incomplete_file_is_read_only_after_a_wait() {
     let (directory, store) = store();
@@ -358,7 +361,7 @@ async fn writes_survive_the_removal_of_their_empty_folders() {
     let (top, path) = (Path::from("top"), Path::from("top/a/b/x"));
 
     for _ in 0..200 {
-        // Each runs on a thread of the store, so the removal meets the write at varying points.
+        // Both calls run on the store's thread pool, so they interleave differently each time.
         let (put, removed) =
             futures::join!(store.put(&path, "x".into()), store.remove_empty_folders(&top, None));
         put.unwrap();
@@ -549,7 +552,7 @@ fn readers_never_see_a_mixture() {
     }
 }
 
-/// Stops the readers when dropped, even if the writer fails.
+/// Stops the readers on drop, so that they exit even if the writer panics.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {

@@ -1,6 +1,7 @@
-//! `DirectoryStore` used by several processes at once, some of which are killed.
+//! Tests `DirectoryStore` with several concurrent processes, some of which are killed mid-write.
 //!
-//! Each process runs this test binary again, with its role in an environment variable.
+//! Each child process re-executes this test binary, and reads its role from an environment
+//! variable.
 
 use std::path::Path as FilePath;
 use std::process::{Child, Command, Stdio};
@@ -20,7 +21,8 @@ const PROCESSES: u64 = 4;
 const INCREMENTS: u64 = 100;
 const KILLS: usize = 60;
 
-/// An object whose body, size and attributes all show the same value, so that a mixture is detected.
+/// A counter whose value is encoded in the object's body, size and attributes, so that a read which
+/// mixes two versions is detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Counter {
     value: u64,
@@ -28,7 +30,7 @@ struct Counter {
 }
 
 impl Counter {
-    /// The length depends on the value, so that a mixture of two bodies is detected.
+    /// Encodes `value`. The length varies with the value, so that a torn body is detected.
     fn body(value: u64) -> String {
         let padding = "=".repeat(usize::try_from(value % 97).unwrap() * 50);
         format!("{value}:{}:{padding}:{value}", padding.len())
@@ -75,7 +77,7 @@ fn path() -> Path {
     Path::from("made/by/the/first/counter")
 }
 
-/// Kills the process when dropped, so that a failed test leaves none behind.
+/// Kills the child process on drop, so that a failed test doesn't leave it running.
 struct Process(Child);
 
 impl Drop for Process {
@@ -97,7 +99,7 @@ fn spawn(role: &str, root: &FilePath, padding: usize) -> Process {
     Process(child)
 }
 
-/// Runs the role of a child process.
+/// The entry point of the child processes started by `spawn`.
 #[tokio::test]
 #[ignore = "is a child process of other tests"]
 async fn child_process() {
@@ -158,7 +160,8 @@ async fn check_killed_writers(padding: usize) {
             spawn("until killed", root.path(), padding),
             spawn("until killed", root.path(), padding),
         ];
-        // The kill comes after a few writes and a delay that varies in steps much shorter than a write.
+        // Wait for a few writes, then for a delay that varies in steps much shorter than a write,
+        // so that the kills land at different points in a write.
         let goal = last + 1 + kill as u64 % 3;
         while !matches!(Counter::read(&store, &path(), padding).await, Ok(now) if now.value >= goal)
         {
@@ -176,7 +179,8 @@ async fn check_killed_writers(padding: usize) {
         let found = Counter::read(&store, &path(), padding).await.unwrap();
         assert!(found.value >= goal, "a write was lost");
         assert_eq!(Counter::read(&store, &path(), padding).await.unwrap(), found);
-        // Two files are normal: the reference and the current version. Killed writers leave more.
+        // Normally there are two files: the reference and the current version. Any others were left
+        // by killed writers.
         interrupted += files().saturating_sub(2);
         let next = found.write(&store, &path(), padding).await.unwrap();
         assert_eq!(files(), 2, "the next writer removes the files of killed writers");

@@ -1,18 +1,18 @@
-//! Checks that an option is within its bounds.
+//! Range and length checks for options.
 //!
-//! Each error names the option, its value and the bound, so that a user can correct it without
-//! looking anything up. `what` is the option's name within a sentence, such as "the TTL".
+//! Each error message includes the option, its value and the violated bound, so that the user can
+//! fix it without looking anything up. The `what` parameter is the option's name as it would appear
+//! mid-sentence, such as "the TTL".
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// The resolution of durations in a record, and the shortest value of most options.
+/// The resolution of durations in a record, and the minimum for most options.
 pub const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Fails unless the duration `value` is in the `allowed` range. The error names only the bound that
-/// it violates.
+/// Fails if `value` is outside the `allowed` range. The error mentions only the violated bound.
 pub fn check_duration(
     what: &str,
     value: Duration,
@@ -30,8 +30,8 @@ pub fn check_duration(
     Err(invalid_options(format!("{what} is {value:?}, but must be {bound}")))
 }
 
-/// Fails if `text` is given and has more than `max_bytes` bytes. We count bytes and not characters,
-/// because the format of a record does.
+/// Fails if `text` is longer than `max_bytes`. The limit is in bytes rather than characters, to
+/// match the record format.
 pub fn check_length(what: &str, text: Option<&str>, max_bytes: usize) -> Result<()> {
     let bytes = text.map_or(0, str::len);
     if bytes <= max_bytes {
@@ -40,7 +40,7 @@ pub fn check_length(what: &str, text: Option<&str>, max_bytes: usize) -> Result<
     Err(invalid_options(format!("{what} has {bytes} bytes, but may have at most {max_bytes}")))
 }
 
-/// The error for an option that cannot work.
+/// Creates an `InvalidOptions` error with this message.
 pub fn invalid_options(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidOptions, message)
 }

@@ -1,6 +1,7 @@
-//! The checked options of an acquisition.
+//! The validated options for an acquisition.
 //!
-//! Most times follow from the TTL. With the default of 30 s, measured from the last renewal:
+//! Most timings are derived from the TTL. With the default TTL of 30 s, the timeline after a
+//! renewal looks like this:
 //!
 //! ```text
 //!   0 s          10 s ± 1 s      15 s                  27 s           30.65 s
@@ -19,57 +20,59 @@ use crate::types::error::Result;
 use crate::types::holder::Owner;
 use crate::types::rng::Randomness;
 
-/// A compromise. A shorter TTL frees the lock of a crashed holder sooner, but costs more renewals,
-/// and a shorter outage of the store ends the lease.
+/// The default TTL. A shorter one would free a crashed holder's lock sooner, but would need more
+/// renewals and survive only shorter store outages.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
-/// The timeout of a request on which no lease depends. It trades patience with a slow store against
-/// the time for which a request that hangs keeps its caller waiting.
+/// The timeout for requests that no lease depends on. A longer one would tolerate a slower store,
+/// but would keep the caller waiting longer on a hung request.
 pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Google Cloud Storage and R2 accept about one write per second and object. By default, renewals
-/// stay well below that rate if the TTL allows it.
+/// Google Cloud Storage and R2 accept about one write per second per object. The default renewal
+/// interval stays well within that limit if the TTL allows it.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Options that have been checked, with all defaults filled in.
+/// Validated lease options, with all defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaseConfig {
     /// How long the lease lasts without a renewal, in whole milliseconds.
     pub ttl: Duration,
-    /// The interval of automatic renewals, before jitter. `None` if the user renews by hand.
+    /// The interval between automatic renewals, before jitter. `None` if the user renews manually.
     pub renew_every: Option<Duration>,
-    /// The time without an acknowledged renewal after which the lease is at risk.
+    /// The lease is reported as at risk after this long without an acknowledged renewal.
     pub at_risk_after: Duration,
-    /// The timeout of one request. It is a sixth of the TTL, so that a renewal which hangs leaves
-    /// time for another attempt.
+    /// The timeout for a single request. This is a sixth of the TTL, so that there's still time to
+    /// retry after a hung renewal.
     pub request_timeout: Duration,
-    /// As the option `max_hold`.
+    /// The `max_hold` option: how long the lease may be held in total.
     pub max_hold: Option<Duration>,
-    /// The user's label and note, with the host and the id of this process.
+    /// The user's label and note, plus this process's host name and pid.
     pub owner: Owner,
-    /// As the option `payload`.
+    /// The `payload` option: data to store in the record for others to read.
     pub payload: Option<Payload>,
-    /// Whether the store's clock may show that another holder's lease has expired.
+    /// Whether we may use the store's clock to determine that another holder's lease has expired.
     pub store_clock: bool,
     /// How often to poll while the lock is busy.
     pub polling: PollPolicy,
-    /// Whether the lease may pass from one local acquisition to the next without a release.
+    /// Whether the lease may be handed off to the next waiter in this process without releasing it.
     pub local_handoff: bool,
-    /// As the option `queue`: whether a waiter may take a ticket. Otherwise it only polls.
+    /// The `queue` option: whether a waiter may join the lock's queue. If not, it only polls.
     pub may_queue: bool,
-    /// As the option `fair`.
+    /// The `fair` option: whether a waiter joins the queue as soon as another process blocks it.
     pub fair: bool,
 }
 
 impl LeaseConfig {
-    /// A lease of `ttl` that is renewed at this interval, or at the default one. All else is as
-    /// without any option, and the owner is blank.
+    /// Creates a config for a lease of `ttl` that is renewed every `renew_every`, or at the default
+    /// interval if that is `None`.
+    ///
+    /// All other options have their default values, and the owner is blank.
     ///
     /// # Errors
-    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions). If the two times contradict each other,
-    /// the message has both.
+    /// Returns [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if either duration is out of
+    /// range. If they're incompatible with each other, the message includes both.
     pub fn new(ttl: Duration, renew_every: Option<Duration>) -> Result<Self> {
-        // A record with a TTL outside these bounds counts as corrupt, so we could not write it.
+        // A record with a TTL outside these bounds counts as corrupt, so we couldn't write it.
         check_duration("the TTL", ttl, MIN_TTL..=MAX_TTL)?;
 
         let renew_every = renew_every.unwrap_or_else(|| default_renewal_interval(ttl));
@@ -78,9 +81,9 @@ impl LeaseConfig {
         Ok(Self {
             ttl,
             renew_every: Some(renew_every),
-            // With a long interval, half of the TTL passes before a renewal is even due. The
-            // warning then waits for the latest time at which one is due, or a healthy lease would
-            // be at risk for much of every interval.
+            // Normally half the TTL. But with a long interval, that can pass before a renewal is
+            // even due, and a healthy lease would be at risk for much of every interval. In that
+            // case, wait until the latest time that the renewal can be due.
             at_risk_after: (ttl / 2).max(with_most_jitter(renew_every)),
             request_timeout: ttl / 6,
             max_hold: None,
@@ -94,51 +97,54 @@ impl LeaseConfig {
         })
     }
 
-    /// Draws the delay until the next automatic renewal. `None` if the user renews by hand.
+    /// Returns a jittered delay until the next automatic renewal, or `None` if the user renews
+    /// manually.
     pub fn until_renewal(&self, rng: &dyn Randomness) -> Option<Duration> {
         let interval = self.renew_every?;
         Some(until_renewal(interval, rng))
     }
 
-    /// The time that we plan for one request to a healthy store: 5 s, or a sixth of the TTL if that
-    /// is less. It is the time that the last attempt of a wait still gets, and for which we wait
-    /// for a slow member of a quorum.
+    /// Returns the time budgeted for one request to a healthy store: 5 s or a sixth of the TTL,
+    /// whichever is less.
+    ///
+    /// The last attempt of a wait still gets this much time. It's also how long we wait for a slow
+    /// member of a quorum.
     pub fn request_allowance(&self) -> Duration {
         request_allowance(self.ttl)
     }
 }
 
-/// Draws a delay between 0.9 and 1.1 times `interval`. Without this jitter, locks that were
-/// acquired together would be renewed together forever.
+/// Returns a random delay between 0.9 and 1.1 times `interval`. Without this jitter, locks that
+/// were acquired together would be renewed in lockstep forever.
 pub fn until_renewal(interval: Duration, rng: &dyn Randomness) -> Duration {
     interval / 10 * 9 + rng.up_to(interval / 5)
 }
 
-/// The longest delay that [`until_renewal`] can draw. The sum saturates, so that an absurd interval
-/// is refused by the check of the options and does not panic.
+/// Returns the longest delay that [`until_renewal`] can produce. Saturates, so that an absurdly
+/// long interval fails validation instead of panicking.
 fn with_most_jitter(interval: Duration) -> Duration {
     interval.saturating_add(interval / 10)
 }
 
-/// The time that we plan for one request to a healthy store, under a lease of `ttl`. That is 5 s,
-/// unless the request times out earlier, after a sixth of the TTL.
+/// Returns the time budgeted for one request to a healthy store, for a lease of `ttl`. This is 5 s,
+/// capped at the request timeout (a sixth of the TTL).
 pub fn request_allowance(ttl: Duration) -> Duration {
     USUAL_REQUEST.min(ttl / 6)
 }
 
-/// A third of the TTL, so that there is time for a second renewal if one fails.
+/// Returns a third of the TTL, which leaves time for a second renewal if one fails.
 ///
-/// For TTLs below 6 s, that would be more often than some stores accept writes. We then renew every
-/// 2 s, but at least every two fifths of the TTL. Even with jitter, that is before the lease is at
-/// risk at half of the TTL.
+/// For TTLs below 6 s, that would exceed the write rate that some stores accept. We then use 2 s or
+/// two fifths of the TTL, whichever is less. Even with jitter, the renewal is still due before the
+/// lease becomes at risk, at half the TTL.
 fn default_renewal_interval(ttl: Duration) -> Duration {
     let shortest = MIN_RENEWAL_INTERVAL.min(ttl / 5 * 2);
     (ttl / 3).max(shortest)
 }
 
-/// Refuses an interval with which a holder could lose its lease although nothing fails: the renewal
-/// might be acknowledged only after the deadline. It also refuses zero, which would renew without
-/// pause.
+/// Rejects an interval so long that a renewal might be acknowledged only after the deadline, which
+/// would lose the lease even though nothing had failed. Also rejects zero, which would renew in a
+/// busy loop.
 fn check_renewal_interval(interval: Duration, ttl: Duration) -> Result<()> {
     let slowest = with_most_jitter(interval).saturating_add(request_allowance(ttl));
     let validity = holder_validity(ttl);

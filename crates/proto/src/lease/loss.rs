@@ -1,7 +1,7 @@
-//! The reasons for which a holder can lose its lease.
+//! The reasons a holder can lose its lease.
 //!
-//! Some follow from the holder's own clocks, such as [`Expired`](LossReason::Expired). Others are
-//! what the holder found in the record when it tried to renew, such as
+//! The holder detects some from its own clocks, such as [`Expired`](LossReason::Expired). It
+//! discovers others in the record when it tries to renew, such as
 //! [`TakenOver`](LossReason::TakenOver).
 
 use crate::protocol::lock::EntryLost;
@@ -12,59 +12,61 @@ use crate::types::token::FencingToken;
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum LossReason {
-    /// The process was paused, or did not renew the lease.
+    /// The lease wasn't renewed in time, because the process was frozen or didn't try to renew it.
     #[error("it was not renewed in time")]
     Expired,
     /// The store did not confirm a renewal in time.
     #[error("renewing it failed: {}", .cause.as_deref().unwrap_or("the store could not be reached in time"))]
     Unreachable {
-        /// The error of the last attempt, as a string.
+        /// The error message from the last attempt.
         cause: Option<String>,
     },
-    /// The store denied access for a renewal.
+    /// A renewal failed because the store denied access.
     #[error("the store denied access to renew it{}", after_colon(.cause))]
     Denied {
-        /// The store's error, as a string.
+        /// The store's error message.
         cause: Option<String>,
     },
-    /// Another holder took over.
+    /// Another holder took over the lock.
     #[error("taken over by {}", .by.map_or("another process".into(), |by| format!("token {by}")))]
     TakenOver {
         /// The current holder's token, if the lock is held.
         by: Option<FencingToken>,
     },
-    /// An operator broke the lease. Stop the work, and then release or drop the guard, because
-    /// other processes wait for that.
+    /// An operator broke the lease.
+    ///
+    /// Stop the work, then release or drop the guard. Other processes are waiting for that release.
     #[error("broken by {}{}", .by.as_deref().unwrap_or("an operator"), after_colon(.reason))]
     Broken {
-        /// The name of the operator.
+        /// The operator's name.
         by: Option<String>,
-        /// The operator's reason.
+        /// The reason that the operator gave.
         reason: Option<String>,
     },
-    /// The record was deleted. `LockGuard` says when a holder notices that.
+    /// The lock's record was deleted. See `LockGuard` for when a holder notices this.
     #[error("its record was deleted")]
     RecordDeleted,
     /// The record was overwritten with unreadable data.
     #[error("its record was overwritten with unreadable data")]
     RecordUnreadable,
-    /// The maximum hold has passed.
+    /// The lease was held for the maximum time allowed by `max_hold`.
     #[error("it reached its maximum hold")]
     MaxHold,
     /// Another process renewed the lease under the same id. This happens when a virtual machine is
     /// cloned while it holds the lock.
     #[error("a clone of this process renewed it")]
     Cloned,
-    /// The ticket that kept the lease alive was closed, or its store handle was shut down.
+    /// The queue ticket that kept the lease alive was closed, or the store handle was shut down.
     #[error("its ticket or its store handle was closed")]
     TicketClosed,
-    /// The library's task ended, which is a bug in this library or in the runtime.
+    /// The background task that renews the lease ended. This indicates a bug in this library or in
+    /// the async runtime.
     #[error("the task that renews it ended")]
     DriverStopped,
 }
 
 impl LossReason {
-    /// The name in metrics and events, such as `taken_over`.
+    /// Returns the label used in metrics and events, such as `taken_over`.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Expired => "expired",
@@ -77,37 +79,38 @@ impl LossReason {
             Self::MaxHold => "max_hold",
             Self::Cloned => "cloned",
             Self::TicketClosed => "ticket_closed",
-            // Dashboards and scripts match on this label, so it does not follow the variant's name.
+            // This differs from the variant's name, but dashboards and scripts depend on it.
             Self::DriverStopped => "keeper_stopped",
         }
     }
 }
 
-/// The error for a lease that was lost for this reason. The reason is attached as a value too, so
-/// that [`Error::loss_reason`] can return it.
+/// Creates the error for a lost lease. Attaches `reason` so that [`Error::loss_reason`] can return
+/// it.
 pub fn lost(reason: &LossReason) -> Error {
     Error::new(ErrorKind::Lost, format!("the lease is lost: {reason}")).with_detail(reason.clone())
 }
 
-/// The error [`Lost`](ErrorKind::Lost) with this reason, for example for the output of
-/// `LockGuard::lost`.
+/// Converts a reason, such as the one from `LockGuard::lost`, into a [`Lost`](ErrorKind::Lost)
+/// error.
 impl From<LossReason> for Error {
     fn from(reason: LossReason) -> Self {
         lost(&reason)
     }
 }
 
-// This is here because `Error` belongs to a lower layer, which does not know `LossReason`.
+// This method lives here because `Error` is in a lower layer, which can't import `LossReason`.
 impl Error {
-    /// Why the lease was lost, if this error is [`Lost`](ErrorKind::Lost). A lease that was
-    /// released has no such reason.
+    /// Returns why the lease was lost, if this error is [`Lost`](ErrorKind::Lost).
+    ///
+    /// Returns `None` if the lease was released rather than lost.
     pub fn loss_reason(&self) -> Option<&LossReason> {
         self.detail()
     }
 }
 
-/// Formats an optional detail for the end of a message. Without a detail it is empty, so that the
-/// message does not end in a colon.
+/// Formats an optional detail as `: detail`. Returns an empty string for `None`, so that the
+/// message doesn't end in a colon.
 fn after_colon(text: &Option<String>) -> String {
     text.as_ref().map(|text| format!(": {text}")).unwrap_or_default()
 }
@@ -115,10 +118,10 @@ fn after_colon(text: &Option<String>) -> String {
 impl From<EntryLost> for LossReason {
     fn from(lost: EntryLost) -> Self {
         match lost {
-            // A guard ends before its own release is written. If a guard that is still live finds
-            // its entry released or finished, somebody else has ended it, such as a clone of this
-            // process, or another process that had resumed the lease. To its holder that is a
-            // takeover, by somebody whose token we do not know.
+            // A guard ends before its own release is written, so a live guard never sees its own
+            // release. Another process must have ended the entry, such as a clone of this one or a
+            // process that resumed the lease. From the holder's point of view, that is a takeover
+            // with an unknown token.
             EntryLost::Released | EntryLost::Finished => Self::TakenOver { by: None },
             EntryLost::TakenOver(by) => Self::TakenOver { by },
             EntryLost::Broken { by, reason } => Self::Broken { by, reason },

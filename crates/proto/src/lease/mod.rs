@@ -1,4 +1,5 @@
-//! What the machine and the guards of the library say to each other, as plain data.
+//! Plain data types shared by the state machine and the library's guards: lease options, operations
+//! and loss reasons.
 
 pub mod bounds;
 mod config;

@@ -1,4 +1,4 @@
-//! What a guard asks for during a hold, and how that hold ends.
+//! The operations that a guard can request while it holds a lease, and the ways it can release one.
 
 use std::sync::Arc;
 
@@ -7,50 +7,51 @@ use serde::Serialize;
 use crate::lease::config::LeaseConfig;
 use crate::record::{Explanation, Payload};
 
-/// An operation on a lease that is held.
+/// An operation on a held lease.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LeaseOp {
-    /// Renews the lease now. With a payload, the same write also replaces the record's payload.
+    /// Renews the lease now. If a payload is given, the same write replaces the record's payload.
     Renew(Option<Box<Payload>>),
-    /// Renews the lease now, and gives it the longer TTL of this config. Only tickets need that.
+    /// Renews the lease now, switching to this config's longer TTL. Only used for queue tickets.
     Extend(Arc<LeaseConfig>),
-    /// Asks the store whether the entry is still in the record.
+    /// Checks with the store that the holder's entry is still in the record.
     Confirm,
-    /// Turns the writer of a read-write lock into a reader.
+    /// Downgrades the writer of a read-write lock to a reader.
     Downgrade,
-    /// Ends the automatic renewals, so that the lease can be detached. The reply comes once no
-    /// write is in flight.
+    /// Stops automatic renewals so that the lease can be detached. The reply is sent once no write
+    /// is in flight.
     StopRenewals,
 }
 
-/// How a guard gives up its lease. The kinds differ in what they leave in the record.
+/// How a guard releases its lease, which determines what the lock's history records.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum ReleaseKind {
     /// An ordinary release.
     #[default]
     Release,
-    /// A release that tells the lock's history that the work has failed or was interrupted.
+    /// Records in the history that the work failed or was interrupted.
     Explained(Box<Explanation>),
-    /// The release of a lease that no work has used. The next holder skips this hold when it asks
-    /// how the previous one ended.
+    /// Releases a lease that was never used for any work. The next holder skips this hold when it
+    /// looks up how the previous one ended.
     Abandon,
 }
 
 impl ReleaseKind {
-    /// The release after work about which there is this to say, if anything.
+    /// Returns `Explained` if there is an `explanation`, and an ordinary release otherwise.
     pub fn after(explanation: Option<Explanation>) -> Self {
         explanation.map_or(Self::Release, |explanation| Self::Explained(Box::new(explanation)))
     }
 }
 
-/// The outcome of releasing a lease that was still held. The release of a lost lease fails with
-/// [`Lost`](crate::ErrorKind::Lost) instead.
+/// The outcome of releasing a lease that was still held.
+///
+/// Releasing a lost lease fails with [`Lost`](crate::ErrorKind::Lost) instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReleaseOutcome {
     /// The lock is free.
     Released,
-    /// The store refused the release, or did not confirm it in time. The lock becomes free when the
-    /// lease expires, at the latest.
+    /// The store refused the release or didn't confirm it in time. The lock becomes free no later
+    /// than when the lease expires.
     Unconfirmed,
 }

@@ -1,37 +1,42 @@
-//! The option that says how often a waiter polls a busy lock.
+//! Configures how often a waiter polls a busy lock.
 //!
-//! An object store cannot notify anybody, so a waiter has to read the record again and again. Short
-//! delays let it notice a release sooner, but every read costs money. [`PollPolicy`] has only the
-//! bounds of that trade-off. The state machine of the record chooses the times within them.
+//! An object store can't notify waiters, so they have to poll the record. Shorter intervals detect
+//! a release sooner, but every read costs money. [`PollPolicy`] only sets the bounds on the
+//! interval. The record's state machine picks the actual intervals within them.
 
 use std::time::Duration;
 
 use crate::lease::bounds::{MILLISECOND, check_duration};
 use crate::types::error::Result;
 
-/// The longest delay between two polls that a user may ask for. The value is a matter of judgment:
-/// longer delays would save next to nothing, while a free lock would go unnoticed for hours.
+/// The longest polling interval that a user may configure. The value is a judgement call: longer
+/// intervals would save almost nothing, and a free lock could go unnoticed for hours.
 const MAX_DELAY: Duration = Duration::from_secs(3600);
 
-/// The longest pause of the default policy.
+/// The default policy's maximum interval.
 const DEFAULT_LONGEST: Duration = Duration::from_secs(5);
 
-/// The longest pause of the waiter whose turn is next. Its polls then cost less than twice as much as
-/// the renewals of its ticket.
+/// The maximum interval for the waiter at the front of the queue. At this rate, its polls cost less
+/// than twice as much as renewing its ticket.
 const LONGEST_AT_FRONT: Duration = Duration::from_millis(500);
 
-/// How often a waiter polls a lock. Each poll is one conditional read of its record. If a holder is
-/// under a ticket, the first waiter may also read that ticket.
+/// Controls how often a waiter polls a lock.
 ///
-/// A waiter without a ticket sleeps for a sixteenth of the time that it has waited. A waiter in the
-/// lock's queue uses its position instead, so it polls often at the front and rarely behind. It
-/// sleeps for at most 0.5 s if its turn is next, and for up to 0.5 s more for each turn ahead of it.
-/// The first waiter behind more than four holders with tickets has to list the queue at each poll.
-/// That costs far more than a read, so its polling interval grows to 3 s.
+/// Each poll is one conditional read of the lock's record. If a holder is kept alive by its
+/// *ticket* (its place in the lock's queue), the first waiter may also read that ticket.
 ///
-/// Every interval lies between the [`min_interval`](Self::min_interval) and the [`max_interval`](Self::max_interval),
-/// and jitter then shortens it by up to a quarter. There is one exception, because others wait behind a ticket: its
-/// owner polls at least three times per TTL, and at least every 20 s.
+/// The interval depends on the waiter's position:
+///
+/// - A waiter that isn't in the queue sleeps for a sixteenth of the time it has waited so far.
+/// - A queued waiter polls more often the closer it is to the front. It sleeps for at most 0.5 s if
+///   it's next, plus up to 0.5 s for each turn ahead of it.
+/// - The first waiter behind more than four holders with tickets must list the queue on every poll.
+///   That costs far more than a read, so its interval grows to 3 s.
+///
+/// The interval is clamped between [`min_interval`](Self::min_interval) and
+/// [`max_interval`](Self::max_interval), and jitter then shortens it by up to a quarter. There is
+/// one exception: a queued waiter always polls at least three times per TTL and at least every 20
+/// s, because it would otherwise hold up the waiters behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PollPolicy {
     pub(crate) min_interval: Duration,
@@ -39,49 +44,56 @@ pub struct PollPolicy {
 }
 
 impl PollPolicy {
-    /// The default: polling intervals from 5 ms to 5 s.
+    /// Creates the default policy, with polling intervals from 5 ms to 5 s.
     #[must_use]
     pub const fn new() -> Self {
         Self { min_interval: Duration::from_millis(5), max_interval: DEFAULT_LONGEST }
     }
 
-    /// Polling intervals of 2 to 6 ms. A waiter notices a free lock within about 3 ms, for about
-    /// 200 reads per second.
+    /// Creates a low-latency policy, with polling intervals from 2 to 6 ms.
+    ///
+    /// A waiter notices a free lock within about 3 ms, at a cost of about 200 reads per second.
     #[must_use]
     pub const fn fast() -> Self {
         Self { min_interval: Duration::from_millis(2), max_interval: Duration::from_millis(6) }
     }
 
-    /// Sets the minimum polling interval: from 1 ms to the maximum. A value outside these bounds is
-    /// refused by the acquisition that uses the policy.
+    /// Sets the minimum polling interval.
+    ///
+    /// Must be between 1 ms and the maximum interval. Otherwise, acquiring a lock with this policy
+    /// fails.
     #[must_use]
     pub const fn min_interval(self, pause: Duration) -> Self {
         Self { min_interval: pause, ..self }
     }
 
-    /// Sets the maximum polling interval: from the minimum to 1 h. A value outside these bounds is
-    /// refused by the acquisition that uses the policy.
+    /// Sets the maximum polling interval.
     ///
-    /// More than the default of 5 s is meant to send fewer requests, so it also replaces the bound
-    /// of 0.5 s at the front of the queue.
+    /// Must be between the minimum interval and 1 h. Otherwise, acquiring a lock with this policy
+    /// fails.
+    ///
+    /// A value above the default of 5 s also replaces the 0.5 s limit at the front of the queue,
+    /// since the point of raising it is to send fewer requests.
     #[must_use]
     pub const fn max_interval(self, pause: Duration) -> Self {
         Self { max_interval: pause, ..self }
     }
 
-    /// The shortest and the longest pause.
+    /// Returns the minimum and maximum intervals.
     #[must_use]
     #[doc(hidden)]
     pub const fn bounds(self) -> (Duration, Duration) {
         (self.min_interval, self.max_interval)
     }
 
-    /// The longest pause of a waiter whose turn is next, before the policy's bounds are applied.
+    /// Returns the longest interval for the waiter at the front of the queue, before clamping to
+    /// the policy's bounds.
     pub(crate) fn longest_at_front(self) -> Duration {
         if self.max_interval > DEFAULT_LONGEST { self.max_interval } else { LONGEST_AT_FRONT }
     }
 
-    /// The policy for polls that two waiters share, with which neither pauses longer than alone.
+    /// Combines the policies of two waiters that share their polls, so that neither polls less
+    /// often than it would alone.
     pub(crate) fn as_often_as_both(self, other: Self) -> Self {
         Self {
             min_interval: self.min_interval.min(other.min_interval),
@@ -89,15 +101,18 @@ impl PollPolicy {
         }
     }
 
-    /// Returns the policy if its values are within their bounds. The setters cannot fail, so an
-    /// acquisition checks the policy together with its other options.
+    /// Validates the policy and returns it.
+    ///
+    /// The setters are infallible, so an acquisition calls this when it validates its other
+    /// options.
     ///
     /// # Errors
-    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the bound in the message.
+    /// Returns [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if an interval is out of range.
+    /// The message includes the violated bound.
     #[doc(hidden)]
     pub fn check(self) -> Result<Self> {
-        // A pause of zero would be a busy loop, and a longest one below the shortest leaves none that
-        // satisfies both.
+        // A zero interval would be a busy loop, and no interval could satisfy a maximum that is
+        // below the minimum.
         check_duration("the minimum polling interval", self.min_interval, MILLISECOND..=MAX_DELAY)?;
         check_duration(
             "the maximum polling interval",

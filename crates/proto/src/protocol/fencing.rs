@@ -1,26 +1,28 @@
-//! Fenced objects: whether a holder may write one, and whether its write was applied.
+//! Decides whether a holder may write a fenced object, and whether its write was applied.
 //!
-//! A holder can be paused after checking its lease, and write long after it has lost the lock. An
-//! object store cannot compare fencing tokens, but it can compare versions. So a holder first
-//! *claims* an object: it writes the object back unchanged, with its token in the metadata. Every
-//! write is a compare-and-swap on the version from which it was decided, and that gives us fencing:
+//! A holder can freeze after checking its lease, and then write long after it has lost the lock. An
+//! object store can't compare fencing tokens, but it can compare versions. A holder therefore first
+//! *claims* the object, by writing it back unchanged with its token in the metadata. Every write is
+//! a compare-and-swap on the version that it was based on. Together, these fence out earlier
+//! holders:
 //!
 //! 1. The claim replaces the version that earlier holders expect, so the store refuses their
 //!    writes, however late they arrive.
-//! 2. An earlier holder that reads the object again finds the larger token, and gives up. No write
+//! 2. An earlier holder that rereads the object finds the larger token and gives up. No write ever
 //!    lowers the token.
 //!
-//! The metadata also lists the random ids of the last writes. A writer that got no clear response
-//! looks for its id there. The id of the first write stays for good, because a writer that tries to
-//! create the object could otherwise not tell whether an old object is its own.
+//! The metadata also lists the random ids of the most recent writes, so that after an ambiguous
+//! response, a writer can look for its own id. The id of the object's first write is kept forever.
+//! Otherwise a writer that tried to create the object couldn't tell, after many later writes,
+//! whether it was the one that created it.
 
 use crate::record::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 use crate::types::token::FencingToken;
 
-/// The next step of a holder that wants to change an object.
+/// What a holder must do next before it can modify an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// Nothing has to be written, because the object has the holder's token already.
+    /// No write is needed, because the object already has the holder's token.
     AlreadyClaimed,
     /// Write the object back unchanged, with this metadata.
     Write(FenceMetadata),
@@ -28,15 +30,15 @@ pub enum Claim {
     Fenced(FencingToken),
 }
 
-/// The token of a later holder than that of `token`, if one has claimed the object.
+/// If a later holder than `token`'s has claimed the object, returns that holder's token.
 pub fn fenced_by(current: Option<&FenceMetadata>, token: FencingToken) -> Option<FencingToken> {
     current.map(|metadata| metadata.token).filter(|claimed| *claimed > token)
 }
 
-/// Decides how the holder of `token` claims an object.
+/// Decides how the holder of `token` should claim an object.
 ///
-/// `current` is the object's fence metadata. It is `None` both for an absent object and for one
-/// that was written without a fence, and `exists` tells these apart.
+/// `current` is the object's fence metadata. It's `None` both if the object is missing and if it
+/// was written without a fence. `exists` distinguishes the two cases.
 pub fn claim(
     current: Option<&FenceMetadata>,
     exists: bool,
@@ -50,16 +52,17 @@ pub fn claim(
         return Claim::AlreadyClaimed;
     }
 
-    // An absent object must be claimed too, or an earlier holder could still create it. Readers
-    // should not take that placeholder for content, however many holders claim it in turn.
+    // A missing object must be claimed too, or an earlier holder could still create it. Mark the
+    // placeholder as empty, and keep that mark across later claims, so that readers don't mistake
+    // it for content.
     let empty = !exists || is_empty(current);
     Claim::Write(FenceMetadata { empty, ..next(current, token, write_id) })
 }
 
-/// The metadata for a write of content over an object that has the metadata `base`.
+/// Returns the metadata for writing new content over an object whose metadata is `base`.
 ///
-/// A larger token in `base` stays. A writer without a lock passes the token zero, and would
-/// otherwise let earlier holders claim the object again.
+/// If `base` has a larger token, that token is kept. A writer without a lock passes token zero, and
+/// lowering the token would let earlier holders claim the object again.
 pub fn next(base: Option<&FenceMetadata>, token: FencingToken, write_id: WriteId) -> FenceMetadata {
     FenceMetadata {
         token: base.map_or(token, |base| base.token.max(token)),
@@ -68,7 +71,8 @@ pub fn next(base: Option<&FenceMetadata>, token: FencingToken, write_id: WriteId
     }
 }
 
-/// Puts `write_id` in front of the `earlier` ids. Beyond `limit`, the second oldest drops out.
+/// Prepends `write_id` to the `earlier` ids. If that exceeds `limit`, drops the second oldest id,
+/// so that the first write's id is kept.
 fn with_write(write_id: WriteId, earlier: &[WriteId], limit: usize) -> Vec<WriteId> {
     let mut write_ids = [&[write_id], earlier].concat();
     if write_ids.len() > limit {
@@ -78,32 +82,34 @@ fn with_write(write_id: WriteId, earlier: &[WriteId], limit: usize) -> Vec<Write
     write_ids
 }
 
-/// Whether the object exists only to carry a claim, and has no content yet.
+/// Returns whether the object is just a placeholder that carries a claim and has no content yet.
 pub fn is_empty(current: Option<&FenceMetadata>) -> bool {
     current.is_some_and(|metadata| metadata.empty)
 }
 
-/// The ids of the writes that an object remembers, newest first.
+/// Returns the write ids in an object's metadata, newest first.
 fn write_ids(metadata: Option<&FenceMetadata>) -> &[WriteId] {
     metadata.map_or(&[], |metadata| &metadata.write_ids)
 }
 
-/// What has become of a write.
+/// The outcome of a write to a fenced object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FencedWrite {
-    /// It was applied. Later writes may have replaced it.
+    /// The write was applied, though later writes may have replaced it.
     Applied,
-    /// It was not applied, and never will be.
+    /// The write wasn't applied, and never will be.
     Refused,
-    /// We cannot tell, because too many writes have followed, or one without a fence.
+    /// We can't tell, because it was followed by too many writes, or by a write without a fence.
     Unknown,
 }
 
-/// Finds out what has become of the write `write_id`, which was sent over the metadata `base`.
+/// Determines the outcome of the write `write_id`, which was based on the metadata `base`.
 ///
-/// The object must have another version by now, so that the write can no longer be applied, and
-/// `current` is the metadata of that version. A conflict alone does not prove that the write
-/// failed: a duplicate of the request may have conflicted with the request itself (hazard H1).
+/// Call this only once the object has a different version, so that the write can no longer be
+/// applied. `current` is that version's metadata.
+///
+/// A conflict alone doesn't prove that the write failed: the request may have been duplicated, and
+/// conflicted with its own first copy (hazard H1).
 pub fn outcome(
     write_id: WriteId,
     base: Option<&FenceMetadata>,
@@ -112,7 +118,7 @@ pub fn outcome(
     outcome_by_ids(write_id, write_ids(base), write_ids(current), MAX_WRITE_IDS)
 }
 
-/// As [`outcome`], for lists of at most `limit` ids.
+/// Implements [`outcome`] for lists of at most `limit` ids.
 fn outcome_by_ids(
     write_id: WriteId,
     base: &[WriteId],
@@ -123,21 +129,23 @@ fn outcome_by_ids(
         return FencedWrite::Applied;
     }
 
-    // Old ids drop out, so a missing one only proves something if the list reaches back without a
-    // gap to the version that we wrote over.
+    // Old ids are dropped from the list, so our id's absence is conclusive only if the list reaches
+    // back, without a gap, to the version that we tried to replace.
     let reaches_back = match base.first() {
-        // The last place of a full list does not count, because our id may have dropped out just in
-        // front of it (hazard H81).
+        // Ignore the last slot of a full list. It holds the first write's id, and ours may have
+        // been dropped from just before it (hazard H81).
         Some(write_before_ours) => listed.iter().take(limit - 1).any(|id| id == write_before_ours),
-        // Our write would have been the first, whose id never drops out.
+        // Our write would have been the first, and the first write's id is never dropped.
         None => true,
     };
     if reaches_back { FencedWrite::Refused } else { FencedWrite::Unknown }
 }
 
-/// Whether another program has overwritten or deleted the object since it had the metadata `base`.
+/// Returns whether another program has overwritten or deleted the object since its metadata was
+/// `base`.
 ///
-/// All our writes keep the id of the first one, so this also shows if a new list has begun since.
+/// Every fenced write preserves the first write's id, so this works even if fenced writes have
+/// since started a new list.
 pub fn was_erased(base: Option<&FenceMetadata>, current: Option<&FenceMetadata>) -> bool {
     base.is_some() && write_ids(base).last() != write_ids(current).last()
 }
@@ -198,8 +206,9 @@ mod tests {
         assert_eq!(full.write_ids[24..], [write_id(0)]);
     }
 
-    /// Hazard H81. The model's worlds are too small to fill a list, so this tries every history of
-    /// ten writes and plain uploads, and judges each write from every later version.
+    /// Hazard H81. The model checker's scenarios are too small to fill the list of ids. This test
+    /// instead tries every sequence of ten fenced writes and plain uploads, and checks each write's
+    /// outcome against every later version.
     #[test]
     fn gap_in_a_list_of_three_ids_causes_no_wrong_outcome() {
         const LIMIT: usize = 3;
@@ -231,7 +240,7 @@ mod tests {
                 check(write_id(1000), FencedWrite::Refused);
 
                 let Some(&winner) = since[0].first() else { continue };
-                // A first write that was erased leaves no trace, however long the list is.
+                // If the first write was erased, it leaves no trace, however long the list is.
                 if base.is_empty() && was_erased {
                     continue;
                 }
@@ -244,7 +253,7 @@ mod tests {
         assert!(writes_in_the_gap > 0);
     }
 
-    /// Tests every history of up to thirty later writes, after a write that was applied or not.
+    /// Checks the outcome of both an applied and a refused write, after up to thirty later writes.
     #[test]
     fn outcome_is_correct_or_unknown() {
         let ours = write_id(1000);

@@ -1,25 +1,29 @@
-//! Keeps tokens rising when the creation of a record is applied late (hazard H65).
+//! Keeps fencing tokens increasing when a record's creation is applied late (hazard H65).
 //!
-//! An update names the version that it replaces, so it fails once the record has moved on. A
-//! creation only demands that there is no record, and that is true again after a deletion. So a
-//! contender can find no record, choose its first token, and pause. Others create the record and
-//! use the lock, the record is deleted, and the old creation is applied. Its counter is then below
-//! tokens that fenced storage has seen, and would stay there.
+//! An update specifies the version that it replaces, so it fails once the record has changed. A
+//! creation only requires that no record exists, which becomes true again after a deletion. That
+//! allows this sequence:
 //!
-//! The counter of a new record is the store's time in microseconds, so the record itself shows how
-//! late it is. Two rules follow from that:
+//! 1. A contender finds no record, chooses its first token, and freezes.
+//! 2. Other processes create the record and use the lock.
+//! 3. The record is deleted.
+//! 4. The contender's creation is finally applied. The counter is now below tokens that fenced
+//!    storage has already seen, and would stay there.
 //!
-//! 1. **Lift.** Whoever reads a creation that was applied [`MAX_DELAY`] late or more raises its
-//!    counter to the time at which it was applied ([`lifted_counter`]). Every write that follows
-//!    from that read inherits the new counter.
-//! 2. **Abandon.** No guard is made for an entry that such a lift has left behind
-//!    ([`is_outdated`]). Its acquisition starts again, whichever process has written the entry.
+//! A new record's counter starts from the store's time in microseconds, so the record itself shows
+//! how late its creation was. Two rules rely on this:
 //!
-//! The response to a write does not say when it was applied. So a creator whose own clocks cannot
-//! rule out such a delay ([`may_be_late`]) reads the record before it relies on it.
+//! 1. **Lift.** Any process that reads a creation applied at least [`MAX_DELAY`] late raises the
+//!    counter to the time at which it was applied ([`lifted_counter`]). Every write based on that
+//!    read includes the new counter.
+//! 2. **Abandon.** An entry whose token predates such a lift never gets a guard ([`is_outdated`]).
+//!    Its acquisition starts over, regardless of which process wrote the entry.
 //!
-//! A shorter delay goes unnoticed. That is safe if the deleted record had not issued a token for
-//! longer than that, which is why only old records are pruned.
+//! The response to a write doesn't say when it was applied. If the creator's own clocks can't rule
+//! out such a delay ([`may_be_late`]), it therefore reads the record back before relying on it.
+//!
+//! Shorter delays go undetected. That is safe as long as the deleted record had issued no token for
+//! longer than the delay, which is why only old records are pruned.
 
 use std::time::Duration;
 
@@ -27,32 +31,34 @@ use crate::record::{HolderEntry, Record};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// A creation is late if it is applied this long after the time from which its tokens start.
+/// A creation counts as late if it's applied at least this long after the time that its counter
+/// started from.
 ///
-/// It has to be well below the hour for which a record is kept before it may be pruned, and far
-/// above the usual time of a request and the error of the store's dates.
+/// This must be well below one hour, the minimum age for pruning a record. It must also be far
+/// above the usual request latency and the error in the store's timestamps.
 pub const MAX_DELAY: Duration = Duration::from_secs(600);
 
-/// The year 2000 in microseconds. A smaller counter did not start from a store's time, and says
-/// nothing about a delay. Tickets have such counters.
+/// The start of the year 2000, in microseconds. A smaller counter, such as a ticket's, didn't start
+/// from the store's time, so it can't reveal a delay.
 const EARLIEST_TIME: u64 = 946_684_800_000_000;
 
-/// The counter that `record` has to get, if it is a late creation. `last_modified` is the store's
-/// time of this version.
+/// If `record` is a late creation, returns the value that its counter must be raised to.
+/// `last_modified` is the store's timestamp for this version.
 ///
-/// A later version can look like the first, for example after a waiter has set `wanted_since`.
-/// That does no harm, because a counter may always rise to the store's time, and holders keep their guards.
+/// A later version can be mistaken for the first, for example after a waiter has set
+/// `wanted_since`. That is harmless: it's always safe to raise a counter to the store's time, and
+/// existing holders keep their guards.
 pub fn lifted_counter(record: &Record, last_modified: WallTime) -> Option<FencingToken> {
     if !may_be_first_version(record) {
         return None;
     }
 
-    // An entry may have saved the time of an earlier version, which is closer to the creation.
+    // An entry may have saved an earlier version's timestamp, which is closer to the creation time.
     let times = record.holders.iter().map(|entry| entry.written_by_store(last_modified));
     let created = times.min().unwrap_or(last_modified);
     let counter = FencingToken::new(u64::try_from(created.micros()).ok()?)?;
 
-    // A counter at the end of the range could not issue any token.
+    // Don't lift the counter to the end of its range, where it couldn't issue any more tokens.
     if is_far_behind(record.token, counter) && counter < FencingToken::LAST {
         Some(counter)
     } else {
@@ -60,27 +66,29 @@ pub fn lifted_counter(record: &Record, last_modified: WallTime) -> Option<Fencin
     }
 }
 
-/// Whether the counter of `record` has been lifted since `entry` got its token. Earlier holders may
-/// then have had larger tokens.
+/// Returns whether `record`'s counter has been lifted since `entry` got its token. If so, earlier
+/// holders may have had larger tokens than `entry`.
 ///
-/// Nothing else opens such a gap before an acquisition has seen its entry, because a lock issues
-/// fewer than a million tokens a second.
+/// Nothing else can open such a large gap before an acquisition has seen its entry, because a lock
+/// issues fewer than a million tokens per second.
 pub fn is_outdated(record: &Record, entry: &HolderEntry) -> bool {
     is_far_behind(entry.token, record.token)
 }
 
-/// Whether the acknowledged creation of `record` may have been late. `elapsed` is the time since we
-/// sent the read that found no record, and `initial_token` is the store's time after that read.
+/// Returns whether the acknowledged creation of `record` may have been applied late.
 ///
-/// The counter usually starts from `initial_token`. But the vote of a quorum has a token that was
-/// proposed earlier, perhaps when this store still had its old record.
+/// `elapsed` is the time since we sent the read that found no record, and `initial_token` is the
+/// store's time after that read.
+///
+/// The counter usually starts from `initial_token`. A quorum vote, however, uses a token that was
+/// proposed earlier, possibly while this store still had its old record.
 pub fn may_be_late(record: &Record, initial_token: FencingToken, elapsed: Duration) -> bool {
     let elapsed = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
     is_far_behind(record.token, initial_token.plus(elapsed))
 }
 
-/// Whether one write can have made all that `record` shows: no hold has ended or been renewed, and
-/// all entries were added at the same moment.
+/// Returns whether `record` could be the result of a single write: no hold has ended or been
+/// renewed, and all entries were added at the same time.
 fn may_be_first_version(record: &Record) -> bool {
     let first_acquired = record.holders.first().map(|entry| entry.acquired_at);
     let is_original =
@@ -88,7 +96,7 @@ fn may_be_first_version(record: &Record) -> bool {
     record.history.is_empty() && record.holders.iter().all(is_original)
 }
 
-/// Whether `token` stands for a time that is at least [`MAX_DELAY`] before that of `later`.
+/// Returns whether `token` is at least [`MAX_DELAY`] before `later`, reading both as timestamps.
 fn is_far_behind(token: FencingToken, later: FencingToken) -> bool {
     let gap = Duration::from_micros(later.get().saturating_sub(token.get()));
     token.get() >= EARLIEST_TIME && gap >= MAX_DELAY
@@ -122,7 +130,8 @@ mod tests {
 
         assert_eq!(record.token, token(START + 660_000_000));
         assert!(record.holders.iter().all(|entry| is_outdated(&record, entry)));
-        // That still shows when the record no longer looks like a first version.
+        // Entries can still be recognised as outdated once the record no longer looks like a first
+        // version.
         let later = admitted(&without_first_holder(&record), &[reader(3)]);
         assert!(is_outdated(&later, &later.holders[0]));
         assert!(!is_outdated(&later, &later.holders[1]));
@@ -135,7 +144,7 @@ mod tests {
         renewed.holders[1].renewals = 1;
         let mut joined = creation();
         joined.holders[1].acquired_at = late;
-        // Somebody has read the first version in time, and then rewritten it.
+        // Another process read the first version before it counted as late, and then rewrote it.
         let mut marked = creation();
         marked.holders[0].ticket = None;
         marked.save_last_modified(time_after(MINUTE));

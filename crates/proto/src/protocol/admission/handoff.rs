@@ -1,76 +1,79 @@
-//! When a lease may pass to the next local waiter without a request to the store.
+//! Decides when a lease can pass to the next local waiter without a request to the store.
 //!
-//! A release and the next acquisition take two round trips. If the next waiter is in the same
-//! process, we can save both and *hand off* the lease: the entry in the record stays as it is, and
-//! only the guard changes. The hand-offs from an acquisition to its release form a *batch*.
+//! Releasing and reacquiring a lock takes two round trips. If the next waiter is in the same
+//! process, we can save both by *handing off* the lease: the entry in the record stays as it is,
+//! and only the guard changes. All the hand-offs between acquiring the lease at the store and
+//! releasing it form a *hand-off batch*.
 //!
-//! Two things must still hold:
+//! Hand-offs must preserve two properties:
 //!
-//! - Each holder needs a larger fencing token than the one before. So a write of the lease
-//!   *reserves* tokens by raising the record's counter, and hand-offs use these up. Only an
-//!   acknowledged write counts, or the next process to acquire the lock could be issued the same
-//!   tokens (hazard H28).
-//! - Waiters elsewhere must get their turn. So a batch ends after a bounded time, even if there are
-//!   more local waiters (hazard H29).
+//! - **Increasing fencing tokens.** Each holder needs a larger token than the previous one. A write
+//!   of the lease therefore *reserves* tokens by raising the record's counter, and each hand-off
+//!   uses one of them. Tokens can be used only once that write is acknowledged. Otherwise the next
+//!   process to acquire the lock could be issued the same tokens (hazard H28).
+//! - **No starvation.** Waiters in other processes must get a turn, so a batch ends after a bounded
+//!   time even if local waiters remain (hazard H29).
 
 use std::time::Duration;
 
 use crate::types::time::BootTime;
 use crate::types::token::FencingToken;
 
-/// How many round trips a batch lasts. The lock is idle for two of them between batches, so with a
-/// fixed time a high-latency store would leave it idle for most of the time.
+/// The duration of a batch, in round trips. The lock is idle for two round trips between batches,
+/// so with a fixed duration it would be idle most of the time on a high-latency store.
 const BATCH_ROUND_TRIPS: u32 = 6;
-/// How long a batch lasts on a fast store.
+/// Minimum duration of a batch, which applies on a fast store.
 const MIN_BATCH_TIME: Duration = Duration::from_millis(500);
-/// How long a batch lasts on a very slow store.
+/// Maximum duration of a batch, which applies on a very slow store.
 const MAX_BATCH_TIME: Duration = Duration::from_secs(5);
-/// The largest number of hand-offs in a batch while others wait in the lock's queue.
+/// Maximum number of hand-offs per batch while other processes are queued for the lock.
 const MAX_CONTESTED_HANDOFFS: u64 = 1_000;
 
-/// The smallest number of tokens that one write reserves.
+/// Minimum number of tokens reserved per write.
 const MIN_RESERVATION: u64 = 64;
-/// The largest number of tokens that one write reserves.
+/// Maximum number of tokens reserved per write.
 const MAX_RESERVATION: u64 = 1 << 16;
-/// A write reserves one token for each this many microseconds that it takes.
+/// Scales reservations with latency: one token per this many microseconds of round-trip time.
 ///
-/// The counter must rise by less than one per microsecond. A deleted record starts again from the
-/// store's time in microseconds, and would otherwise repeat tokens (hazard H9).
+/// The counter must rise by less than one per microsecond. If the record is deleted, its counter
+/// restarts from the store's time in microseconds, so a faster rise would repeat tokens (hazard
+/// H9).
 const MICROS_PER_RESERVED_TOKEN: u64 = 8;
 
-/// The hand-offs of one lease since it was acquired at the store.
+/// Tracks the hand-offs of one lease since it was acquired at the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct HandoffBatch {
     started: BootTime,
-    /// The token of the current holder.
+    /// The current holder's token.
     last_token: FencingToken,
-    /// The largest token that an acknowledged write has reserved for this lease.
+    /// The largest token reserved for this lease by an acknowledged write.
     reserved: FencingToken,
     handoffs: u64,
     /// How long a write to the store takes.
     round_trip: Duration,
-    /// Whether the record shows that another process waits.
+    /// Whether the record shows that another process is waiting.
     contested: bool,
-    /// Whether the last write left us without a spare token, because the lock has no more.
+    /// Whether the last write failed to reserve a spare token because the lock has run out of
+    /// tokens.
     exhausted: bool,
 }
 
 /// What to do with a lease that its holder no longer needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoffDecision {
-    /// Hand it off with this token.
+    /// Hand it off to the next local waiter, with this token.
     HandOff(FencingToken),
-    /// Reserve this number of tokens with a renewal, and decide again.
+    /// Reserve this many tokens with a renewal, then decide again.
     Reserve(u64),
-    /// Release it at the store, so that others can acquire it.
+    /// Release it at the store, so that other processes can acquire it.
     Release,
 }
 
 impl HandoffBatch {
-    /// Begins the batch of a lease that was acquired with the token `first`.
+    /// Starts a batch for a lease that was acquired with the token `first`.
     ///
-    /// `reserved` is the record's counter after that write, and `contested` says whether the record
-    /// shows that another process waits.
+    /// `reserved` is the record's counter after the acquiring write. `contested` is whether the
+    /// record shows that another process is waiting.
     pub fn new(
         first: FencingToken,
         reserved: FencingToken,
@@ -89,14 +92,14 @@ impl HandoffBatch {
         }
     }
 
-    /// Decides what becomes of the lease now that its holder is done and a local waiter wants it.
+    /// Decides what to do with the lease when its holder is done and a local waiter wants it.
     ///
-    /// If the decision is a hand-off, its token is used up.
+    /// A `HandOff` decision consumes the token that it returns.
     pub fn advance(&mut self, now: BootTime) -> HandoffDecision {
         if self.is_over(now) {
             return HandoffDecision::Release;
         }
-        // A token above the record's counter would be issued again by the next acquisition.
+        // Never exceed the reservation: the next acquisition would issue the same token again.
         if self.last_token >= self.reserved {
             return HandoffDecision::Reserve(self.reservation_size());
         }
@@ -106,32 +109,33 @@ impl HandoffBatch {
         HandoffDecision::HandOff(self.last_token)
     }
 
-    /// Whether the lease has to be released, although there are local waiters.
+    /// Returns whether the lease must be released even though there are local waiters.
     fn is_over(&self, now: BootTime) -> bool {
-        // This applies even if the queue is empty, since a process that polls is invisible to us.
+        // The time limit applies even if the queue is empty, since we can't see waiters that only
+        // poll.
         let batch_time =
             self.round_trip.saturating_mul(BATCH_ROUND_TRIPS).clamp(MIN_BATCH_TIME, MAX_BATCH_TIME);
         let is_time_up = now.since(self.started) >= batch_time;
         let has_had_its_share = self.contested && self.handoffs >= MAX_CONTESTED_HANDOFFS;
 
-        // Without `exhausted`, we would try again and again to reserve tokens that do not exist.
+        // Without `exhausted`, we'd keep trying to reserve tokens when there are none left.
         is_time_up || has_had_its_share || self.exhausted
     }
 
-    /// Whether the lease has had more than one holder.
+    /// Returns whether the lease has had more than one holder.
     pub fn was_handed_off(&self) -> bool {
         self.handoffs > 0
     }
 
-    /// The token of the current holder.
+    /// Returns the current holder's token.
     pub fn last_token(&self) -> FencingToken {
         self.last_token
     }
 
-    /// The number of tokens that the next write should reserve.
+    /// Returns how many tokens the next write should reserve.
     ///
-    /// Local waiters stand still during each reservation, while unused tokens cost nothing. So we
-    /// ask for several times what this batch has used, and for more if writes are slow.
+    /// Each reservation stalls the local waiters, while unused tokens cost nothing. We therefore
+    /// reserve several times what this batch has used so far, and more if writes are slow.
     pub fn reservation_size(&self) -> u64 {
         let by_demand = self.handoffs.saturating_mul(4);
         let round_trip_micros = u64::try_from(self.round_trip.as_micros()).unwrap_or(u64::MAX);
@@ -139,10 +143,11 @@ impl HandoffBatch {
         by_demand.max(by_latency).clamp(MIN_RESERVATION, MAX_RESERVATION)
     }
 
-    /// Takes in an acknowledged write that was to reserve tokens, and has left the record's counter
-    /// at `reserved`. `contested` is as for [`new`](Self::new).
+    /// Called when a write that reserves tokens is acknowledged.
+    ///
+    /// `reserved` is the record's counter after that write. See [`new`](Self::new) for `contested`.
     pub fn on_tokens_reserved(&mut self, reserved: FencingToken, contested: bool) {
-        // A late response must not take back tokens that a newer one has given us.
+        // A late response must not shrink a reservation that a newer response has confirmed.
         self.reserved = self.reserved.max(reserved);
         self.exhausted = self.reserved <= self.last_token;
         self.contested = contested;
@@ -168,7 +173,7 @@ mod tests {
         assert_eq!(handed, [with(11), with(12), with(13), HandoffDecision::Reserve(64)]);
         batch.on_tokens_reserved(token(77), false);
         assert_eq!(batch.advance(START), with(14));
-        // A late response reports fewer tokens than are known.
+        // A late response with a smaller counter doesn't shrink the reservation.
         batch.on_tokens_reserved(token(13), false);
         assert_eq!(batch.advance(START), with(15));
     }

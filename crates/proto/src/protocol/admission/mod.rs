@@ -1,12 +1,18 @@
-//! Whether a contender has room beside the holders of a lock.
+//! Decides whether a contender can be admitted, that is, become a holder alongside the current
+//! ones.
 //!
-//! This is mutual exclusion, and most of the work is to find out which holders are alive. An entry
-//! with its own lease expires by time. An entry under a *ticket* lasts as long as that ticket, a
-//! lease in another record. Nothing here does I/O, so if a decision depends on tickets that the
-//! caller has not read, we ask for them, and the caller decides again.
+//! This module enforces mutual exclusion. Most of the work is determining which holders are still
+//! alive, which depends on the kind of entry that a holder has in the record:
 //!
-//! Whether it is also the contender's *turn* is a separate question, which [`queue`] answers. A
-//! mistake there makes a lock unfair, but never gives it two holders.
+//! - An entry with its own lease expires with time.
+//! - An entry *under a ticket* lasts as long as that ticket. A *ticket* is a waiter's place in the
+//!   queue, and is itself a lease in a separate record.
+//!
+//! This module does no I/O. If a decision depends on tickets that the caller hasn't read, we return
+//! those tickets, and the caller reads them and asks again.
+//!
+//! Whether it's the contender's *turn* is a separate question, answered by [`queue`]. A bug there
+//! can make a lock unfair, but can never give it two holders.
 
 pub mod handoff;
 pub mod queue;
@@ -18,38 +24,40 @@ use crate::protocol::expiry::{Evidence, Expiry, ExpiryRule, TicketStatus, check_
 use crate::record::{EndReason, HolderEntry, Mode, Record, Ticket};
 use crate::types::time::BootTime;
 
-/// The end of a wait that time alone does not end.
+/// The deadline for a wait that won't end just through the passage of time.
 const NEVER: BootTime = BootTime::new(Duration::MAX);
 
-/// How much of a lock a contender wants, and how it waits.
+/// The access that a contender requests, and how it waits for the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Access {
-    /// Whether it accepts other holders beside it.
+    /// Whether the contender wants exclusive or shared access.
     pub mode: Mode,
-    /// The number of permits that it wants of a semaphore. Otherwise 1.
+    /// The number of permits requested. Always 1 unless the lock is a semaphore.
     pub permits: u32,
-    /// The limit that it expects the semaphore to have. Otherwise 1.
+    /// The limit that the contender expects the semaphore to have. Always 1 for other locks.
     pub limit: u32,
-    /// Whether it is *fair*, and takes a ticket as soon as another process is in its way.
+    /// Whether the contender is *fair*, meaning that it takes a ticket as soon as another process
+    /// blocks it.
     pub queue: bool,
 }
 
 impl Access {
-    /// The whole lock, under a lease of its own, and not fair.
+    /// Exclusive access to the whole lock, with its own lease and without fairness.
     pub const EXCLUSIVE: Self = Self { mode: Mode::Exclusive, permits: 1, limit: 1, queue: false };
 }
 
 /// Whether a contender may become a holder.
 pub(super) enum Admission {
-    /// It may. The caller adds it to `record`, which lacks the entries that have ended.
+    /// The caller can add the contender to `record`, from which the ended entries have been
+    /// removed.
     Admit {
         record: Box<Record>,
-        /// The rule by which the lease of a removed holder has expired, if one has.
+        /// If we removed a holder whose lease had expired, the rule that proved the expiry.
         takeover: Option<ExpiryRule>,
     },
-    /// Holders are in its way. The first of them expires at `until` unless it renews.
+    /// Current holders block the contender. The earliest expires at `until`, unless it renews.
     Blocked { until: BootTime },
-    /// The answer depends on these tickets. The caller must read them, and end those that have
+    /// The answer depends on these tickets. The caller must read them, and end any that have
     /// expired.
     NeedsTickets(Vec<Ticket>),
 }
@@ -61,14 +69,16 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
     let mut ended = Vec::new();
     let mut unknown = Vec::new();
     let mut takeover = None;
-    // This stays `NEVER` if the contender wants more permits than the semaphore has.
+    // Stays `NEVER` if no holder can expire, as when the contender wants more permits than an empty
+    // semaphore has.
     let mut next_expiry = NEVER;
     for entry in &current.holders {
         match holder_liveness(entry, evidence) {
             HolderLiveness::NeedsTicket(ticket) => unknown.push(ticket),
             HolderLiveness::AliveUntil(until) => next_expiry = next_expiry.min(until),
             HolderLiveness::TicketEnded(reason) => ended.push((entry.id, reason)),
-            // An expired holder that is in nobody's way may yet continue by a late renewal.
+            // Leave an expired holder alone if it isn't blocking us. It may still renew late and
+            // continue.
             HolderLiveness::Expired(_) if has_room => {}
             HolderLiveness::Expired(rule) => {
                 ended.push((entry.id, EndReason::Expired));
@@ -77,14 +87,14 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
         }
     }
 
-    // Most polls change nothing, so the record is only cloned if that can lead to a write.
+    // Most polls change nothing, so clone the record only if this could lead to a write.
     if has_room || !ended.is_empty() {
-        // The history is short, and a crash is what the next holder needs to hear of. So crashes
-        // go last, where the many holders of a crowd that have simply left cannot push them out.
+        // The history is short, and the next holder needs to know about crashes. Append those last,
+        // so that a crowd (many shared holders) leaving normally can't push them out.
         ended.sort_by_key(|(_, reason)| *reason == EndReason::Expired);
         let mut record = Box::new(current.clone());
         for (id, reason) in ended {
-            // Only the deletion of its ticket gives an entry this reason.
+            // `Released` here always means that the holder deleted its ticket.
             if reason == EndReason::Released {
                 record.move_departed_holder_to_history(id, evidence.now.wall);
             } else {
@@ -99,14 +109,16 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
     if unknown.is_empty() {
         return Admission::Blocked { until: next_expiry };
     }
-    // Many entries can be under one ticket.
+    // Several entries can share one ticket.
     unknown.sort();
     unknown.dedup();
     Admission::NeedsTickets(unknown)
 }
 
-/// `current` without the holders whose own leases have expired, and the rule by which one of them has.
-/// `None` if there are none. It is a takeover for somebody else, and as safe as one's own.
+/// Removes the holders whose own leases have expired. Returns the new record and the rule by which
+/// one of them expired, or `None` if none has.
+///
+/// This is a takeover on another contender's behalf, and is as safe as taking over ourselves.
 pub fn without_expired(current: &Record, evidence: &Evidence<'_>) -> Option<(Record, ExpiryRule)> {
     let rule_for = |entry: &HolderEntry| match holder_liveness(entry, evidence) {
         HolderLiveness::Expired(rule) => Some(rule),
@@ -122,20 +134,21 @@ pub fn without_expired(current: &Record, evidence: &Evidence<'_>) -> Option<(Rec
 
 /// Whether a holder's entry may be removed.
 enum HolderLiveness {
-    /// No. Unless it or its ticket is renewed, it expires at this time.
+    /// Not yet. It expires at this time unless the entry or its ticket is renewed.
     AliveUntil(BootTime),
-    /// Yes, because its own lease has expired by this rule.
+    /// Yes: its own lease has expired, according to this rule.
     Expired(ExpiryRule),
-    /// Yes, because its ticket has ended. The history gets this reason.
+    /// Yes: its ticket has ended. The reason is recorded in the history.
     TicketEnded(EndReason),
-    /// That depends on this ticket.
+    /// Unknown until the caller has checked this ticket.
     NeedsTicket(Ticket),
 }
 
-/// Checks the two things that can end an entry: its own lease, and its ticket.
+/// Checks whether `entry` has ended, either because its own lease expired or because its ticket
+/// ended.
 fn holder_liveness(entry: &HolderEntry, evidence: &Evidence<'_>) -> HolderLiveness {
-    // An entry without a TTL of its own is never renewed. Checking it by time would take the lock
-    // from a holder whose ticket is alive.
+    // An entry without its own TTL is never renewed, so don't judge it by its age. That would take
+    // the lock from a holder whose ticket is still alive.
     let mut own_end = NEVER;
     if entry.own_ttl().is_some() {
         match check_expiry(entry, evidence) {
@@ -151,20 +164,21 @@ fn holder_liveness(entry: &HolderEntry, evidence: &Evidence<'_>) -> HolderLivene
         }
         Some(TicketStatus::Ended) => HolderLiveness::TicketEnded(EndReason::Expired),
         Some(TicketStatus::Closed) => HolderLiveness::TicketEnded(reason_for_closing(entry)),
-        // Expiry is not enough. A renewal of the ticket may still be in flight, and our write of
-        // the lock's record would not stop it, so its owner would go on trusting its entry. The
-        // caller must first end the ticket in the ticket's own record (hazard H25).
+        // An expired ticket isn't enough. A renewal of it may still be in flight, and writing the
+        // lock's record wouldn't make that renewal fail, so the owner would keep trusting its
+        // entry. The caller must first end the ticket by writing the ticket's own record (hazard
+        // H25).
         Some(TicketStatus::Open(Expiry::Expired(_))) | None => {
             HolderLiveness::NeedsTicket(ticket.clone())
         }
     }
 }
 
-/// What the history says about an entry whose ticket was closed by its owner.
+/// Returns the reason to record in the history for an entry whose owner closed its ticket.
 pub(crate) fn reason_for_closing(entry: &HolderEntry) -> EndReason {
-    // This is how a holder in a crowd releases. Any other holder would have written its release, so
-    // this waiter left before it learned of its turn. Calling that a release would hide a crash of
-    // the holder before it.
+    // A holder in a crowd releases by closing its ticket. Any other holder would have written its
+    // release, so this must be a waiter that left before learning that it had been admitted.
+    // Recording that as a release would hide a crash of the previous holder.
     if entry.was_in_crowd { EndReason::Released } else { EndReason::Abandoned }
 }
 
@@ -185,7 +199,7 @@ mod tests {
         Access { mode: Mode::Shared, permits, limit, ..Access::EXCLUSIVE }
     }
 
-    /// The decision of the contender `number`, which has seen `current` for the time `watched`.
+    /// Returns the decision for contender `number`, which has observed `current` for `watched`.
     fn decide_knowing(
         current: &Record,
         number: u128,
@@ -204,12 +218,12 @@ mod tests {
         decide_knowing(current, number, access, &TicketStatuses::new(), Duration::ZERO)
     }
 
-    /// The decision of a writer that has read these `tickets`.
+    /// Returns the decision for an exclusive contender that has read these `tickets`.
     fn decide_as_writer(current: &Record, tickets: &TicketStatuses) -> AcquireDecision {
         decide_knowing(current, 99, Access::EXCLUSIVE, tickets, Duration::ZERO)
     }
 
-    /// A semaphore whose holders have one permit each, under leases of their own.
+    /// Returns a semaphore whose holders each have one permit and their own lease.
     fn semaphore(limit: u32, holders: u128) -> Record {
         let mut record = Record::free(Kind::Semaphore, limit, token(0));
         for number in 0..holders {
@@ -218,7 +232,7 @@ mod tests {
         record
     }
 
-    /// A read-write lock whose holders are under these tickets.
+    /// Returns a read-write lock whose holders are under these tickets.
     fn held_under(tickets: &[Ticket]) -> Record {
         admitted(&Record::free(Kind::RwLock, 1, token(0)), tickets)
     }

@@ -1,15 +1,17 @@
-//! Whose turn it is: the queue of a lock, as a listing of its tickets shows it.
+//! Decides whose turn it is, based on a listing of the lock's queue.
 //!
-//! Whoever writes the record with a recent [`Listing`] at hand also *admits* the first waiters, as
-//! many as have room. That is the holder when it releases, or else the first waiter. So a thousand
-//! readers get in by one write, and nobody else has to compete for the record.
+//! The queue has one *ticket* per waiter: an object whose name describes the waiter. A process that
+//! writes the record and has a recent [`Listing`] also *admits* waiters from the front of the
+//! queue, making as many of them holders as the lock has capacity for. This is done by the holder
+//! when it releases, or otherwise by the first waiter. A single write can thus admit a thousand
+//! readers, and no other waiter has to compete for the record.
 //!
-//! A listing is never up to date, and nothing here depends on it for safety:
+//! A listing can always be stale, so safety never depends on it:
 //!
-//! - If it misses a ticket, that waiter is passed over. It is first in the next listing.
-//! - If it shows a ticket that is gone, that ticket may get an entry which nobody uses. The entry
-//!   is under the ticket, so the next waiter removes it as soon as a read has shown that the ticket
-//!   is gone (hazard H33).
+//! - If the listing misses a ticket, that waiter is skipped, and is first in the next listing.
+//! - If it includes a deleted ticket, that ticket may get an entry that nobody uses. The entry is
+//!   *under the ticket*, meaning that it lasts only as long as the ticket does. The next waiter
+//!   therefore removes it as soon as a read confirms that the ticket is gone (hazard H33).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,42 +22,52 @@ use crate::types::holder::HolderId;
 use crate::types::time::{WallTime, micros};
 use crate::types::token::FencingToken;
 
-/// A record with more holders than this is *crowded*.
+/// A record with more holders than this is *crowded*, and its holders form a *crowd*.
 ///
-/// Some stores accept one write a second for each object. With the default TTL, four holders that
-/// renew their own entries use less than half of that. In a crowded record, holders therefore stay
-/// under their tickets, and renew and delete only those.
+/// Some stores accept only one write per second per object. With the default TTL, four holders that
+/// renew their own entries use less than half of that rate. To stay within it, the holders in a
+/// crowd remain under their tickets, and renew and delete only the tickets.
 pub const MAX_OWN_LEASES: usize = 4;
 
-/// After this many quick acquisitions in a row without a listing, the next contender has to list the
-/// queue. A waiter sets `wanted_since` by a write, and loses every such race if the record changes
-/// within its round trip. It would starve unnoticed (hazard H69).
+/// After this many consecutive quick acquisitions without a listing, the next contender must list
+/// the queue.
+///
+/// A waiter announces itself by writing `wanted_since`, but that write always conflicts if the
+/// record changes within the waiter's round trip. Without a forced listing, such a waiter would
+/// starve unnoticed (hazard H69).
 pub const MAX_UNLISTED_TURNS: u32 = 7;
 
-/// The fewest conflicts in a row after which a process takes a priority ticket. The first says
-/// nothing, because the version that it expected may have been many seconds old.
+/// Minimum number of consecutive conflicts before a process takes a *priority ticket*, which asks
+/// all other processes to pause. A single conflict means nothing, because the expected version may
+/// have been many seconds old.
 pub const CONFLICTS_BEFORE_PRIORITY: u32 = 2;
 
-/// The start of the listings of a queue is a multiple of this time, and at least this long ago. If it
-/// moved with every turn, it would keep passing the ticket that a distant waiter is just creating.
+/// The time at which queue listings start is a multiple of this, and at least this far in the past.
+/// If it advanced on every turn, it would keep skipping the ticket that a distant waiter is still
+/// creating.
 const QUEUE_START_STEP: Duration = Duration::from_secs(30);
 
-/// The TTL in the name of the ticket with which a contender waits for a lease of `ttl` in this `mode`.
+/// Returns the TTL to put in a ticket's name, for a contender that wants a lease of `ttl` in this
+/// `mode`.
 pub fn ticket_ttl(mode: Mode, ttl: Duration) -> Duration {
     match mode {
         Mode::Exclusive => ttl.min(Ticket::MAX_WAITING_TTL),
-        // In a crowd the ticket becomes the holder's lease, so it is extended to what was asked for.
+        // In a crowd, the ticket becomes the holder's lease and is extended to the full requested
+        // TTL.
         Mode::Shared => ttl,
     }
 }
 
-/// Whether `record` has too many holders for each of them to write it. See [`MAX_OWN_LEASES`].
+/// Returns whether `record` has too many holders for each to write it directly. See
+/// [`MAX_OWN_LEASES`].
 pub fn is_crowded(record: &Record) -> bool {
     record.holders.len() > MAX_OWN_LEASES
 }
 
-/// Notes in each entry under a ticket that it is part of a crowd, if it is. The crowd may have
-/// shrunk by the time somebody finds the ticket deleted, and has to tell what that means.
+/// If the record is crowded, marks every entry under a ticket as part of a crowd.
+///
+/// Deleting a ticket counts as a release only in a crowd, and the crowd may have shrunk by the time
+/// another process finds the ticket deleted.
 pub(crate) fn note_crowd(record: &mut Record) {
     if is_crowded(record) {
         for entry in record.holders.iter_mut().filter(|entry| entry.ticket.is_some()) {
@@ -64,22 +76,26 @@ pub(crate) fn note_crowd(record: &mut Record) {
     }
 }
 
-/// Whether listings of the queue of `record` start after `ticket`, so that nobody sees it.
+/// Returns whether `ticket` is dated before the start of `record`'s queue listings, so that no
+/// process sees it.
 pub fn is_below_start(ticket: &Ticket, record: &Record) -> bool {
     record.queue_from.is_some_and(|start| ticket.since < start)
 }
 
-/// Lets later listings of the queue skip the tickets from before `first`, as far as those are old
-/// by `now`, a time that the store's clock has reached.
+/// Advances the start of the queue, so that later listings skip old tickets.
 ///
-/// In a bucket with versioning, each deleted ticket leaves a marker that a listing has to pass.
-/// Without a start, a queue would get slower with every waiter that it has ever had.
+/// The new start is no later than `first`, and at least `QUEUE_START_STEP` before `now`. `now` is a
+/// time that the store's clock is known to have reached.
+///
+/// In a versioned bucket, every deleted ticket leaves a delete marker that listings have to scan
+/// past. Without a start, listing the queue would get slower with every waiter it has ever had.
 pub fn move_start(record: &mut Record, first: WallTime, now: WallTime) {
     let latest = first.min(now.minus(QUEUE_START_STEP)).micros();
     let start = WallTime::from_micros(latest - latest.rem_euclid(micros(QUEUE_START_STEP)));
 
-    // A start in the future, as after the store's clock was set back, would give all waiters one time.
-    // But a break may have put it just ahead of `now`, which lags.
+    // Move the start back only if it's well in the future, as after the store's clock was set back.
+    // No ticket is dated before the start, so all waiters would get the same time. Tolerate one
+    // step: `now` lags, so a break may have put the start just ahead of it.
     if record.queue_from.is_none_or(|before| before < start || before > now.plus(QUEUE_START_STEP))
     {
         record.queue_from = Some(start);
@@ -89,85 +105,96 @@ pub fn move_start(record: &mut Record, first: WallTime, now: WallTime) {
 /// One ticket in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListedTicket {
-    /// What its name says.
+    /// The information encoded in the ticket's name.
     pub ticket: Ticket,
-    /// For how long it had not been renewed, at least. `None` if the store's listings have no
-    /// times.
+    /// A lower bound on the time since its last renewal. `None` if the store's listings have no
+    /// timestamps.
     pub age: Option<Duration>,
 }
 
 impl ListedTicket {
-    /// How long after the listing it will probably expire, unless it is renewed or has been extended.
+    /// Estimates how long after the listing the ticket expires, assuming that it isn't renewed and
+    /// hasn't been extended.
     pub fn time_left(&self) -> Option<Duration> {
         Some(takeover_delay(self.ticket.waiting_ttl()).saturating_sub(self.age?))
     }
 
-    /// As [`time_left`](Self::time_left), if a holder has extended it. A listing does not show that.
+    /// Like [`time_left`](Self::time_left), but assumes that a holder has extended the ticket to
+    /// its full TTL. A listing doesn't show whether it has.
     pub fn time_left_if_extended(&self) -> Option<Duration> {
         Some(takeover_delay(self.ticket.ttl).saturating_sub(self.age?))
     }
 
-    /// Whether its owner has probably died, be that a waiter or a holder in `record`.
+    /// Returns whether the ticket's owner has probably died, whether it's a waiter or a holder in
+    /// `record`.
     pub fn looks_dead(&self, record: &Record) -> bool {
         self.time_left_if_extended() == Some(Duration::ZERO)
             || (self.looks_expired() && !record.has_entry_under(self.ticket.id))
     }
 
-    /// Whether its waiter has probably died. That is reason enough to pass it over, but only the
-    /// end of its ticket allows us to remove an entry under it.
+    /// Returns whether the waiter has probably died.
+    ///
+    /// This is enough to skip the waiter, but not to remove an entry under its ticket. That
+    /// requires the ticket to have ended.
     pub fn looks_expired(&self) -> bool {
         self.time_left() == Some(Duration::ZERO)
     }
 }
 
-/// The tickets of a lock, as one listing has shown them.
+/// A lock's tickets, as seen in one listing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Listing {
-    /// The tickets that still wait, in the order of their places.
+    /// The tickets that are still waiting, in queue order.
     waiting: Vec<ListedTicket>,
-    /// Those that look expired, or that have had their turn.
+    /// The tickets that aren't waiting, for example because they look expired or have had their
+    /// turn.
     others: Vec<ListedTicket>,
-    /// The record's counter when we last compared the two.
+    /// The record's counter when we last compared this listing with the record.
     seen_token: FencingToken,
 }
 
 impl Listing {
-    /// The listing of `tickets`, which was requested when the record's counter was `seen_token`.
+    /// Creates a listing of `tickets`. `seen_token` is the record's counter at the time the listing
+    /// was requested.
     pub fn new(mut tickets: Vec<ListedTicket>, seen_token: FencingToken) -> Self {
         tickets.sort_unstable_by_key(|listed| listed.ticket.place());
         let (others, waiting) = tickets.into_iter().partition(ListedTicket::looks_expired);
         Self { waiting, others, seen_token }
     }
 
-    /// All tickets, whether or not they wait.
+    /// Returns all tickets, whether or not they're waiting.
     pub fn all(&self) -> impl Iterator<Item = &ListedTicket> {
         self.waiting.iter().chain(&self.others)
     }
 
-    /// The tickets that wait, the first one first.
+    /// Returns the waiting tickets, in queue order.
     pub fn waiting(&self) -> &[ListedTicket] {
         &self.waiting
     }
 
-    /// The tickets that wait ahead of `place`.
+    /// Returns the waiting tickets that are ahead of `place`.
     pub fn ahead_of(&self, place: (WallTime, HolderId)) -> &[ListedTicket] {
         &self.waiting[..self.waiting.partition_point(|listed| listed.ticket.place() < place)]
     }
 
-    /// Leaves out the ticket `id`, which has ended or looks expired.
+    /// Removes the ticket `id` from the listing, because it has ended or looks expired.
     pub fn forget(&mut self, id: HolderId) {
         self.waiting.retain(|listed| listed.ticket.id != id);
         self.others.retain(|listed| listed.ticket.id != id);
     }
 
-    /// Stops counting tickets as waiting if `record` shows that they have had their turn, that they are
-    /// before the start of its queue, or that they ask for something that this kind of lock does not have.
+    /// Updates the listing from `record`. A ticket stops counting as waiting if it:
+    ///
+    /// - has had its turn,
+    /// - is dated before the start of the queue, or
+    /// - requests access that this kind of lock doesn't offer.
     pub fn compare_with(&mut self, record: &Record) {
         let served = served_tickets(record);
 
-        // The history is short. If it has forgotten holds since we last looked, we cannot tell who
-        // had them, and go by how far the queue has come. A waiter that we wrongly leave out is
-        // only passed over once, whereas an entry that nobody uses would hold up everybody.
+        // The history is short. If it has dropped holds since our last comparison, we can't tell
+        // which tickets had those turns, so we use `wanted_since` to see how far the queue has
+        // advanced. It's better to drop too many: a wrongly dropped waiter is skipped only once,
+        // whereas an unused entry would block every waiter.
         let has_gap = record.history.len() == MAX_HISTORY
             && record.recent_history().iter().all(|hold| hold.token > self.seen_token);
         let is_passed = |ticket: &Ticket| {
@@ -178,7 +205,7 @@ impl Listing {
             let ticket = &listed.ticket;
             let is_out_of_place =
                 is_passed(ticket) || !record.kind.allows(ticket.mode, ticket.permits);
-            // Not every store leaves out what is before the start of a listing.
+            // Check the start ourselves, since not every store omits earlier keys from a listing.
             served.contains(&ticket.id)
                 || is_below_start(ticket, record)
                 || (is_out_of_place && !ticket.has_priority())
@@ -188,39 +215,42 @@ impl Listing {
     }
 }
 
-/// The ids of the tickets whose turn `record` shows, among its holders or in its history.
+/// Returns the ids of the tickets that have had their turn, according to `record`'s holders and
+/// history.
 fn served_tickets(record: &Record) -> BTreeSet<HolderId> {
     let mut served = BTreeSet::new();
     for entry in &record.holders {
         served.insert(entry.id.at_token(entry.token));
-        // Tasks of one process share a ticket, which may outlast the entry that it was made for.
+        // Tasks in one process share a ticket, so it may outlive the entry it was created for.
         served.extend(entry.ticket_id());
     }
     served.extend(record.history.iter().map(|hold| hold.id.at_token(hold.token)));
     served
 }
 
-/// Whether the history shows that `ticket` has had its turn, and that a break has ended it.
+/// Returns whether the history shows that `ticket` had its turn, and that the hold was ended by a
+/// break.
 pub(crate) fn was_turn_broken(record: &Record, ticket: HolderId) -> bool {
     let mut broken = record.history.iter().filter(|hold| hold.ended == EndReason::Broken);
     broken.any(|hold| hold.id == ticket.at_token(hold.token))
 }
 
-/// Makes holders of the first waiters in `listing`, each with a new token, for as long as there is
-/// room. Then notes in the record since when the first of the others has waited.
+/// Admits waiters from the front of `listing`, each with a new token, until one has to wait. Sets
+/// `wanted_since` to the time when that one began waiting, or clears it if none is left.
 ///
-/// `unlisted` is the time since which a waiter has waited that the writer knows of, but that the
-/// listing does not show. Nobody who came later is admitted.
+/// If the caller knows of a waiter that is missing from the listing, `unlisted` is when that waiter
+/// began waiting. No later waiter is admitted.
 ///
-/// We do not check whether the waiters are alive, which would cost a read for each. The entry of a
-/// dead waiter ends with its ticket.
+/// We don't check that the waiters are alive, which would cost one read each. A dead waiter's entry
+/// ends with its ticket.
 pub fn admit_waiters(
     record: &mut Record,
     listing: &Listing,
     unlisted: Option<WallTime>,
     now: WallTime,
 ) {
-    // Each new holder would write the record again, and the owner of that ticket needs it quiet.
+    // The owner of a priority ticket needs the record to stay unchanged, and each new holder would
+    // write it again.
     if listing.waiting().first().is_some_and(|first| first.ticket.has_priority()) {
         return;
     }
@@ -229,13 +259,14 @@ pub fn admit_waiters(
     record.wanted_since = None;
 
     for ListedTicket { ticket, .. } in listing.waiting() {
-        // A ticket for another kind of lock would make the record unreadable.
+        // Admitting a ticket meant for another kind of lock would make the record unreadable.
         if served.contains(&ticket.id) || !record.kind.allows(ticket.mode, ticket.permits) {
             continue;
         }
 
-        // We stop even if a later waiter would fit, because it must not overtake this one. And a
-        // record with a token above the last cannot be written, so the whole write would fail.
+        // Stop even if a later waiter would fit, because it must not overtake this one. Also stop
+        // at the last token: a record with a larger one can't be written, so the whole write would
+        // fail.
         let must_wait = !record.has_room(ticket.mode, ticket.permits)
             || unlisted.is_some_and(|since| since < ticket.since)
             || record.token >= FencingToken::LAST;
@@ -249,11 +280,13 @@ pub fn admit_waiters(
     }
 }
 
-/// The first of the waiters `ahead` that a contender would keep out, if `record`, which has that
-/// contender as a holder, were written. `None` if they all have room beside it. Any write keeps out
-/// the owner of a priority ticket.
+/// Returns the first waiter in `ahead` that a contender would block by writing `record`, which
+/// already includes that contender as a holder.
+///
+/// Returns `None` if all of them can be admitted alongside it. The owner of a priority ticket is
+/// blocked by any write.
 pub fn first_overtaken<'a>(record: &Record, ahead: &'a [ListedTicket]) -> Option<&'a Ticket> {
-    // Nearly every acquisition has nobody ahead, and should not pay for the set below.
+    // Almost no acquisition has waiters ahead of it, so avoid building the set below.
     if ahead.is_empty() {
         return None;
     }
@@ -273,16 +306,18 @@ pub fn first_overtaken<'a>(record: &Record, ahead: &'a [ListedTicket]) -> Option
     None
 }
 
-/// Marks the entry `id`, which its contender has just added to `record` itself, as the turn of that
-/// contender's `ticket`. Others would otherwise admit the ticket again.
+/// Marks the entry `id` as the turn of `ticket`, so that other processes don't admit that ticket
+/// again.
+///
+/// Called when the ticket's owner has just added the entry to `record` itself.
 pub fn use_turn(record: &mut Record, id: HolderId, ticket: HolderId) {
     if let Some(entry) = record.entry_mut(id) {
         entry.id = ticket.at_token(entry.token);
     }
 }
 
-/// Puts the entry `id`, which its contender has just added to `record`, under a ticket of its
-/// process.
+/// Puts the entry `id` under `ticket`. The contender has just added that entry to `record`, and the
+/// ticket belongs to the same process.
 pub fn hold_under(record: &mut Record, id: HolderId, ticket: Ticket) {
     if let Some(entry) = record.entry_mut(id) {
         entry.put_under(ticket);
@@ -306,12 +341,12 @@ mod tests {
         ticket(number, Mode::Shared, count)
     }
 
-    /// The numbers of the processes that hold the lock.
+    /// Returns the pids of the holders.
     fn holders(record: &Record) -> Vec<u32> {
         record.holders.iter().filter_map(|entry| entry.owner.pid).collect()
     }
 
-    /// The numbers of the processes that wait.
+    /// Returns the pids of the waiters.
     fn waiters(listing: &Listing) -> Vec<u32> {
         listing.waiting().iter().filter_map(|listed| listed.ticket.owner().pid).collect()
     }

@@ -1,37 +1,40 @@
-//! What a quorum lock writes to one of its members.
+//! The rules for acquiring one member of a quorum lock.
 //!
-//! A quorum lock has a record on each of several independent stores, its *members*, and is held
-//! with entries on a majority of them. Each member is acquired, renewed, released and taken over
-//! like any lock. Only the tokens differ, because all entries of one acquisition must have the same
-//! token, while each member has a counter of its own. There are two ways to get an entry:
+//! A quorum lock has a record on each of several independent stores, its *members*. A process holds
+//! the lock while it has entries on a majority of them. Each member is acquired, renewed, released
+//! and taken over like any other lock. Only the tokens differ: all entries of one acquisition must
+//! have the same token, although each member has its own counter.
 //!
-//! - A *vote* is an ordinary acquisition that issues exactly the token which the contender
-//!   proposes. A member never votes for a token twice, and any two majorities share a member. So
-//!   the tokens of successive holders rise, like ballots in Paxos.
-//! - A *join* adds a further member after a majority has voted, to restore redundancy. It issues no
-//!   token, but writes the one that the holder has won.
+//! There are two ways to get an entry on a member:
 //!
-//! Both need a member that is free, or whose lease has expired by the usual rules.
+//! - A *vote* is an ordinary acquisition that issues exactly the token that the contender proposed.
+//!   A member never votes for the same token twice, and any two majorities share a member.
+//!   Successive holders therefore get increasing tokens, like ballot numbers in Paxos.
+//! - A *join* adds another member after a majority has voted, to restore redundancy. It doesn't
+//!   issue a new token, but writes the one that the holder has already won.
+//!
+//! Either way, the member must be free, or its lease must have expired by the usual rules.
 
 use crate::protocol::expiry::Evidence;
 use crate::protocol::lock::{AcquireDecision, AcquireParams, acquire};
 use crate::record::Record;
 use crate::types::token::FencingToken;
 
-/// Whether `record`, which [`acquire`] has returned for this `token_floor`, is a vote for the token
-/// right after that floor.
+/// Returns whether `record` is a vote for the token immediately after `token_floor`. `record` must
+/// be what [`acquire`] returned for that floor.
 ///
-/// It is not if the member has issued that token or a larger one before. `acquire` has then chosen
-/// a larger token than the other members will, and the record must not be written.
+/// Returns `false` if the member has already issued that token or a larger one. In that case
+/// `acquire` chose a larger token than the other members will, and the record must not be written.
 pub fn is_vote(record: &Record, token_floor: FencingToken) -> bool {
-    // `next` saturates, so at the very largest token it would return the floor itself.
+    // The second test is needed because `next` saturates at the largest token.
     record.token == token_floor.next() && record.token > token_floor
 }
 
-/// Decides how an acquisition gets an entry on this member, after a majority has voted for `token`.
+/// Decides how to add an entry on this member after a majority has voted for `token`.
 ///
-/// `params` must have an id that this member's record has never had. Otherwise a process that has
-/// been timing the old entry would take the new one for it, and remove it too early (hazard H2).
+/// The id in `params` must never have appeared in this member's record. Otherwise a contender that
+/// has been timing the old entry would mistake the new one for it, and remove it too early (hazard
+/// H2).
 pub fn join(
     current: Option<&Record>,
     evidence: &Evidence<'_>,
@@ -40,10 +43,10 @@ pub fn join(
 ) -> AcquireDecision {
     let mut decision = acquire(current, evidence, params);
 
-    // `acquire` has issued the member's next token. We take that back, and put in the quorum's.
+    // `acquire` issued the member's next token. Undo that, and use the quorum's token instead.
     if let AcquireDecision::Write { record, .. } = &mut decision {
-        // The counter must not fall, or the member could vote for a token twice. It must also cover
-        // `token`, because readers refuse an entry whose token is above the counter.
+        // The counter must never decrease, or the member could vote for a token twice. It must also
+        // be at least `token`, because readers reject an entry whose token exceeds the counter.
         let counter = current.map_or(FencingToken::ZERO, |current| current.token);
         record.token = counter.max(params.token_floor).max(token);
 
@@ -97,7 +100,7 @@ mod tests {
 
     #[test]
     fn member_issues_a_proposed_token_once() {
-        // Both contenders have proposed 101. The first one was undone.
+        // Both contenders proposed 101, and the first one's vote was undone.
         let first = voted(Some(&free(7)), 1, 100);
         let undone = remove(&first, id(1), EndReason::Abandoned, NOW.wall);
         for current in [&undone, &released(&first, 1)] {
@@ -131,7 +134,7 @@ mod tests {
 
     #[test]
     fn member_with_an_undone_vote_for_the_same_token_can_be_joined() {
-        // B has proposed 51 here, and lost to A, which got 51 from a majority of the other members.
+        // B proposed 51 on this member, but lost to A, which won 51 on a majority of the others.
         let undone = released(&voted(Some(&free(7)), 2, 50), 2);
         let record = acquired(joined(Some(&undone), &params(1, 0), 51));
         assert_eq!((record.token, record.holders[0].token), (token(51), token(51)));

@@ -1,7 +1,7 @@
-//! When a lease ends, for its holder and for contenders.
+//! Determines when a lease ends, both for its holder and for contenders.
 //!
-//! No two clocks have to agree about the time. A holder and a contender each measure a duration on
-//! their own clock, and the holder always stops first:
+//! Clocks don't need to be synchronised. The holder and each contender measure a duration on their
+//! own clocks, and the holder always stops first:
 //!
 //! ```text
 //! holder      sends the write ├───────── 0.9 × TTL ─────────┤ stops
@@ -10,16 +10,17 @@
 //! ```
 //!
 //! The holder measures from *before* it sent its write, and the contender from *after* it received
-//! a read that showed the write. So delays only widen the gap, and the margins let the rates of the
-//! two clocks differ by 13 %. The takeover is a compare-and-swap, so it fails if a renewal came
-//! first.
+//! a read that showed the write. Delays can therefore only widen the gap, and the margins tolerate
+//! a 13 % difference in clock rates. The takeover is a compare-and-swap, so it fails if a renewal
+//! is applied first.
 //!
-//! That is the *observation* rule. With it alone, a process that has just started would wait a
-//! whole TTL for a holder that died last week. A second [rule](ExpiryRule) can end a lease sooner, by the
-//! store's clock. Each of the two is safe by itself, so one is enough.
+//! This is the *observation* rule. If it were the only rule, a newly started process would have to
+//! wait a whole TTL for a holder that died last week. A second [rule](ExpiryRule), the
+//! *store-clock* rule, uses the store's timestamps to prove expiry sooner. Each rule is safe on its
+//! own, so a lease has expired as soon as either says so.
 //!
-//! An entry under a *ticket* is not renewed itself. These rules then apply to the ticket's own
-//! record, see [`ticket`].
+//! An entry that is kept alive by a *ticket* (a waiter's place in the queue) is never renewed
+//! itself. For such an entry, these rules apply to the ticket's own record instead. See [`ticket`].
 
 pub mod ticket;
 
@@ -31,37 +32,40 @@ use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
-/// How long a holder may trust a lease of `ttl`, measured from before its write was sent.
+/// Returns how long a holder may trust a lease of `ttl`, measured from just before it sent its
+/// write.
 ///
-/// The missing tenth covers a holder's clock that runs slower than a contender's.
+/// The 10 % margin allows for the holder's clock running slower than a contender's.
 pub fn holder_validity(ttl: Duration) -> Duration {
     ttl / 10 * 9
 }
 
-/// How long a holder uses a newly granted lease of `ttl` without renewing it, measured from its
-/// first write. An older grant is renewed before any work begins, since little of it is left.
+/// Returns the maximum age at which a newly granted lease of `ttl` can be used without renewing it,
+/// measured from its first write.
+///
+/// An older grant has too little time left, so it's renewed before any work begins.
 pub fn until_first_renewal(ttl: Duration) -> Duration {
     ttl / 2
 }
 
-/// How long a contender waits before it takes over a lease of `ttl`, measured from the receipt of
-/// the first read that showed the lease.
+/// Returns how long a contender must wait before taking over a lease of `ttl`, measured from when
+/// it received the first read that showed the lease.
 ///
-/// The excess over `ttl` covers a contender's clock that runs faster than the holder's.
+/// The margin beyond `ttl` allows for the contender's clock running faster than the holder's.
 pub fn takeover_delay(ttl: Duration) -> Duration {
     ttl + ttl / 50 + Duration::from_millis(50)
 }
 
-/// How long the holder may still trust a lease of `ttl` whose write was sent after `sent`. It is
-/// zero once the lease has ended.
+/// Returns how much longer the holder may trust a lease of `ttl`, or zero if it has ended. `sent`
+/// is a clock reading taken before the lease's write was sent.
 pub fn remaining(ttl: Duration, sent: ClockReading, now: ClockReading) -> Duration {
     holder_validity(ttl).saturating_sub(now.since(sent))
 }
 
-/// Since when a contender has seen each holder's entry unchanged.
+/// Tracks how long a contender has seen each holder's entry unchanged.
 ///
-/// We time each entry and not the record's version, because others write the record too. Their
-/// writes would otherwise keep the lease of a dead holder alive.
+/// We time individual entries rather than the record's version, because other processes write the
+/// record too. Their writes would otherwise keep a dead holder's lease alive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Observations {
     entries: Vec<ObservedEntry>,
@@ -73,10 +77,11 @@ struct ObservedEntry {
     first_seen: BootTime,
 }
 
-/// The fields of an entry that change whenever its lease begins anew.
+/// The fields of an entry that identify one period of its lease. At least one of them changes
+/// whenever the lease restarts.
 ///
-/// If one of them were missing, a contender would go on timing an old lease, and take over a new
-/// one that its holder still trusts.
+/// All of them are needed. Otherwise a contender could keep timing an old lease, and take over a
+/// new one that its holder still trusts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct EntryVersion {
     id: HolderId,
@@ -91,22 +96,23 @@ impl From<&HolderEntry> for EntryVersion {
 }
 
 impl Observations {
-    /// Starts timing the entries of `record` that are new or renewed, and forgets those that it no
-    /// longer has.
+    /// Starts timing the entries in `record` that are new or renewed, and forgets those that are
+    /// gone.
     ///
-    /// `received` must be taken after the response arrived. The holder may have sent its write at
-    /// any moment before that, so an earlier time would cut into its lease.
+    /// `received` must be read after the response arrived. The holder may have sent its write at
+    /// any point before that, so an earlier time would cut its lease short.
     pub fn observe(&mut self, record: &Record, received: BootTime) {
         let observed = |entry: &HolderEntry| ObservedEntry {
             version: EntryVersion::from(entry),
             first_seen: self.since(entry).unwrap_or(received),
         };
-        // The age of an entry that only its ticket ends says nothing, and a crowd has hundreds.
+        // Skip entries that only their ticket can end: their age is meaningless, and a record can
+        // have hundreds.
         let timed = record.holders.iter().filter(|entry| entry.own_ttl().is_some());
         self.entries = timed.map(observed).collect();
     }
 
-    /// Since when `entry` has been seen unchanged. Returns `None` if it has not been observed.
+    /// Returns when we first saw this version of `entry`, or `None` if we haven't observed it.
     pub fn since(&self, entry: &HolderEntry) -> Option<BootTime> {
         let version = EntryVersion::from(entry);
         let observed = self.entries.iter().find(|observed| observed.version == version)?;
@@ -114,61 +120,67 @@ impl Observations {
     }
 }
 
-/// What a contender knows about the store's clock, for the *store-clock* rule.
+/// A contender's knowledge of the store's clock, used by the *store-clock* rule.
 ///
-/// The store says when the record was last written, and what time it is now. Both come from the
-/// store's clock, so their difference is the age of the record, even at the contender's first read.
+/// The store reports both when the record was last written and the current time. Since both come
+/// from the store's clock, their difference gives the record's age, even on the contender's first
+/// read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct StoreTime {
-    /// A lower bound of the store's time at the moment `at`.
+    /// A lower bound on the store's time at the instant `at`.
     pub at_least: WallTime,
-    /// That moment by the contender's monotonic clock.
+    /// When we learned the store's time, by the contender's monotonic clock.
     pub at: BootTime,
-    /// That moment by the contender's wall clock.
+    /// The same instant as `at`, by the contender's wall clock.
     pub wall: WallTime,
-    /// When the record was last written by the store's clock, rounded down to its resolution.
+    /// When the record was last written, by the store's clock, rounded down to that clock's
+    /// resolution.
     pub last_modified: WallTime,
-    /// By how much the record may be younger than it seems, because timestamps are rounded and the
-    /// store's hosts disagree. Zero for exact timestamps.
+    /// How much younger the record may be than it appears, due to rounded timestamps and clock skew
+    /// among the store's servers. Zero if timestamps are exact.
     pub margin: Duration,
 }
 
 impl StoreTime {
-    /// When `entry` expires by the store-clock rule, on the contender's monotonic clock.
+    /// Returns when `entry` expires by the store-clock rule, on the contender's monotonic clock.
     ///
-    /// It is `self.at` if the entry had expired by then, and `None` if the rule proves nothing.
+    /// Returns `self.at` if it had already expired by then, and `None` if the rule can't prove
+    /// anything.
     pub(crate) fn end_of(self, entry: &HolderEntry) -> Option<BootTime> {
         let written_by_store = entry.written_by_store(self.last_modified);
         self.when_older_than(takeover_delay(entry.ttl), written_by_store, entry.renewed_at)
     }
 
-    /// Whether the record was certainly older than `age` at the moment `self.at`.
+    /// Returns whether the record was definitely older than `age` at `self.at`.
     pub fn is_older_than(self, age: Duration) -> bool {
         self.when_older_than(age, self.last_modified, self.last_modified) == Some(self.at)
     }
 
-    /// When a write is certainly older than `age`, on the contender's monotonic clock, and not
-    /// before `self.at`.
+    /// Returns the time at which a write will definitely be older than `age`, on the contender's
+    /// monotonic clock. The result is never earlier than `self.at`.
     ///
-    /// The write has two dates: one by the store's clock, and one by its writer's wall clock.
+    /// The write has two timestamps: one from the store's clock, and one from the writer's wall
+    /// clock.
     fn when_older_than(
         self,
         age: Duration,
         written_by_store: WallTime,
         written_by_writer: WallTime,
     ) -> Option<BootTime> {
-        // A write from the store's own future shows that its dates are wrong. They prove nothing,
-        // now or later (hazard H23).
+        // A write dated in the store's own future means that the store's timestamps are wrong. They
+        // can't prove expiry, now or later (hazard H23).
         if written_by_store > self.at_least {
             return None;
         }
         let age_by_store = self.at_least.since(written_by_store);
         let left_by_store = age.saturating_add(self.margin).saturating_sub(age_by_store);
 
-        // The store's clock may have been set forward since the write, or a proxy may have supplied
-        // the current time. A live lease would then look old. So our own wall clock must agree that
-        // the time has passed, since the later of the two dates (hazard H44). We ignore a writer's
-        // date that is far in our future: a clock that is a day ahead must not block us for a day.
+        // A live lease would look old if the store's clock had been set forward since the write, or
+        // if a proxy had supplied the current time. Our own wall clock must therefore agree that
+        // `age` has passed since the later of the two timestamps (hazard H44).
+        //
+        // Ignore the writer's timestamp if it's far in our future, though. A writer whose clock is
+        // a day ahead must not block us for a day.
         let is_writer_far_ahead = written_by_writer.since(self.wall) > age;
         let written = if is_writer_far_ahead {
             written_by_store
@@ -181,36 +193,39 @@ impl StoreTime {
     }
 }
 
-/// What a contender has found in the record of a ticket.
+/// A ticket's status, as a contender found it in the ticket's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TicketStatus {
-    /// The ticket has ended for good, because somebody found it expired. The entries under it may
-    /// be removed.
+    /// A process found the ticket expired and ended it permanently. The entries under it may be
+    /// removed.
     Ended,
-    /// As `Ended`, but its owner has ended it.
+    /// Like `Ended`, but the ticket's owner ended it.
     Closed,
-    /// Nobody has ended the ticket. Even if its lease has expired, a renewal may still be applied.
+    /// The ticket hasn't been ended. Even if its lease has expired, a renewal may still be applied.
     Open(Expiry),
 }
 
-/// The tickets whose records a contender has read, by their ids.
+/// The statuses of the tickets that a contender has read, keyed by ticket id.
 pub type TicketStatuses = BTreeMap<HolderId, TicketStatus>;
 
-/// Everything besides the record from which a contender can tell that a lease has ended. An equal
-/// host or label is no proof that a holder is dead (hazard H37).
+/// Everything, besides the record itself, that a contender uses to determine whether a lease has
+/// ended.
+///
+/// Host names and labels aren't included, because a holder having the same one as the contender
+/// doesn't prove that it's dead (hazard H37).
 #[derive(Clone, Debug)]
 pub struct Evidence<'a> {
-    /// The contender's clocks at the decision.
+    /// The contender's clocks at the time of the decision.
     pub now: ClockReading,
-    /// Since when the contender has seen each entry unchanged.
+    /// How long the contender has seen each entry unchanged.
     pub observations: &'a Observations,
-    /// What it knows about the store's clock. `None` turns the store-clock rule off.
+    /// What the contender knows about the store's clock. `None` disables the store-clock rule.
     pub store: Option<StoreTime>,
-    /// The tickets of other holders.
+    /// The statuses of other holders' tickets.
     pub tickets: &'a TicketStatuses,
 }
 
-/// A rule that lets a contender take over.
+/// A rule by which a contender can prove that a lease has expired, and so take over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ExpiryRule {
     /// The contender has seen the entry unchanged for long enough, by its own clock.
@@ -220,7 +235,7 @@ pub enum ExpiryRule {
 }
 
 impl ExpiryRule {
-    /// The rule's label in logs and metrics.
+    /// Returns the rule's label for logs and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Observation => "observation",
@@ -232,18 +247,19 @@ impl ExpiryRule {
 /// Whether a lease has ended, as far as a contender can prove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Expiry {
-    /// It has, by this rule.
+    /// The lease has expired, according to this rule.
     Expired(ExpiryRule),
-    /// It may still be valid. Unless it is renewed, it ends at this time on the contender's clock.
+    /// The lease may still be live. Unless it's renewed, it expires at this time on the contender's
+    /// clock.
     AliveUntil(BootTime),
 }
 
-/// Checks by both rules whether the lease of `entry` has expired.
+/// Checks whether `entry`'s lease has expired by either rule.
 ///
-/// This ignores tickets. For an entry that only its ticket ends, `Expired` does not allow a
-/// takeover, because such an entry is never renewed and always looks old after one TTL.
+/// This ignores tickets. If only its ticket can end the entry, `Expired` does not allow a takeover:
+/// such an entry is never renewed, so it always looks expired after one TTL.
 pub fn check_expiry(entry: &HolderEntry, evidence: &Evidence<'_>) -> Expiry {
-    // An entry that we have not observed may have been written this very moment.
+    // If we haven't observed the entry, assume that it was written just now.
     let now = evidence.now.boot;
     let first_seen = evidence.observations.since(entry).unwrap_or(now);
     let end_by_observation = first_seen.plus(takeover_delay(entry.ttl));
@@ -258,15 +274,17 @@ pub fn check_expiry(entry: &HolderEntry, evidence: &Evidence<'_>) -> Expiry {
     }
 }
 
-/// Whether the result of work that runs once is certainly older than its retention.
+/// Returns whether a stored result of work that runs once is definitely older than its retention
+/// period.
 ///
-/// Only the store-clock rule applies, since no caller watches a result for days. Without the
-/// store's time the result stays valid, because a wrong "yes" would run the work a second time.
+/// Only the store-clock rule applies, since no caller watches a result for days. If the store's
+/// time is unknown, this returns `false`, because wrongly expiring a result would run the work
+/// twice.
 pub fn is_result_expired(done: &OnceResult, store: Option<StoreTime>) -> bool {
     let Some(retention) = done.retention else { return false };
     let Some(store) = store else { return false };
 
-    // The end is `store.at` exactly if no time was left at that moment.
+    // `end` equals `store.at` if and only if no time was left at that instant.
     let end = store.when_older_than(retention, done.written_by_store(store.last_modified), done.at);
     end == Some(store.at)
 }
@@ -297,7 +315,7 @@ mod tests {
         record
     }
 
-    /// A held record, and the observations of a contender that received it at this time.
+    /// Returns a held record, and the observations of a contender that first saw it at `received`.
     fn seen_at(received: Duration) -> (Record, Observations) {
         let mut seen = Observations::default();
         seen.observe(&record(), boot(received));
@@ -411,7 +429,7 @@ mod tests {
             last_modified: wall(90_000),
             margin: Duration::ZERO,
         };
-        // It does not make a contender poll without pause, either.
+        // The deadline is still in the future, so the contender doesn't poll in a busy loop either.
         let end = boot(WAIT * 10 + WAIT);
         assert_eq!(by_store(store, WAIT * 10), Expiry::AliveUntil(end));
     }

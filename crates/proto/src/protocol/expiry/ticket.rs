@@ -1,16 +1,20 @@
-//! Tickets as other processes see them: whether one is alive, and how to end it or leave it a
-//! message.
+//! Operations on another process's ticket: checking whether it's alive, ending it, and notifying
+//! its owner.
 //!
-//! A *ticket* is a lease in a record of its own. Its *owner* renews that lease, and so keeps its
-//! place in the queue, and after its admission its entries in the lock's record. Others may remove
-//! those once the ticket has *ended*, which means that its record has no holder or is gone.
+//! A *ticket* is a lease in its own record. Its *owner* renews that lease to keep its place in the
+//! queue and, once admitted, to keep its entries in the lock's record alive. Other processes may
+//! remove those entries once the ticket has *ended*, meaning that its record has no holder or has
+//! been deleted.
 //!
-//! An ended ticket never becomes valid again: its id is used once, only its owner acquires it, and
-//! a renewal never creates a record. An expired ticket that nobody has ended yet still can.
+//! Ending a ticket is permanent, because its id is never reused, only its owner acquires it, and a
+//! renewal never creates a record. By contrast, a ticket that has expired but hasn't been ended can
+//! still be renewed.
 //!
-//! A renewal of the ticket reads no other record. So whoever has to tell the owner something
-//! writes into the ticket's record. The owner's next renewal then conflicts, and it reads the
-//! message. Each record returned here must be written with a compare-and-swap on `current`.
+//! The owner reads no other record when it renews the ticket. To notify the owner, a process must
+//! therefore write to the ticket's record. The owner's next renewal then conflicts, which makes it
+//! read the record and find the message.
+//!
+//! Every record returned by this module must be written with a compare-and-swap on `current`.
 
 use std::time::Duration;
 
@@ -20,7 +24,7 @@ use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// The status of the ticket whose record is `current`, or which has no record if that is `None`.
+/// Returns the status of a ticket, given its `current` record (`None` if it has no record).
 pub fn status(current: Option<&Record>, evidence: &Evidence<'_>) -> TicketStatus {
     match current.and_then(|record| record.holders.first()) {
         Some(entry) => TicketStatus::Open(check_expiry(entry, evidence)),
@@ -28,7 +32,8 @@ pub fn status(current: Option<&Record>, evidence: &Evidence<'_>) -> TicketStatus
     }
 }
 
-/// The status of a ticket that has no holder. An owner deletes its ticket, or releases it.
+/// Returns the status of a ticket that has no holder. A ticket that was deleted or released counts
+/// as closed by its owner.
 pub fn how_ended(current: Option<&Record>) -> TicketStatus {
     let last_hold = current.and_then(|record| record.history.last());
     match last_hold.map(|hold| &hold.ended) {
@@ -37,16 +42,17 @@ pub fn how_ended(current: Option<&Record>) -> TicketStatus {
     }
 }
 
-/// A record to use in place of the corrupt record of `ticket`: a lease that is never renewed.
+/// Returns a stand-in for the corrupt record of `ticket`, containing a lease that is never renewed.
+/// `ttl` comes from the ticket's name.
 ///
-/// Without it, one corrupt ticket would block its lock until an operator came (hazard
-/// H10). The owner only writes over versions that it can read, so no renewal is applied after the
-/// corruption. A contender that has seen the same corrupt version for a whole lease may therefore
-/// end the ticket. It takes `ttl` from the ticket's name.
+/// Without this, one corrupt ticket would block its lock until an operator intervened (hazard H10).
+/// The owner only overwrites versions that it can read, so no renewal is applied after the
+/// corruption. A contender that has seen the same corrupt version for a full lease may therefore
+/// end the ticket.
 pub fn placeholder(ticket: HolderId, ttl: Duration, now: WallTime) -> Record {
     let token = FencingToken::ZERO.next();
     let mut entry = HolderEntry::acquired(ticket, token, ttl, now, Owner::default());
-    // We do not know the owner's times, so we put in the widest bounds.
+    // The owner's timestamps are unknown, so use the widest possible bounds.
     entry.renewed_at = WallTime::from_micros(0);
     entry.expires_at = WallTime::from_micros(i64::MAX);
 
@@ -55,22 +61,24 @@ pub fn placeholder(ticket: HolderId, ttl: Duration, now: WallTime) -> Record {
     record
 }
 
-/// Ends a ticket, because it has expired or because an operator replaces a corrupt record.
+/// Ends a ticket, either because it has expired or because an operator is replacing a corrupt
+/// record.
 ///
-/// A contender must write this before it removes an entry under the ticket. The ticket and the lock
-/// are different objects, so taking the lock would not stop a renewal that is still in flight, and
-/// the owner would go on trusting its entry. This write does: either that renewal comes first and
-/// this write fails, or no renewal can be applied any more (hazard H25).
+/// A contender must write the result before removing an entry under the ticket. The ticket and the
+/// lock are separate objects, so taking over the lock wouldn't stop a ticket renewal that is still
+/// in flight, and the owner would keep trusting its entry. This write closes that gap: either the
+/// renewal is applied first and this write fails, or no renewal can ever be applied again (hazard
+/// H25).
 pub fn end(current: &Record, now: WallTime) -> Record {
     let mut record = current.clone();
     record.move_holders_to_history(|_| Some(EndReason::Expired), now);
     record
 }
 
-/// Tells the owner of an open ticket that entries under it were broken.
+/// Adds `breaks` to an open ticket's record, to notify its owner that entries under it were broken.
+/// Returns `None` if the record already has all of them.
 ///
-/// After this write, the owner cannot renew the ticket without reading the breaks (hazard H48).
-/// Returns `None` if the record has them all already.
+/// Once this is written, the owner can't renew the ticket without seeing the breaks (hazard H48).
 pub fn add_breaks(current: &Record, breaks: &[PendingBreak]) -> Option<Record> {
     let mut record = current.clone();
     let mut has_changed = false;
@@ -134,7 +142,7 @@ mod tests {
         assert_eq!(seen_for(Some(&record), wait), expired);
         let mut observations = Observations::default();
         observations.observe(&record, NOW.boot);
-        // The last time that a record can express.
+        // The latest time that a record can represent.
         let wall = WallTime::from_micros(253_402_300_799_999_999);
         let (now, tickets) = (ClockReading { wall, ..NOW }, &TicketStatuses::new());
         let evidence = Evidence { now, observations: &observations, store: None, tickets };
