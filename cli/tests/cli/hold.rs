@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use leaselock_test_support::timing::{PATIENT_TTL, SHORT_TTL, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
@@ -81,12 +81,12 @@ impl Hold {
     /// Calls `action` and confirms the lock, repeatedly, until a further signal would no longer
     /// count as a duplicate of one sent at the start.
     fn confirm_past_the_debounce(&mut self, action: impl Fn()) {
-        let start = Instant::now();
+        let start = SystemTime::now();
         wait_until("the end of the debounce", || {
             action();
             self.write("confirm\n");
             self.expect("confirmed");
-            start.elapsed() > Duration::from_secs(2)
+            start.elapsed().is_ok_and(|time| time > Duration::from_secs(2))
         });
     }
 
