@@ -1,14 +1,16 @@
-//! Works out the server, the bucket and the prefix that a URL and its settings name.
+//! Resolves a store URL and its settings to a server, bucket and prefix.
 //!
-//! Two processes that spell one store differently must reach the same record, or both would hold
-//! the lock. `object_store` does not promise that. For example, it expects the endpoint to contain
-//! the bucket once virtual-hosted requests are on, and it guesses the prefix from the first letters
-//! of the host. So this module decides, and gives the builders only settings that cannot be
-//! misread. It refuses whatever could mean two places.
+//! Two processes that spell the same store differently must reach the same record, or both could
+//! hold the lock. `object_store` doesn't guarantee that. For example, with virtual-hosted requests
+//! it expects the endpoint to include the bucket, and it guesses the prefix from the start of the
+//! host name. So this module resolves the location itself, passes only unambiguous settings to the
+//! `object_store` builders, and rejects anything that could refer to two different places.
 //!
-//! An *endpoint* is the address to which requests are sent, as the user has written it. A *server*
-//! is our normal form of it, which is equal for all spellings and is only used to compare stores.
-//! This file has what the providers share, and each has a `location.rs` of its own.
+//! An *endpoint* is the address that requests are sent to, as the user wrote it. A *server* is our
+//! normalised form of an endpoint. It's the same for all spellings, and is only used to compare
+//! stores.
+//!
+//! This file contains the shared code. Each provider also has its own `location.rs`.
 
 use object_store::path::Path;
 use percent_encoding::percent_decode_str;
@@ -19,14 +21,15 @@ use crate::storage::backend::identity::StoreIdentity;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::url_parts::{azure_domain, invalid_url, prefix_in};
 
-/// Where the records of a store are.
+/// The location of a store's records.
 #[derive(Debug)]
 pub(super) struct StoreAddress {
-    /// The server, in one form for all its spellings. It is only compared and hashed into the
-    /// identity, by which a quorum refuses a store that is listed twice. It must not be printed,
-    /// because for an emulator of Google's it is a whole private key.
+    /// The normalised endpoint. It's only compared, and hashed into the store's identity, which a
+    /// quorum uses to reject a store that's listed twice.
+    ///
+    /// Never print it: for a Google Cloud Storage emulator, it's an entire private key.
     pub(super) server: String,
-    /// The bucket, or Azure's container.
+    /// The bucket, or the container on Azure.
     pub(super) bucket: String,
     pub(super) prefix: Path,
 }
@@ -35,10 +38,10 @@ impl StoreAddress {
     /// Decodes and validates `bucket` and `path`, which are parts of `url`.
     ///
     /// # Errors
-    /// The URL has a port, or one of the parts is invalid.
+    /// Fails if the URL has a port, or if `bucket` or `path` is invalid.
     pub(super) fn new(url: &Url, server: String, bucket: &str, path: &str) -> Result<Self> {
-        // The author of s3://host:9000/bucket means a server, but we would take `host` for the
-        // bucket and send the requests elsewhere.
+        // In s3://host:9000/bucket, the user means `host` as the server. We would treat it as the
+        // bucket and send requests to the wrong place.
         if url.port().is_some() {
             let example = match url.scheme() {
                 "gs" => "gs://BUCKET?google_base_url",
@@ -54,8 +57,8 @@ impl StoreAddress {
         if bucket.is_empty() {
             return Err(refusal(url, "it names no bucket", hint));
         }
-        // The name becomes a part of each request's URL, where a slash, a `?`, or a name such as
-        // `..` would lead to another bucket or key. Azure has names such as `$root`, and Ceph has
+        // The name goes into every request URL, where a slash, a `?` or a name like `..` would
+        // address a different bucket or key. `$` is allowed for Azure's `$root`, and `:` for Ceph's
         // `tenant:bucket`.
         let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_.$:".contains(letter);
         if !bucket.chars().all(is_legal) || bucket.chars().all(|letter| letter == '.') {
@@ -65,8 +68,8 @@ impl StoreAddress {
         Ok(Self { server, bucket, prefix: prefix_in(url, path)? })
     }
 
-    /// The identity of the store. Some servers have a bucket of this name for each account, and any
-    /// of the settings or the `profile` may choose the account, so all of them count.
+    /// Returns the store's identity, which covers all `settings` and the `profile`. On some
+    /// servers, bucket names are per account, and any of these may select the account.
     pub(super) fn identity<K>(
         &self,
         settings: &Settings<K>,
@@ -78,26 +81,28 @@ impl StoreAddress {
     }
 }
 
-/// The first segment of the URL's path, and the rest with its leading slash. In a URL whose host is
-/// the server, these are the bucket and the prefix: `/lake/a/b` gives `lake` and `/a/b`. A part
-/// that is missing is empty, and [`StoreAddress::new`] refuses an empty bucket.
+/// Splits the URL's path after its first segment: `/lake/a/b` gives `lake` and `/a/b`.
+///
+/// If the URL's host is the server, these are the bucket and the prefix. A missing part is returned
+/// as an empty string, and [`StoreAddress::new`] rejects an empty bucket.
 #[cfg(any(feature = "aws-base", feature = "azure-base"))]
 pub(super) fn split_path(url: &Url) -> (&str, &str) {
     let path = url.path().strip_prefix('/').unwrap_or_default();
     path.split_at(path.find('/').unwrap_or(path.len()))
 }
 
-/// Parses an `endpoint`. The error is about the store at `url`, and does not quote the endpoint,
+/// Parses the `endpoint` of the store at `url`. Errors refer to `url` and never quote the endpoint,
 /// which may contain a password.
 pub(super) fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
     let hint = "use a URL such as https://store.example:9000";
     let endpoint =
         Url::parse(endpoint).map_err(|_| refusal(url, "its endpoint is not a URL", hint))?;
-    // The builders append the bucket and the key. After a `#`, those would never reach the server.
+    // The builders append the bucket and key to the endpoint. After a `#`, they'd be part of the
+    // fragment and never reach the server.
     if endpoint.fragment().is_some() {
         return Err(refusal(url, "its endpoint has a #, which begins a URL fragment", hint));
     }
-    // The HTTP client sends neither to the server, but writes both to its trace log.
+    // The HTTP client doesn't send these to the server, but does write them to its trace log.
     if !endpoint.username().is_empty() || endpoint.password().is_some() {
         let hint = "remove them, and pass credentials as environment variables or options";
         return Err(refusal(url, "its endpoint has a user or a password", hint));
@@ -105,19 +110,20 @@ pub(super) fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
     Ok(endpoint)
 }
 
-/// An endpoint in the form for a builder. The builders add a slash of their own, and most do not
-/// remove ours. A second one would become a part of each request's path, so that this spelling
-/// could have other records than the rest.
+/// Formats an endpoint for a builder, without a trailing slash.
+///
+/// The builders append their own slash, and most don't strip an existing one. The double slash
+/// would end up in every request path, so this spelling of the endpoint could reach different
+/// records.
 pub(super) fn without_last_slash(endpoint: &Url) -> String {
     endpoint.as_str().trim_end_matches('/').to_owned()
 }
 
-/// The server behind an endpoint: its host, port and path, in one form for all their spellings.
+/// Normalises an endpoint to its host, port and path.
 ///
-/// If two spellings gave two servers, a quorum would not notice that it has one store twice, and
-/// would give it two votes. `Url` has already dropped a default port and lowered the host's case.
-/// We equate `localhost` with its address, but look up no names, so two other names of one server
-/// go unnoticed.
+/// Different spellings must give the same result, or a quorum could include one store twice and
+/// give it two votes. `Url` has already removed a default port and lowercased the host. We treat
+/// `localhost` as 127.0.0.1 but do no DNS lookups, so other aliases of a server aren't detected.
 pub(super) fn server_of(endpoint: &Url) -> String {
     let host = match endpoint.host_str().unwrap_or_default() {
         "localhost" => "127.0.0.1",
@@ -129,23 +135,24 @@ pub(super) fn server_of(endpoint: &Url) -> String {
 
 /// Whether the last segment of the endpoint's path is the bucket.
 ///
-/// The consoles of some providers show such endpoints. The builder would add the bucket again, and
-/// the records would end up in a folder of that name, where other processes do not look.
+/// Some providers' consoles show endpoints in this form. The builder would append the bucket again,
+/// so the records would end up in a folder named after the bucket, where other processes don't
+/// look.
 pub(super) fn ends_with_bucket(endpoint: &Url, bucket: &str) -> bool {
     endpoint.path().trim_end_matches('/').rsplit('/').next() == Some(bucket)
 }
 
-/// The error for an endpoint that names the bucket already. The builder would add it again, and the
-/// records would end up in a folder of that name, where other processes do not look.
+/// Returns the error for an endpoint that already includes the bucket. See `ends_with_bucket` for
+/// why that's rejected.
 pub(super) fn bucket_twice(url: &Url) -> Error {
     let fault = "its endpoint contains the bucket, so each request would name the bucket twice";
     refusal(url, fault, "remove the bucket from the endpoint")
 }
 
-/// The error for a URL that names its server, while a variable or a profile names another.
+/// Returns the error for a URL that names one server while a variable or profile names another.
 ///
-/// Processes with the same URL but without that setting would use other records. An option may name
-/// another server, because its author has written it together with the URL.
+/// Processes with the same URL but without that setting would use different records. A store option
+/// is allowed to override the server, because the user wrote it together with the URL.
 #[cfg(any(feature = "aws-base", feature = "azure-base"))]
 pub(super) fn redirected(url: &Url) -> Error {
     let fault = "an environment variable or a profile sets an endpoint other than the server that \
@@ -157,7 +164,7 @@ pub(super) fn redirected(url: &Url) -> Error {
     )
 }
 
-/// The error for a `url` that we refuse. `fault` must not quote an endpoint, which may contain a
+/// Returns the error for a rejected `url`. `fault` must not quote an endpoint, which may contain a
 /// password.
 pub(super) fn refusal(url: &Url, fault: &str, hint: &str) -> Error {
     invalid_url(url.as_str(), fault).with_hint(hint)

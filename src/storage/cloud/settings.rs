@@ -1,13 +1,14 @@
-//! The settings of a cloud store: the provider's environment variables, and the options that
-//! override them.
+//! Loads a cloud store's settings from the provider's environment variables and from the store
+//! options, which override them.
 //!
-//! `object_store` accepts several names for most settings. We keep each under its *canonical name*,
-//! such as `aws_endpoint`, so that the rest of this folder has to know only that one.
+//! `object_store` accepts several names for most settings. We store each setting under its
+//! *canonical name*, such as `aws_endpoint`, so the other modules in `cloud/` don't have to know
+//! the aliases.
 //!
-//! People paste these values, and scripts cut them out of files. So we remove white space around a
-//! value, and refuse an impossible one by name. Otherwise the user would only learn from the store
-//! that access is denied. These messages do not show the value, because it may be a secret. The one
-//! exception is the absolute path of a key file that cannot be read.
+//! Values are often pasted by hand or extracted from files by scripts. We therefore trim
+//! whitespace, and reject a malformed value with an error that names the setting. Otherwise the
+//! user would only see "access denied" from the store. Errors never include the value, which may be
+//! a secret. The one exception is the absolute path of an unreadable key file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -20,20 +21,22 @@ use crate::storage::config::url_parts::option_name;
 
 /// Describes the environment variables of one provider.
 pub(super) struct ProviderVariables {
-    /// The beginning of their names.
+    /// The prefix of the variable names, such as `AWS_`.
     pub(super) prefix: &'static str,
-    /// Other variables that the provider's own tools read, each with its name in `object_store`.
+    /// Other variables that the provider's own tools read, each paired with its `object_store`
+    /// name.
     pub(super) synonyms: &'static [(&'static str, &'static str)],
-    /// Variables that we read ourselves, and that have no store option of the same name.
+    /// Variables that we read ourselves and that have no store option of the same name.
     pub(super) without_option: &'static [&'static str],
 }
 
-/// The same for all providers.
+/// Like `ProviderVariables::without_option`, but shared by all providers.
 const COMMON_WITHOUT_OPTION: [&str; 6] =
     ["ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_DIR", "SSL_CERT_FILE"];
 
 impl ProviderVariables {
-    /// The variable that works in place of an unknown `option`, which may lack the prefix.
+    /// Returns the environment variable to suggest in place of an unknown `option`. The option may
+    /// omit the provider's prefix.
     fn variable_for(&self, option: &str) -> Option<&'static str> {
         let option = option.to_ascii_uppercase();
         let with_prefix = format!("{}{option}", self.prefix);
@@ -42,13 +45,13 @@ impl ProviderVariables {
         variables.find(|variable| **variable == option || **variable == with_prefix).copied()
     }
 
-    /// The name under which `object_store` may know a variable, such as `aws_region` for
-    /// `AWS_REGION`. It is `None` for a variable that does not belong to this provider. Otherwise
-    /// an unrelated one such as `TOKEN` or `ENDPOINT` would be taken for the short name of a
-    /// setting.
+    /// Maps a variable to a candidate `object_store` name, such as `AWS_REGION` to `aws_region`.
+    ///
+    /// Returns `None` if the variable doesn't belong to this provider. Otherwise an unrelated
+    /// variable like `TOKEN` or `ENDPOINT` would be mistaken for a setting's short name.
     fn setting_name(&self, variable: &str) -> Option<String> {
-        // Synonyms come first, because some of them have the prefix too, and would otherwise get a
-        // name that `object_store` does not know.
+        // Check synonyms first. Some also have the prefix, and lowercasing them would give a name
+        // that `object_store` doesn't know.
         match self.synonyms.iter().find(|(synonym, _)| *synonym == variable) {
             Some((_, name)) => Some((*name).to_owned()),
             None if variable.starts_with(self.prefix) => Some(variable.to_ascii_lowercase()),
@@ -57,7 +60,7 @@ impl ProviderVariables {
     }
 }
 
-/// One setting. `K` is the type of the keys of a builder, such as `AmazonS3ConfigKey`.
+/// A single setting. `K` is the builder's key type, such as `AmazonS3ConfigKey`.
 pub(super) struct Setting<K> {
     /// The canonical name.
     pub(super) name: String,
@@ -65,32 +68,32 @@ pub(super) struct Setting<K> {
     pub(super) value: String,
 }
 
-/// How strong a setting is that [`Settings::imply`] derives from something else.
+/// The precedence of a derived setting that is added by [`Settings::imply`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "azure-base"), allow(dead_code))]
 pub(super) enum Rank {
-    /// It applies only if nothing else sets it.
+    /// Applies only if the setting is otherwise unset.
     Default,
-    /// It comes from a variable, and replaces another variable.
+    /// Derived from a variable. Overrides other variables.
     Variable,
-    /// It comes from an option. It replaces a variable, and counts as an option from then on.
+    /// Derived from an option. Overrides variables, and counts as an option from then on.
     Option,
 }
 
-/// The settings for one builder of `object_store`. None has an empty value.
+/// The settings for one `object_store` builder. Values are never empty.
 pub(super) struct Settings<K> {
     by_name: BTreeMap<String, Setting<K>>,
-    /// The canonical names that an option has set, if only to the empty value.
+    /// The canonical names of the settings that options have set, including to an empty value.
     option_names: BTreeSet<String>,
     variables: Variables,
 }
 
 impl<K: FromStr + AsRef<str>> Settings<K> {
-    /// Reads the `variables`, and the `options`, which win. An empty value counts as unset, so
-    /// an empty option cancels a variable.
+    /// Loads settings from `variables` and `options`. Options take precedence. An empty value
+    /// counts as unset, so an empty option cancels a variable.
     ///
     /// # Errors
-    /// An option is unknown, two options name different servers, or a value is invalid.
+    /// Fails if an option is unknown, two options name different servers, or a value is invalid.
     pub(super) fn load(
         provider: &ProviderVariables,
         variables: &Variables,
@@ -103,38 +106,40 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         };
         settings.add_options(provider, options)?;
         settings.add_environment(provider, variables)?;
-        // A builder would take an empty value for a real key or endpoint.
+        // A builder would treat an empty value as a real key or endpoint.
         settings.by_name.retain(|_, setting| !setting.value.is_empty());
         Ok(settings)
     }
 
-    /// Adds the provider's variables that `object_store` knows, unless an option has replaced them.
+    /// Adds the provider's variables that `object_store` recognises, except those overridden by an
+    /// option.
     ///
     /// # Errors
-    /// One of them has an invalid value.
+    /// Fails if one of these variables has an invalid value.
     fn add_environment(
         &mut self,
         provider: &ProviderVariables,
         variables: &Variables,
     ) -> Result<()> {
-        // Two variables can name the same setting, and then the one whose name sorts last wins. In the
-        // order of the environment, two processes with equal variables could choose differently.
+        // If two variables name the same setting, the one that sorts last wins. Using the
+        // environment's own order could make two processes with the same variables disagree.
         for (variable, value) in variables.iter() {
-            // A name that is not UTF-8 cannot be that of a setting.
+            // All setting names are valid UTF-8.
             let Some(variable) = variable.to_str() else { continue };
             let Some(name) = provider.setting_name(variable) else { continue };
-            // Unlike an unknown option, this is no mistake: it may be for the provider's own tools.
-            // To refuse it would make the store unusable wherever one such as `AWS_PAGER` is set.
+            // Unlike an unknown option, an unknown variable isn't an error: it may be meant for the
+            // provider's own tools. Rejecting it would make the store unusable wherever
+            // `AWS_PAGER`, for example, is set.
             let Some(key) = parse_key::<K>(&name) else { continue };
             if self.option_names.contains(key.as_ref()) || WITHOUT_EFFECT.contains(&key.as_ref()) {
                 continue;
             }
 
-            // A value that is not UTF-8 gets replacement characters here, which are refused unless
-            // the setting is free text.
+            // Invalid UTF-8 becomes replacement characters, which are rejected unless the setting
+            // is free text.
             let origin = format!("the environment variable {variable}");
             let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
-            // An empty variable must not hide another one for the same setting.
+            // An empty variable must not override another variable for the same setting.
             if !value.is_empty() {
                 self.insert(key, value);
             }
@@ -142,17 +147,19 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         Ok(())
     }
 
-    /// Adds the options, each of which replaces the variable for the same setting, even if it is
+    /// Adds the options. Each overrides the variable for the same setting, even if the option is
     /// empty.
     ///
     /// # Errors
-    /// An option is unknown or invalid, or two names of one setting choose different servers.
+    /// Fails if an option is unknown or invalid, or if two aliases of a setting select different
+    /// servers.
     fn add_options(
         &mut self,
         provider: &ProviderVariables,
         options: &BTreeMap<String, String>,
     ) -> Result<()> {
-        // For each setting that chooses the server, the option that has set it, and its value.
+        // Maps each setting that selects the server to the name and value of the option that set
+        // it.
         let mut locations = BTreeMap::new();
 
         for (option, value) in options {
@@ -164,9 +171,9 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             }
             let value = clean_value(&format!("the store option {option}"), name, value)?;
 
-            // To let one of two spellings win would silently choose between two servers, and a
-            // process that got only the other would use other records. Two with the same value are
-            // harmless. For all other settings, the option whose name sorts last wins.
+            // Aliases that select the server must agree. If we silently picked one, a process that
+            // was given only the other would use different records. For all other settings, the
+            // option whose name sorts last wins.
             if LOCATION_KEYS.contains(&name) {
                 let earlier = locations.insert(name.to_owned(), (option, value.clone()));
                 if let Some((earlier_option, earlier_value)) = earlier
@@ -182,11 +189,11 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         Ok(())
     }
 
-    /// Adds a setting that follows from something that `object_store` does not read, such as a
-    /// profile. It never replaces an option, not even an empty one.
+    /// Adds a setting derived from a source that `object_store` doesn't read, such as a profile. It
+    /// never overrides an option, even an empty one.
     ///
     /// # Errors
-    /// The value is invalid. The message begins with `origin`, which says where it has come from.
+    /// Fails if the value is invalid. The message starts with `origin`, which describes the source.
     pub(super) fn imply(
         &mut self,
         rank: Rank,
@@ -206,64 +213,68 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         Ok(())
     }
 
-    /// Stores the value under the canonical name, which is what `key.as_ref()` gives. It thus
-    /// replaces an earlier value that was set under any name of this setting.
+    /// Stores `value` under the canonical name (`key.as_ref()`), replacing any value that was set
+    /// under an alias of the same setting.
     fn insert(&mut self, key: K, value: String) {
         let name = key.as_ref().to_owned();
         self.by_name.insert(name.clone(), Setting { name, key, value });
     }
 }
 
-/// The key of the setting with this `name`, or `None` if we do not pass it on to `object_store`.
+/// Parses a setting's `name` into its key. Returns `None` for names that we don't pass to
+/// `object_store`.
 fn parse_key<K: FromStr + AsRef<str>>(name: &str) -> Option<K> {
     let key: K = name.parse().ok()?;
-    // `object_store` knows this switch since 0.14.3. We choose Amazon's host ourselves, by the rules of
-    // boto3, and the result must not depend on that version.
+    // `object_store` added this flag in 0.14.3. We choose the AWS host ourselves, following boto3's
+    // rules, and the result must not depend on the `object_store` version.
     if key.as_ref() == "aws_use_dualstack_endpoint" { None } else { Some(key) }
 }
 
 // All these methods take canonical names.
 impl<K> Settings<K> {
-    /// All settings, in the order of their names. The store's identity hashes them in this order,
-    /// so it has to be the same in every process.
+    /// Iterates over the settings in name order. The order must be the same in every process,
+    /// because the store's identity hashes them in this order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Setting<K>> {
         self.by_name.values()
     }
 
-    /// All variables of the store, also those that `object_store` does not know.
+    /// Returns all of the store's variables, including those that `object_store` doesn't recognise.
     pub(super) fn variables(&self) -> &Variables {
         &self.variables
     }
 
-    /// The value from an option or else from a variable, or `None` if it is unset or empty. The
-    /// defaults of `object_store` do not show here.
+    /// Returns the value from an option, or else from a variable. Returns `None` if the setting is
+    /// unset or empty, even if `object_store` has a default for it.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.by_name.get(name).map(|setting| setting.value.as_str())
     }
 
-    /// Whether an option or a variable has given this a value, even one that means "off".
+    /// Whether an option or variable gives this setting a value, even one that means "off".
     #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
     pub(super) fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
     }
 
-    /// Whether a switch is on, in any spelling that `object_store` accepts. With fewer spellings,
-    /// we would disagree with the builder, and for example refuse plain HTTP that it allows. A
-    /// switch that is unset counts as off, as does a value that is neither on nor off.
+    /// Whether a boolean setting is on. An unset or unrecognised value counts as off.
+    ///
+    /// This must accept every spelling that `object_store` does. Otherwise we'd disagree with the
+    /// builder, and might reject plain HTTP that it allows.
     pub(super) fn is_on(&self, name: &str) -> bool {
         self.get(name).is_some_and(means_on)
     }
 
-    /// Whether an option has set this, and not only the environment. That includes an empty option,
-    /// for which `get` returns nothing. An option is meant for this very store, so it may name
-    /// another server than the URL does. A variable may be left over from other work, and may not.
+    /// Whether this setting came from an option rather than only from the environment. That
+    /// includes an empty option, for which `get` returns `None`.
+    ///
+    /// An option is specific to this store, so it's allowed to override the server in the URL. A
+    /// variable isn't, because it could be left over from unrelated work.
     #[cfg(any(feature = "aws-base", feature = "azure-base"))]
     pub(super) fn is_option(&self, name: &str) -> bool {
         self.option_names.contains(name)
     }
 
-    /// Removes a setting if it has come from the environment, which itself is not changed. An
-    /// option stays, because the user has chosen it for this very store.
+    /// Removes a setting that came from the environment, without changing the environment itself.
+    /// Options are kept, because the user chose them for this store.
     #[cfg(any(feature = "aws-base", feature = "azure-base"))]
     pub(super) fn remove_variable(&mut self, name: &str) {
         if !self.is_option(name) {
@@ -272,13 +283,15 @@ impl<K> Settings<K> {
     }
 }
 
-/// Whether this is one of the spellings in which `object_store` lets a switch be turned on.
+/// Whether `object_store` would parse `value` as true.
 pub(super) fn means_on(value: &str) -> bool {
     ["1", "true", "on", "yes", "y"].iter().any(|on| value.eq_ignore_ascii_case(on))
 }
 
-/// Removes an option that `object_store` would refuse as unknown, and returns its value. Like all
-/// options, it may be written in any case. Of several `names`, the one that sorts last wins.
+/// Removes an option that `object_store` would reject as unknown, and returns its value.
+///
+/// Like all options, it's matched case-insensitively. If several of `names` are present, the one
+/// that sorts last wins.
 #[cfg(any(feature = "aws-base", feature = "azure-base"))]
 pub(super) fn take_option(
     options: &mut BTreeMap<String, String>,
@@ -294,9 +307,11 @@ pub(super) fn take_option(
     value
 }
 
-/// The error for an option that `object_store` does not know. To ignore a mistyped endpoint would
-/// send the requests to another server. `value` is never shown: if it is empty, `option_name` hides
-/// the name too, which may then be a secret.
+/// Returns the error for an option that `object_store` doesn't recognise. Such options can't be
+/// ignored: a mistyped endpoint option would send requests to the wrong server.
+///
+/// `value` is never shown. If it's empty, the name itself may be a secret, so `option_name` hides
+/// that too.
 fn unknown_option(name: &str, value: &str, variable: Option<&str>) -> Error {
     let hint = match variable {
         Some(variable) => format!("set the environment variable {variable} instead"),
@@ -314,13 +329,13 @@ fn contradiction(one: &str, other: &str) -> Error {
 /// Trims and validates the `value` of the setting `name`.
 ///
 /// # Errors
-/// The value is invalid. The message begins with `origin`, which says where the user has set it.
+/// Fails if the value is invalid. The message starts with `origin`, which says where it was set.
 fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
     let value = value.trim();
     let is_free_text = FREE_TEXT.iter().any(|ending| name.ends_with(ending));
 
-    // An empty value means "unset", and must not be refused as a missing file or a bad address. A
-    // path may have spaces and any letters, so we open the file instead of judging its name.
+    // An empty value means "unset", so don't reject it as a missing file or bad address. A path can
+    // contain spaces and non-ASCII letters, so validate it by opening the file.
     let fault = if value.is_empty() || is_free_text {
         None
     } else if FILES.contains(&name) {
@@ -338,10 +353,12 @@ fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
     }
 }
 
-/// Endings of settings whose values may have several words or lines, and letters of any language.
-/// We cannot tell a typing error in those, and would refuse valid values such as the timeout `5 s`.
-/// Unlike those in `FILES`, the files of `_file` settings hold tokens and are only read when
-/// credentials are fetched, so they need not exist yet.
+/// Name suffixes of free-text settings, whose values can contain spaces, line breaks and non-ASCII
+/// letters. We don't check these for typos, since that would reject valid values like the timeout
+/// `5 s`.
+///
+/// `_file` settings name token files. Unlike those in `FILES`, they're only read when credentials
+/// are fetched, so they don't have to exist yet.
 const FREE_TEXT: [&str; 8] = [
     "_file",
     "service_account_key",
@@ -353,9 +370,11 @@ const FREE_TEXT: [&str; 8] = [
     "interval",
 ];
 
-/// Settings that are meant for other users of `object_store`, such as the writer of a table, and that we
-/// neither judge nor pass on. We copy nothing, pass it no tags, delete objects singly, and take the
-/// bucket from the URL. Our conditions are always those of HTTP, and the check of the store tests them.
+/// Settings that we ignore without validating them. They're meant for other users of
+/// `object_store`, such as a table writer.
+///
+/// We never copy objects, pass tags to `object_store` or delete in bulk, and we take the bucket
+/// from the URL. We always use standard HTTP preconditions, which the store check tests.
 const WITHOUT_EFFECT: [&str; 8] = [
     "aws_bucket",
     "aws_conditional_put",
@@ -367,20 +386,20 @@ const WITHOUT_EFFECT: [&str; 8] = [
     "google_disable_bulk_delete",
 ];
 
-/// Settings that choose the server, and have several names.
+/// Settings that select the server and have aliases.
 const LOCATION_KEYS: [&str; 4] =
     ["aws_endpoint", "azure_storage_endpoint", "azure_storage_account_name", "google_base_url"];
 
 /// Settings whose values name a file that is read when the store is opened.
 const FILES: [&str; 2] = ["google_service_account", "google_application_credentials"];
 
-/// Why the key file at `path` cannot be opened, or `None` if it can. Its content is not checked.
+/// Returns why the key file at `path` can't be opened, or `None` if it can. Doesn't check the
+/// contents.
 fn why_unreadable(path: &str) -> Option<String> {
     let error = std::fs::File::open(path).err()?;
 
-    // People put the key itself where its path belongs, so we only quote what looks like an
-    // absolute path, and has neither the brace of JSON nor a line break. Otherwise the message
-    // would put a private key into a log.
+    // Users sometimes pass the key itself instead of its path. To keep private keys out of logs,
+    // only quote a value that looks like an absolute path and contains no JSON brace or line break.
     if path.starts_with('/') && !path.contains(['{', '\n']) {
         return Some(format!("the file {path} cannot be read: {error}"));
     }
@@ -388,12 +407,12 @@ fn why_unreadable(path: &str) -> Option<String> {
     Some(format!("it does not name a readable file ({error}); {advice}"))
 }
 
-/// Describes the typing error in a value that must be one word of printable ASCII, if it has one.
-/// The description gives a position instead of quoting the value, which may be a secret.
+/// Checks that `value` is a single word of printable ASCII, and describes the typo if it isn't. The
+/// description gives a position instead of quoting the value, which may be a secret.
 fn typing_error(value: &str) -> Option<String> {
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’'];
-    // Quotes get here from files of variables that no shell has read. The plain ones are printable
-    // ASCII, so the search below would miss them, and they would be sent as a part of the value.
+    // Quotes are left in when an env file is loaded without a shell. ASCII quotes are printable, so
+    // the search below would miss them and they'd be sent as part of the value.
     if value.starts_with(quotes) || value.ends_with(quotes) {
         return Some("remove the quotes around it".to_owned());
     }
@@ -403,29 +422,29 @@ fn typing_error(value: &str) -> Option<String> {
         '\n' | '\r' => "a line break",
         odd if odd.is_whitespace() => "whitespace",
         odd if odd.is_alphabetic() => "a non-ASCII letter",
-        // Such as a byte order mark, a control character or a long dash.
+        // For example a byte order mark, a control character or an en dash.
         _ => "an invisible or typographic character",
     };
     Some(format!("it has {what} after {before} characters: copy it again"))
 }
 
-/// Why a setting that must be an address or a region is none. `object_store` makes the URLs of its
-/// requests from both, and panics if they are invalid.
+/// Returns why an endpoint, region or account name is malformed, or `None` if it isn't.
+/// `object_store` builds request URLs from the endpoint and region, and panics if they're invalid.
 fn why_malformed(name: &str, value: &str) -> Option<String> {
-    // `azure_use_fabric_endpoint` is a switch despite its name, and its `true` must not be refused.
+    // Despite its name, `azure_use_fabric_endpoint` is a boolean, not an address.
     let is_address =
         name == "google_base_url" || (name.contains("endpoint") && !name.starts_with("azure_use_"));
     if is_address && !is_http(value) {
         return Some("it must be a URL such as https://store.example:9000".to_owned());
     }
 
-    // Messages and the check cache name the host and the path of an endpoint.
+    // An endpoint's host and path appear in messages and in the check cache.
     if is_address && misplaced_secret(value).is_some() {
         return Some("it seems to have a secret in its host or its path".to_owned());
     }
 
-    // A region becomes a part of a host. Other providers have their own names for regions, so we
-    // check only the letters.
+    // The region becomes part of a host name. Only check its characters, because other providers
+    // have their own region names.
     let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
     if name.ends_with("region") && !value.chars().all(is_legal) {
         return Some("it must be a region such as eu-west-1".to_owned());
@@ -436,9 +455,11 @@ fn why_malformed(name: &str, value: &str) -> Option<String> {
     None
 }
 
-/// Whether this is an HTTP or HTTPS address, as an endpoint has to be, or `object_store` could
-/// panic at the first request. That it parses is not enough: `localhost:9000` does, with the scheme
-/// `localhost` and no host.
+/// Whether `address` is an HTTP or HTTPS URL. With any other endpoint, `object_store` could panic
+/// on the first request.
+///
+/// Parsing alone isn't enough: `localhost:9000` parses as a URL with the scheme `localhost` and no
+/// host.
 fn is_http(address: &str) -> bool {
     let url = url::Url::parse(address);
     url.is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host())
@@ -477,7 +498,7 @@ mod tests {
             assert_eq!(clean(key, good).unwrap(), good);
             assert_eq!(clean(key, bad).unwrap_err().kind(), ErrorKind::InvalidUrl, "{bad}");
         }
-        // These are not addresses, though their names suggest it.
+        // Despite their names, these settings aren't addresses.
         assert!(clean("aws_container_credentials_relative_uri", "/v2/x").is_ok());
         assert!(clean("azure_use_fabric_endpoint", "true").is_ok());
     }

@@ -1,7 +1,7 @@
-//! Custom credential providers, such as a secrets manager: see
+//! Types for supplying credentials from a custom source, such as a secrets manager. See
 //! [`StoreBuilder::credentials`](crate::StoreBuilder::credentials).
 //!
-//! This module needs a cloud feature, such as `aws`, `azure` or `gcp`.
+//! This module requires a cloud feature, such as `aws`, `azure` or `gcp`.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -11,11 +11,12 @@ use std::time::SystemTime;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-/// The error of a callback: any error, or a string. Users see its message, so it must hold no
-/// secret.
+/// The error that a credentials callback returns. It can be any error or a string.
+///
+/// Its message is shown to users, so it must not contain secrets.
 pub type CallbackError = Box<dyn StdError + Send + Sync>;
 
-/// Access keys or a token for one cloud provider, and their expiry time.
+/// Access keys or a token for one cloud provider, with an optional expiry time.
 #[derive(Clone)]
 #[must_use]
 pub struct Credentials {
@@ -36,7 +37,8 @@ pub(in crate::storage) enum Secret {
 }
 
 impl Credentials {
-    /// AWS access keys for `s3://`. Temporary ones come with a session token.
+    /// Creates credentials for `s3://` from AWS access keys. Temporary keys also need their session
+    /// token.
     pub fn aws_keys(
         key_id: impl Into<String>,
         secret_key: impl Into<String>,
@@ -46,24 +48,26 @@ impl Credentials {
         Self::new(Secret::AwsKeys { key_id, secret_key, session_token })
     }
 
-    /// An OAuth access token, for `gs://` or `az://`.
+    /// Creates credentials for `gs://` or `az://` from an OAuth access token.
     pub fn bearer_token(token: impl Into<String>) -> Self {
         Self::new(Secret::BearerToken(token.into()))
     }
 
-    /// A storage account key in Base64, for `az://`.
+    /// Creates credentials for `az://` from a Base64-encoded storage account key.
     pub fn azure_account_key(key: impl Into<String>) -> Self {
         Self::new(Secret::AzureAccountKey(key.into()))
     }
 
-    /// A shared access signature (SAS) for `az://`, as a URL query string: `sv=…&sig=…`.
+    /// Creates credentials for `az://` from a shared access signature (SAS), given as a URL query
+    /// string: `sv=…&sig=…`.
     pub fn azure_sas(query: impl Into<String>) -> Self {
         Self::new(Secret::AzureSignature(query.into()))
     }
 
-    /// Sets when the credentials expire, by this host's wall clock. New ones are fetched 5 minutes
-    /// before that, or after half of their lifetime if they last less than 10 minutes. Without an
-    /// expiry, new ones are fetched every 5 minutes.
+    /// Sets when the credentials expire, according to this host's wall clock.
+    ///
+    /// They are refreshed 5 minutes before they expire, or halfway through their lifetime if that
+    /// is less than 10 minutes. Credentials without an expiry time are refreshed every 5 minutes.
     pub fn expires_at(self, time: SystemTime) -> Self {
         Self { expires_at: Some(time), ..self }
     }
@@ -73,26 +77,26 @@ impl Credentials {
     }
 }
 
-// Written by hand, so that no secret gets into a log.
+// Not derived, to keep secrets out of logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("expires_at", &self.expires_at).finish_non_exhaustive()
     }
 }
 
-/// Why credentials are requested.
+/// Why the callback is being asked for credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RefreshReason {
-    /// There are no credentials yet, or it is time for new ones.
+    /// There are no credentials yet, or the current ones are due for a refresh.
     Due,
-    /// The store refused the last ones, so the new ones must not come from a cache.
+    /// The store rejected the previous credentials. The callback must not return cached ones.
     Refused,
 }
 
 type Answer = BoxFuture<'static, Result<Credentials, CallbackError>>;
 
-/// The program's callback, without its type.
+/// The user's credentials callback, type-erased.
 #[derive(Clone)]
 pub(crate) struct Callback {
     call: Arc<dyn Fn(RefreshReason) -> Answer + Send + Sync>,
@@ -113,9 +117,10 @@ impl Callback {
         (self.call)(refresh_reason)
     }
 
-    /// A number that is equal only for the same callback. It is the address of the program's `Arc`.
-    /// A client keeps that alive, so no other callback can get it while the client is in use or can
-    /// be shared.
+    /// Returns a number that identifies this callback: the address of the user's `Arc`.
+    ///
+    /// A client keeps that `Arc` alive, so no other callback can reuse the address while the client
+    /// is in use or can be shared.
     pub(in crate::storage) fn identity(&self) -> usize {
         self.address
     }

@@ -1,7 +1,7 @@
-//! What the user says about a store, whichever kind it is. The settings of one cloud are in `cloud/`.
+//! Configuration common to all kinds of store. Provider-specific settings are in `cloud/`.
 //!
-//! Begin with [`options`]. [`url_parts`] reads the parts of a store's URL, and [`redact`] keeps its secrets out of messages.
-//! `credentials.rs` has the public types for a credential provider of the user's own.
+//! Start reading at [`options`]. [`url_parts`] parses store URLs, and [`redact`] keeps secrets out
+//! of messages. `credentials.rs` has the public types for custom credential providers.
 
 #[cfg(feature = "__http")]
 pub mod credentials;

@@ -1,4 +1,4 @@
-//! The options with which a store is opened.
+//! Options for opening a store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,42 +15,46 @@ use crate::storage::backend::limit::{MIN_SLOTS, RequestLimiter, max_in_flight};
 #[cfg(feature = "__http")]
 use crate::storage::config::credentials::Callback;
 
-/// The store option that bounds the requests in flight.
+/// The name of the store option that limits the number of requests in flight.
 const MAX_REQUESTS: &str = "max_requests";
-/// Its largest value, which is far beyond what the clouds serve below one prefix.
+/// The maximum for `max_requests`. It's far more than the clouds can serve under one prefix.
 const MAX_SLOTS: usize = 4096;
 
-/// What a [`StoreBuilder`](crate::StoreBuilder) has collected.
+/// The configuration collected by a [`StoreBuilder`](crate::StoreBuilder).
 #[derive(Debug)]
 pub(crate) struct OpenOptions {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) rng: Arc<dyn Randomness>,
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     pub(crate) variables: Variables,
-    /// Texts in the PEM format, whose certificates are trusted beside those of the system.
+    /// PEM-encoded certificates to trust in addition to the system's.
     pub(crate) root_certificates: Vec<Vec<u8>>,
-    /// Settings of the backend by name, such as `aws_region`.
+    /// Backend settings by name, such as `aws_region`.
     pub(crate) store_options: BTreeMap<String, String>,
-    /// The store option of this name, once [`take_max_requests`](Self::take_max_requests) has checked it.
+    /// The validated `max_requests` store option. Set by
+    /// [`take_max_requests`](Self::take_max_requests).
     pub(crate) max_requests: Option<usize>,
-    /// Whether slow requests get copies. Only tests turn that off.
+    /// Whether slow requests are hedged. Only tests disable this.
     pub(crate) hedges: bool,
     /// A path to append to the prefix in the URL.
     pub(crate) prefix: Option<String>,
-    /// Whether to verify that the store honours conditional writes. If not, the user vouches for
-    /// it, and a store that ignores them could give a lock two holders.
+    /// Whether to run the store check, which verifies that conditional writes are enforced. If not,
+    /// the user vouches for the store. A store that ignores conditions could give a lock two
+    /// holders.
     pub(crate) check: bool,
-    /// Whether the caller's own store uses the check cache. Only simulations of a bucket set this.
+    /// Whether a user-supplied store uses the check cache. Only set when simulating a bucket.
     pub(crate) simulates_bucket: bool,
-    /// What the caller's own store counts as. Only the simulation changes this.
+    /// The kind of backend to treat a user-supplied store as. Only the simulation changes this.
     pub(crate) own_backend: Backend,
-    /// The conditional delete of the caller's own store. Only simulations and the fake store have one.
+    /// The conditional delete for a user-supplied store. Only simulations and the fake store have
+    /// one.
     pub(crate) conditional_delete: Option<Arc<dyn ConditionalDelete>>,
-    /// The program's own source of credentials, which overrides all others. Without it, they are
-    /// looked for in the options, the environment and the cloud's usual places.
+    /// The user's credentials callback, which overrides all other sources. Without it, credentials
+    /// come from the options, the environment or the provider's default locations.
     #[cfg(feature = "__http")]
     pub(crate) credentials: Option<Callback>,
-    /// Whether the store may use the credentials and connections of an equal one.
+    /// Whether the store may share credentials and connections with an identically configured
+    /// store.
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     pub(crate) may_share_client: bool,
 }
@@ -78,11 +82,14 @@ impl Default for OpenOptions {
 }
 
 impl OpenOptions {
-    /// Moves `max_requests` out of the store options, since no backend knows it. `descriptors` is how
-    /// many files the process may open, if each request needs one.
+    /// Validates `max_requests` and moves it out of the store options, since no backend recognises
+    /// it.
+    ///
+    /// `descriptors` is the process's file descriptor limit. Pass it if each request needs a
+    /// descriptor.
     ///
     /// # Errors
-    /// It is no number, or out of range.
+    /// Fails if the value isn't an integer or is out of range.
     pub(in crate::storage) fn take_max_requests(&mut self, descriptors: Option<u64>) -> Result<()> {
         let Some(text) = self.store_options.remove(MAX_REQUESTS) else { return Ok(()) };
         let limit = text.trim().parse().ok().filter(|it| (MIN_SLOTS..=MAX_SLOTS).contains(it));
@@ -106,7 +113,7 @@ impl OpenOptions {
         Ok(())
     }
 
-    /// How many requests the store may have in flight.
+    /// Returns the maximum number of requests that the store may have in flight.
     pub(in crate::storage) fn max_in_flight(&self) -> usize {
         self.max_requests.unwrap_or_else(max_in_flight)
     }

@@ -1,26 +1,26 @@
-//! Keeps secrets out of messages, logs and variables, for the library and the command alike.
+//! Keeps secrets out of messages, logs and variables. Used by both the library and the CLI.
 //!
-//! A mistyped setting can have its secret anywhere, so no list of the places of secrets would do. We
-//! show a setting only if we have understood it, or if it is *plain*: made of the short words and
-//! the few signs of an ordinary path, as no key of a cloud is. Hiding too much does little harm,
-//! because the user can look the value up at its source.
+//! A typo can put a secret anywhere in a setting, so it isn't enough to hide the places where
+//! secrets belong. Instead, we show a setting only if we could parse it or if it's *plain*. Plain
+//! text consists of the short words and limited punctuation of an ordinary path, which no cloud key
+//! does. Hiding too much does little harm, because the user can look up the value where it was set.
 //!
-//! What others have written, such as the error of an HTTP client, has to stay readable. From that,
-//! [`redact`] removes the parts that could hold a secret.
+//! Third-party text, such as an HTTP client's error, has to stay readable. There, [`redact`] only
+//! removes the parts that could contain a secret.
 
 use std::borrow::Cow;
 use std::path::Path;
 
 use percent_encoding::percent_decode_str;
 
-/// Replaces what may be a secret.
+/// The placeholder shown instead of a possible secret.
 pub const HIDDEN: &str = "(hidden)";
 
-/// The schemes of the URLs that can name a store.
+/// The URL schemes that can name a store.
 const SCHEMES: [&str; 11] =
     ["s3", "s3a", "gs", "az", "adl", "azure", "abfs", "abfss", "https", "file", "memory"];
 
-/// The endings of the names of options that never have a secret, unless by mistake.
+/// Name suffixes of options that only ever contain a secret by mistake.
 const PUBLIC_OPTIONS: [&str; 27] = [
     "_arn",
     "_file",
@@ -51,7 +51,7 @@ const PUBLIC_OPTIONS: [&str; 27] = [
     "user_agent",
 ];
 
-/// How the names of the clouds' secrets end, in options, connection strings and signed URLs.
+/// Name suffixes of the clouds' secrets, as used in options, connection strings and signed URLs.
 const SECRET_NAMES: [&str; 20] = [
     "access_key",
     "access_token",
@@ -75,22 +75,22 @@ const SECRET_NAMES: [&str; 20] = [
     "storage_token",
 ];
 
-/// The values that turn a switch on or off, or unset an option. They are harmless under any name.
+/// Values that set a boolean or unset an option. They're safe to show under any option name.
 const SWITCH_VALUES: [&str; 9] = ["", "0", "1", "false", "no", "off", "on", "true", "yes"];
 
-/// The longest word of a plain text, in bytes. It is the id of an account at Cloudflare, whose
-/// secret keys are twice as long.
+/// The maximum length of a word in plain text, in bytes. This fits a Cloudflare account ID, but not
+/// a Cloudflare secret key, which is twice as long.
 const MAX_PLAIN_WORD: usize = 32;
 
 // Settings
 
-/// The URL of a store with its options, as far as it is safe to show.
+/// Returns a store URL, including its options, with possible secrets hidden.
 pub fn shown_url(url: &str) -> String {
     let location = shown_location(url);
-    // A fragment may be the rest of a secret that contains a `#`.
+    // Drop the fragment, which may be the tail of a secret that contains a `#`.
     let without_fragment = url.split('#').next().unwrap_or_default();
     let query = without_fragment.split_once('?').map_or("", |(_, query)| query);
-    // If we cannot tell where a secret ends, its rest may look like an option.
+    // If we can't tell where a secret ends, omit the options too: they may really be its tail.
     if query.is_empty() || location.ends_with(HIDDEN) {
         return location;
     }
@@ -104,13 +104,15 @@ pub fn shown_url(url: &str) -> String {
     format!("{location}?{}", options.collect::<Vec<_>>().join("&"))
 }
 
-/// The URL of a store without its options, as far as it is safe to show. It may be any text.
+/// Returns a store URL without its options, and with possible secrets hidden. `url` doesn't have to
+/// be a valid URL.
 pub(crate) fn shown_location(url: &str) -> String {
     if let Some(location) = understood_location(url) {
         return location;
     }
     let location = before_query(url);
-    // A password with a `?` or `#` in it ends `location` before the `@`.
+    // Look for `@` in the whole URL. If a password contains `?` or `#`, `location` ends before the
+    // `@`.
     if is_plain(location) && !url.contains('@') {
         return location.to_owned();
     }
@@ -120,7 +122,8 @@ pub(crate) fn shown_location(url: &str) -> String {
     }
 }
 
-/// `url` without its options and with its user hidden, if it has the form of a store's URL.
+/// Returns `url` without its options and with its userinfo hidden, or `None` if it isn't a
+/// well-formed store URL.
 fn understood_location(url: &str) -> Option<String> {
     let (scheme, rest) = before_query(url).split_once("://")?;
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -130,7 +133,8 @@ fn understood_location(url: &str) -> Option<String> {
         return None;
     }
 
-    // In abfs://CONTAINER@ACCOUNT, what looks like a user tells which store is meant.
+    // In abfs://CONTAINER@ACCOUNT, the username is really the container, which identifies the
+    // store.
     let is_container = matches!(scheme, "abfs" | "abfss") && !user.contains(':') && is_plain(user);
     if user.is_empty() || is_container {
         Some(format!("{scheme}://{rest}"))
@@ -139,22 +143,24 @@ fn understood_location(url: &str) -> Option<String> {
     }
 }
 
-/// The name of a store option, or [`HIDDEN`] if it may be a secret whose own name was forgotten.
+/// Returns the name of a store option, or [`HIDDEN`] if the name may really be a secret that was
+/// given without an option name.
 pub fn shown_name<'a>(name: &'a str, value: &str) -> &'a str {
-    // A key in base64 may end with `=`, which makes it look like a name without a value. A real
-    // option is empty if it is to cancel a variable.
+    // A Base64 key can end in `=`, which makes it parse as a name with an empty value. But real
+    // options can be empty too, to cancel a variable, so familiar names are still shown.
     let has_value = !value.trim_matches('=').is_empty();
     let is_familiar = is_public(name) || ends_with_any(name, &SECRET_NAMES);
-    // People also write options like the variables of the same names.
+    // Users also write options in uppercase, like the corresponding environment variables.
     let is_variable = name.contains('_')
         && name.split('_').all(|part| is_plain(part) || is_plain_in_capitals(part));
     if (has_value || is_familiar) && (is_plain(name) || is_variable) { name } else { HIDDEN }
 }
 
-/// The value of a store option, or [`HIDDEN`] unless both its name and its form are harmless.
+/// Returns the value of a store option if both the option's name and the value look harmless, and
+/// [`HIDDEN`] otherwise.
 pub fn shown_option<'a>(name: &str, value: &'a str) -> &'a str {
-    // In a URL, the value may be escaped. Amazon's names, such as `aws:kms` and those of roles, are
-    // the only values whose colons cannot come before a password.
+    // The value may be percent-encoded if it came from a URL. A colon could precede a password,
+    // except in AWS names such as `aws:kms` and role ARNs.
     let mut text = decoded(value).into_owned();
     if text.starts_with("arn:") || text.starts_with("aws:") {
         text = text.replace(':', "/");
@@ -164,8 +170,10 @@ pub fn shown_option<'a>(name: &str, value: &'a str) -> &'a str {
     if is_harmless || is_switch { value } else { HIDDEN }
 }
 
-/// Cuts the name of a program at its first blank or `=`, unless that is evidently part of a path. People
-/// put a variable or a whole line for a shell there by mistake, and these may have secrets.
+/// Truncates a program name at its first whitespace or `=`, unless that is clearly part of a path.
+///
+/// Users sometimes pass a variable assignment or a whole shell command as the program, and those
+/// can contain secrets.
 pub fn shown_program(program: &str) -> String {
     let is_plain = program.chars().all(|sign| sign.is_alphanumeric() || "/._-+={}".contains(sign));
     if is_plain && program.split_once('=').is_some_and(|(before, _)| before.contains('/')) {
@@ -181,14 +189,14 @@ pub fn shown_program(program: &str) -> String {
     }
 }
 
-/// Whether the name of an option suggests a secret. That only settles the matter for an option which
-/// a store has accepted, and which thus is not misspelt.
+/// Whether an option's name suggests that its value is a secret. This is only reliable for options
+/// that a store has accepted, since others may be misspelt.
 pub fn is_secret(option: &str) -> bool {
     let name = option.to_ascii_lowercase();
-    // A connection string of Azure contains a key.
+    // Azure connection strings contain a key.
     let parts =
         ["secret", "password", "token", "key", "credential", "signature", "sas", "connection"];
-    // The id of an access key is no secret, and helps if access is denied.
+    // An access key ID isn't secret, and helps to diagnose "access denied" errors.
     parts.iter().any(|part| name.contains(part)) && !name.ends_with("_id")
 }
 
@@ -201,11 +209,12 @@ fn ends_with_any(name: &str, endings: &[&str]) -> bool {
     endings.iter().any(|ending| name.ends_with(ending))
 }
 
-/// Whether `text` is like an ordinary path or address, such as `http://store.example:9000/My-Locks`.
+/// Whether `text` looks like an ordinary path or address, such as
+/// `http://store.example:9000/My-Locks`.
 pub(in crate::storage) fn is_plain(text: &str) -> bool {
     let text = text.replacen("://", "/", 1);
     text.split('/').all(|part| {
-        // After any other colon, a password may follow.
+        // Only allow a colon before a port number. Any other colon could precede a password.
         let without_port = match part.split_once(':') {
             Some((host, port)) if port.parse::<u16>().is_ok() => host,
             _ => part,
@@ -214,12 +223,13 @@ pub(in crate::storage) fn is_plain(text: &str) -> bool {
     })
 }
 
-/// As [`is_plain`], for a text without small letters, such as `STANDARD_IA` or the id of a key.
+/// Like [`is_plain`], but for text with no lowercase letters, such as `STANDARD_IA` or a key ID.
 fn is_plain_in_capitals(text: &str) -> bool {
     !text.contains(char::is_lowercase) && is_plain(&text.to_lowercase())
 }
 
-/// Whether `word` is short, and has capitals only before small letters. A key has them anywhere.
+/// Whether `word` is short and alphanumeric, and each uppercase letter is followed by a lowercase
+/// one. Keys have uppercase letters in random positions.
 fn is_plain_word(word: &str) -> bool {
     let mut after_capitals = word.split(char::is_uppercase).skip(1);
     word.len() <= MAX_PLAIN_WORD
@@ -229,8 +239,9 @@ fn is_plain_word(word: &str) -> bool {
 
 // Secrets in the wrong place
 
-/// Says why a secret seems to have slipped into the bucket or the prefix of `url`, if one does. We
-/// must not open such a store, because its secret would become a part of every key and report.
+/// Returns an explanation if the bucket or prefix of `url` appears to contain a secret.
+///
+/// Such a store must not be opened, because the secret would become part of every key and report.
 pub(in crate::storage) fn misplaced_secret(url: &str) -> Option<&'static str> {
     let location = before_query(url);
     let (scheme, rest) = location.split_once(':').unwrap_or(("", location));
@@ -241,15 +252,16 @@ pub(in crate::storage) fn misplaced_secret(url: &str) -> Option<&'static str> {
         return None;
     }
 
-    // A password with a slash, a `?` or a `#` ends the host early, and leaves its `@` further back.
-    // Keys have a colon before them and capitals within their words, unlike `Users/ana@team`.
+    // A `/`, `?` or `#` in a password ends the authority early, so the `@` appears later in the
+    // URL. To tell this from a path like `Users/ana@team`, look for signs of a key: a colon before
+    // it, or uppercase letters in the middle of a word.
     let first_value = url[location.len()..].find('=').map_or(url.len(), |at| location.len() + at);
     let before_at = url[scheme.len()..first_value].rsplit_once('@').map_or("", |(text, _)| text);
     let user = before_at.strip_prefix("://").unwrap_or(before_at);
     let has_capitals = user.contains(|it: char| it.is_ascii_uppercase());
     let may_have_key = user.contains(':') || (has_capitals && !user.split('@').all(is_plain));
     let is_cut_password = may_have_key && user.contains(['/', '?', '#']);
-    // Of `s3://ID:/SECRET`, the parser would take the id for the bucket, with an empty port.
+    // `s3://ID:/SECRET` would parse with the ID as the bucket and an empty port.
     let authority = rest.strip_prefix("//").and_then(|rest| rest.split('/').next());
     if is_cut_password || authority.is_some_and(|authority| authority.ends_with(':')) {
         return Some(
@@ -260,8 +272,8 @@ pub(in crate::storage) fn misplaced_secret(url: &str) -> Option<&'static str> {
     None
 }
 
-/// Whether `text` has what only a list of options has: `&name=`, `&aws_` or the like, or a secret's name
-/// before a `=`. A folder such as `year=2027` has none of these.
+/// Whether `text` appears to contain options: `&name=`, a provider prefix like `&aws_`, or a
+/// secret's name followed by `=`. A folder name like `year=2027` doesn't match.
 pub(in crate::storage) fn has_option(text: &str) -> bool {
     let is_option = |text: &str| {
         let is_in_name = |it: char| it.is_ascii_alphanumeric() || "_-.".contains(it);
@@ -272,13 +284,13 @@ pub(in crate::storage) fn has_option(text: &str) -> bool {
     has_secret_option(text) || text.split(['&', '?', ';']).skip(1).any(is_option)
 }
 
-/// Whether `word` may be the secret key of a cloud, of which the shortest have about 30 characters.
+/// Whether `word` could be a cloud secret key. The shortest have about 30 characters.
 #[cfg(feature = "__http")]
 pub(in crate::storage) fn may_be_key(word: &str) -> bool {
     word.len() >= 24 && !is_plain(word)
 }
 
-/// Whether another option's secret has slipped into the `value` of an option that we take to have none.
+/// Whether `name` is a non-secret option whose `value` accidentally includes a secret option.
 pub(in crate::storage) fn has_swallowed_secret(name: &str, value: &str) -> bool {
     is_public(name) && has_secret_option(value)
 }
@@ -288,8 +300,8 @@ fn has_secret_option(text: &str) -> bool {
     before_equals_signs.any(|before| ends_with_any(before.trim_end(), &SECRET_NAMES))
 }
 
-/// The text of a URL up to its query or fragment, or all of it if it has neither. This drops the
-/// options, but not a password before the host.
+/// Returns the part of a URL before its query or fragment. This removes the options, but not a
+/// password before the host.
 pub(in crate::storage) fn before_query(text: &str) -> &str {
     text.split(['?', '#']).next().unwrap_or_default()
 }
@@ -298,13 +310,18 @@ fn decoded(text: &str) -> Cow<'_, str> {
     percent_decode_str(text).decode_utf8_lossy()
 }
 
-// The texts of others
+// Third-party text
 
-/// Removes the user, the query and the fragment from every URL in `text`. A word without a scheme
-/// loses its query too if that has a `=`, because it may be a mistyped URL.
+/// Removes the userinfo, query and fragment from every URL in `text`.
 ///
-/// A gateway may also quote a request in other ways. So we hide a word that still names a secret,
-/// the value of a header with a token, and a JSON Web Token.
+/// A word without a scheme also loses its query if the query contains `=`, since the word may be a
+/// mistyped URL.
+///
+/// Gateways can echo a request in other forms too, so this also hides:
+///
+/// - any word that still contains a secret option,
+/// - the value of a header that carries a token,
+/// - JSON Web Tokens.
 pub fn redact(text: &str) -> String {
     let mut redacted = String::new();
     let mut is_token = false;
@@ -325,15 +342,17 @@ pub fn redact(text: &str) -> String {
     redacted
 }
 
-/// Whether `word` has a JSON Web Token, whose second part begins with `{"` in base64. People put one
-/// where the path of its file belongs, and the error then quotes that "path".
+/// Whether `word` contains a JSON Web Token, recognised by its payload starting with `{"` in
+/// Base64. Users sometimes pass the token itself instead of its file's path, and the error then
+/// quotes that "path".
 fn has_web_token(word: &str) -> bool {
     word.contains(".eyJ")
 }
 
-/// Redacts one word, which may end with its separator. A URL loses its user and password, and `?…`
-/// replaces its query and fragment. Closing quotes and parentheses stay, and so does any other
-/// word.
+/// Redacts one word, which may include a trailing separator.
+///
+/// In a URL, the username and password are removed, and the query and fragment become `?…`.
+/// Trailing quotes and parentheses are kept. Other words are returned unchanged.
 fn redact_word(word: &str) -> String {
     let (body, punctuation) = word.split_at(word.trim_end_matches(is_url_end).len());
     let (scheme, rest) = match body.find("://") {
@@ -341,14 +360,14 @@ fn redact_word(word: &str) -> String {
         None => ("", body),
     };
     let (mut location, query) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
-    // An ordinary word keeps its question mark. Without a scheme, only a `=` suggests that what
-    // follows is a query with a secret.
+    // Leave the question mark on an ordinary word. Without a scheme, we only treat the rest as a
+    // query if it contains `=`.
     if scheme.is_empty() && !query.contains('=') {
         return word.to_owned();
     }
 
-    // Only an `@` before the path ends a user. We take the last, since a password may have one.
-    // Without a scheme, it is more likely part of an address such as `user@host`.
+    // The userinfo ends at the last `@` before the path, since a password can contain `@` too.
+    // Without a scheme, the `@` is more likely part of an address like `user@host`.
     let end_of_authority = location.find('/').unwrap_or(location.len());
     if !scheme.is_empty()
         && let Some(at) = location[..end_of_authority].rfind('@')
@@ -356,20 +375,20 @@ fn redact_word(word: &str) -> String {
         location = &location[at + 1..];
     }
 
-    // We show that there was a query, or the user would think that their options were lost.
+    // Show that there was a query, so that users don't think their options were dropped.
     let query = if query.is_empty() { "" } else { "?…" };
     format!("{scheme}{location}{query}{punctuation}")
 }
 
-/// Whether `c`, at the end of a word, belongs to the sentence around the URL. We set such
-/// characters aside and put them back, or the closing quote of `'s3://b?key=x'` would vanish with
-/// the query.
+/// Whether a trailing `c` belongs to the surrounding sentence rather than the URL. Such characters
+/// are restored after redaction. Otherwise the closing quote of `'s3://b?key=x'` would be removed
+/// with the query.
 fn is_url_end(c: char) -> bool {
     is_separator(c) || matches!(c, '\'' | '(' | ')')
 }
 
-/// Whether `c` cannot occur in a URL. `'` and parentheses can, for example in a password, and if we
-/// split there, the rest of the password would be printed.
+/// Whether `c` can't occur in a URL. `'` and parentheses aren't separators, because a password can
+/// contain them, and splitting there would print the rest of the password.
 fn is_separator(c: char) -> bool {
     c.is_whitespace() || matches!(c, '"' | '`' | '>' | '<')
 }

@@ -1,7 +1,7 @@
-//! Reads the parts of a store's URL, and words errors about it without showing secrets.
+//! Parses store URLs, and builds errors about them that don't leak secrets.
 //!
-//! A URL may carry credentials, as a password before the host or as options in its query. Error
-//! messages end up in logs, so they must quote neither.
+//! A URL can carry credentials, either as a password before the host or as options in its query.
+//! Error messages end up in logs, so they must not include either.
 
 use object_store::path::Path;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -10,11 +10,13 @@ use url::Url;
 
 use crate::storage::config::redact::{shown_location, shown_name};
 
-/// The prefix that `path`, a part of the path of `url`, stands for. Percent escapes are decoded,
-/// and a slash at either end is dropped, so that `/locks` and `/locks/` lead to the same records.
+/// Converts `path`, which is part of the path of `url`, to a prefix.
+///
+/// Decodes percent escapes and strips a leading or trailing slash, so that `/locks` and `/locks/`
+/// reach the same records.
 ///
 /// # Errors
-/// It is not a valid path of objects.
+/// Fails if `path` isn't a valid object path.
 pub(in crate::storage) fn prefix_in(url: &Url, path: &str) -> Result<Path> {
     Path::from_url_path(path).map_err(|_| {
         let fault = "its prefix must be UTF-8, without empty segments and control characters";
@@ -22,10 +24,12 @@ pub(in crate::storage) fn prefix_in(url: &Url, path: &str) -> Result<Path> {
     })
 }
 
-/// Appends `prefix` to a `url` that has no query. Without it the URL would name another store, and a
-/// program that is given that URL would not be excluded by our locks.
+/// Appends `prefix` to `url`, which must not have a query.
+///
+/// Without the prefix, the URL would name a different store, and our locks wouldn't exclude a
+/// program that was given that URL.
 pub(in crate::storage) fn with_prefix(url: &str, prefix: Option<&str>) -> String {
-    /// All but the slash and the unreserved characters of RFC 3986.
+    /// Everything except the slash and the unreserved characters of RFC 3986.
     const ENCODED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -37,32 +41,30 @@ pub(in crate::storage) fn with_prefix(url: &str, prefix: Option<&str>) -> String
     format!("{url}{separator}{}", utf8_percent_encode(prefix, ENCODED))
 }
 
-/// The options in the query of a URL, as names and values.
+/// Returns the options in the URL's query as name-value pairs.
 pub(in crate::storage) fn options_in(url: &Url) -> Vec<(String, String)> {
-    // The parser for forms would turn a plus sign into a space, but secret keys contain them.
+    // Form decoding turns `+` into a space, but secret keys can contain `+`.
     let query = url.query().unwrap_or_default().replace('+', "%2B");
     url::form_urlencoded::parse(query.as_bytes()).into_owned().collect()
 }
 
-/// Removes the query, the user and the password.
+/// Removes the query, username and password from `url`.
 ///
-/// No store reads a user or a password from its URL, but the errors of `object_store` would quote
-/// them.
+/// No store uses the username or password, but `object_store` would include them in its errors.
 pub(in crate::storage) fn remove_secrets(url: &mut Url) {
     url.set_query(None);
 
-    // These calls fail only for URLs that cannot have such a part.
+    // These calls only fail for URLs that can't have a username or password.
     let _ = url.set_password(None);
-    // In abfs://container@account, what looks like the user is the container. Without it, the
-    // account's host would be taken for the container.
+    // In abfs://container@account, the username is really the container. If we removed it, the
+    // account's host would be mistaken for the container.
     if !matches!(url.scheme(), "abfs" | "abfss") {
         let _ = url.set_username("");
     }
 }
 
-/// The domain of one of Azure's clouds, if the URL's host is that of an account there, such as
-/// `team.blob.core.windows.net`. Beside the public cloud there are those of China and of the
-/// government of the United States.
+/// Returns the Azure cloud's domain if the URL's host is a storage account, such as
+/// `team.blob.core.windows.net`. Recognises the public, China and US Government clouds.
 pub(in crate::storage) fn azure_domain(url: &Url) -> Option<&'static str> {
     let (_account, rest) = url.host_str()?.split_once('.')?;
     let domain = rest.strip_prefix("blob.").or(rest.strip_prefix("dfs."))?;
@@ -70,8 +72,8 @@ pub(in crate::storage) fn azure_domain(url: &Url) -> Option<&'static str> {
     domains.into_iter().find(|known| *known == domain)
 }
 
-/// Whether a web address has the default port of the emulator Azurite, its default account in the
-/// host or the path, or its name as the host.
+/// Whether `url` appears to point at the Azurite emulator: it has Azurite's default port, its
+/// default account in the host or path, or `azurite` as the host name.
 pub(in crate::storage) fn looks_like_azurite(url: &Url) -> bool {
     const ACCOUNT: &str = "devstoreaccount1";
 
@@ -82,9 +84,10 @@ pub(in crate::storage) fn looks_like_azurite(url: &Url) -> bool {
         || first_segment == Some(ACCOUNT)
 }
 
-/// How a message refers to an option: by its name in quotes, and never by its value. A name without
-/// a value is not shown either, because in `s3://bucket?SECRET` the "name" is a secret whose real
-/// name was forgotten, and the message would put it into a log.
+/// Describes an option for an error message, by its quoted name and never by its value.
+///
+/// If the value is empty, the name is hidden too. In `s3://bucket?SECRET`, the user forgot the
+/// option's name, so what parses as the name is a secret that must not be logged.
 pub(in crate::storage) fn option_name(name: &str, value: &str) -> String {
     if value.is_empty() {
         return "the one without a value".to_owned();
@@ -92,7 +95,7 @@ pub(in crate::storage) fn option_name(name: &str, value: &str) -> String {
     format!("{:?}", shown_name(name, value))
 }
 
-/// The error for a URL with a `fault`. It quotes as much of `url` as is safe to show.
+/// Returns the error for an invalid URL, quoting only the parts of `url` that are safe to show.
 pub(in crate::storage) fn invalid_url(url: &str, fault: &str) -> Error {
     let message = format!("the store URL {:?} cannot be used: {fault}", shown_location(url));
     Error::new(ErrorKind::InvalidUrl, message)

@@ -1,14 +1,16 @@
-//! The error codes of stores, and whether it helps to wait when we get one.
+//! A table of store error codes, and whether each is worth retrying.
 //!
-//! The status of a response says too little. Azure answers 409 to a lost race, but also to every
-//! request for an archived blob. S3 answers 400 to a wrong option, but also when its key service is
-//! busy for a moment. The code in the body tells these apart, so we look it up in [`KNOWN_ERRORS`].
-//! An answer that is not there is judged by its status alone, except for [`UNKNOWN_REFUSAL`].
+//! The HTTP status alone isn't enough. Azure returns 409 for a lost race, but also for every
+//! request to an archived blob. S3 returns 400 for a wrong option, but also when KMS is briefly
+//! overloaded. The error code in the body distinguishes these cases, so we look it up in
+//! [`KNOWN_ERRORS`]. Responses that aren't in the table are classified by status alone, except for
+//! [`UNKNOWN_REFUSAL`].
 //!
-//! The table never decides whether a write was applied. That is left to `error.rs`, which also
-//! knows how often the request was sent.
+//! The table never decides whether a write was applied. `error.rs` does that, since it also knows
+//! how many times the request was sent.
 //!
-//! `docs/reference/store-errors.md` shows the table without its hints, and a test keeps the two equal.
+//! `docs/reference/store-errors.md` reproduces the table without the hints. A test keeps them in
+//! sync.
 
 use std::error::Error as StdError;
 
@@ -22,32 +24,33 @@ use crate::storage::transport::error_parsing::ErrorText;
 use Matcher::{Codes, Phrase};
 use Source::{Alibaba, Azure, Ceph, FakeGcs, Google, Http, Kms, Minio, R2, S3};
 
-/// One row of the table: answers of several stores that mean the same.
+/// One row of the table, which groups equivalent errors from different stores.
 pub(super) struct KnownError {
-    /// Any one of these identifies it.
+    /// The row applies if any of these matches.
     matchers: &'static [(Source, Matcher)],
     pub(super) retry_class: RetryClass,
     pub(super) message: &'static str,
     pub(super) hint: &'static str,
 }
 
-/// What will become of the same request if we send it again.
+/// What to expect if the same request is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetryClass {
-    /// The trouble passes by itself, so we wait it out like any outage.
+    /// The problem resolves itself, so we retry as for any outage.
     Transient,
-    /// It is refused until a person acts, so the call ends at once with an error of this kind.
+    /// Retries fail until someone intervenes, so the call fails immediately with this error kind.
     Permanent(ErrorKind),
-    /// The object exists, and must not be overwritten. That is permanent too. But a write that
-    /// reaches the store twice may have made this very object, so we read it before we give up.
+    /// The object exists and can't be overwritten. This is also permanent, but if our write reached
+    /// the store twice, it may have created that object itself. So we read it back before giving
+    /// up.
     Immutable,
-    /// The store has no space. Callers get the kind of an outage, because space may be freed while
-    /// a holder can still renew, but they do not wait for that.
+    /// The store is out of space. This has the same error kind as an outage, because space may be
+    /// freed in time for a holder to renew. But callers don't wait for that to happen.
     Full,
 }
 
 impl RetryClass {
-    /// The kind of the error that the caller gets.
+    /// Returns the error kind to report to the caller.
     pub(super) fn kind(self) -> ErrorKind {
         match self {
             Self::Transient | Self::Full => ErrorKind::Unavailable,
@@ -57,29 +60,32 @@ impl RetryClass {
     }
 }
 
-/// How an answer is recognised.
+/// How to recognise an error response.
 enum Matcher {
-    /// By its error code. A final `*` stands for any ending.
+    /// Matches the error code. A trailing `*` matches any suffix.
     Codes(&'static [&'static str]),
-    /// By words in the response, where it has no code or one that many other answers share.
+    /// Matches text in the response. Used if there's no error code, or only a generic one.
     Phrase(&'static str),
 }
 
-/// Who gives an answer, and where that is written down. We do not know which of them we are talking
-/// to, and stores borrow each other's codes, so a code that several have is listed only once.
+/// The kind of server that returns an error. Each variant says where its codes come from.
+///
+/// Matching ignores the source, because we don't know which server we're talking to and stores
+/// reuse each other's codes. A shared code is therefore listed only once.
 #[derive(Clone, Copy, Debug)]
 enum Source {
     /// <https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html>
     S3,
-    /// <https://docs.aws.amazon.com/kms/latest/APIReference/API_GenerateDataKey.html>. S3 passes
-    /// these errors on with `KMS.` before their names. Its own list has only the permanent ones.
+    /// <https://docs.aws.amazon.com/kms/latest/APIReference/API_GenerateDataKey.html>. S3 forwards
+    /// these errors with a `KMS.` prefix, but only lists the permanent ones in its own
+    /// documentation.
     Kms,
     /// <https://learn.microsoft.com/rest/api/storageservices/blob-service-error-codes> and
     /// <https://learn.microsoft.com/rest/api/storageservices/common-rest-api-error-codes>
     Azure,
     /// <https://cloud.google.com/storage/docs/xml-api/reference-status>
     Google,
-    /// The emulator fake-gcs-server, as we have seen it in version 1.54.
+    /// The fake-gcs-server emulator, as observed in version 1.54.
     FakeGcs,
     /// <https://github.com/minio/minio/blob/master/cmd/api-errors.go>
     Minio,
@@ -87,26 +93,27 @@ enum Source {
     Ceph,
     /// <https://developers.cloudflare.com/r2/api/error-codes/>
     R2,
-    /// The error codes of Alibaba Cloud's Object Storage Service, as its clients report them.
+    /// Alibaba Cloud Object Storage Service, going by the error codes that its clients report.
     Alibaba,
-    /// A status of RFC 9110, or the words of Go's and nginx's servers or of our HTTP client.
+    /// An RFC 9110 status, or a message from Go's HTTP server, nginx or our HTTP client.
     Http,
 }
 
-/// Finds the row for the store's answer that `error` quotes.
+/// Finds the row that matches the store response quoted in `error`.
 pub(super) fn recognise(error: &(dyn StdError + 'static)) -> Option<&'static KnownError> {
-    // One of our own errors comes from the source of credentials. It may quote the answer of a
-    // token service, which has similar codes but says nothing about the store.
+    // If the chain includes our own `Error` type, the failure came from the credential source. It
+    // may quote a token service's response, which has similar codes but says nothing about the
+    // store.
     if chain(error).any(|cause| cause.is::<Error>()) {
         return None;
     }
 
-    // These statuses ask for another attempt, whatever the code. Google's `InsufficientQuota`, for
-    // example, is a limit on the rate if it comes with 429, and only permanent with 403.
+    // These statuses are retryable regardless of the error code. For example, Google's
+    // `InsufficientQuota` is a rate limit with 429, and only permanent with 403.
     let text = ErrorText::of(error);
     let asks_for_retry = matches!(text.status(), Some(408 | 429 | 500 | 502..=504));
 
-    // Each of these searches the whole text, which is too slow to repeat for every row of the table.
+    // Each of these scans the whole text, which is too slow to repeat for every row.
     let response = text.response();
     let code = text.code();
     KNOWN_ERRORS
@@ -116,9 +123,11 @@ pub(super) fn recognise(error: &(dyn StdError + 'static)) -> Option<&'static Kno
         .or((text.status() == Some(400) && code.is_some()).then_some(&UNKNOWN_REFUSAL))
 }
 
-/// The status 400 with a code that the table lacks. Servers have many limits of their own, and the
-/// few such answers that pass by themselves are well known. A 400 without a code may come from a proxy
-/// or a broken connection, and counts as an outage.
+/// The fallback row for a 400 with an error code that isn't in the table.
+///
+/// We treat it as permanent, because servers have many limits of their own, while the few transient
+/// 400s are well known. A 400 without a code may come from a proxy or a broken connection, so that
+/// counts as an outage instead.
 const UNKNOWN_REFUSAL: KnownError = KnownError {
     matchers: &[],
     retry_class: RetryClass::Permanent(PermissionDenied),
@@ -142,15 +151,15 @@ impl Matcher {
     }
 }
 
-/// The message for a denial of which we know no other cause than a missing permission.
+/// The message for a denial whose only known cause is a missing permission.
 pub(super) const DENIED: &str = "the store denied access";
-/// The message for a request that seems to be sent to, or signed for, the wrong region.
+/// The message for a request that appears to be sent to, or signed for, the wrong region.
 pub(super) const WRONG_REGION: &str = "the bucket may be in another region";
 
-/// The first row that matches applies. Rows with phrases and with single codes therefore come before
-/// those with the general codes, such as `AccessDenied`, `InvalidRequest` and `KMS.*`.
+/// The first matching row wins, so rows with phrases or specific codes must come before those with
+/// generic codes like `AccessDenied`, `InvalidRequest` and `KMS.*`.
 const KNOWN_ERRORS: &[KnownError] = &[
-    // Trouble that passes.
+    // Transient errors.
     KnownError {
         matchers: &[
             (
@@ -209,7 +218,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         message: "the request did not reach the store intact",
         hint: "try again; if this repeats, check the network and any proxy in between",
     },
-    // The state of one object.
+    // Errors about a single object.
     KnownError {
         matchers: &[(S3, Codes(&["InvalidObjectState"])), (Azure, Codes(&["BlobArchived"]))],
         retry_class: RetryClass::Permanent(PermissionDenied),
@@ -219,7 +228,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
     },
     KnownError {
         matchers: &[(Azure, Codes(&["BlobBeingRehydrated"]))],
-        // This does pass by itself, but not within the time for which anybody waits out an outage.
+        // This does resolve itself, but takes longer than any caller waits out an outage.
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "the object is being restored from an archive tier",
         hint: "try again when that is done, which can take hours",
@@ -296,7 +305,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         message: "the store cannot have an object of this name",
         hint: "use a shorter or simpler name, which is not also the name of a directory",
     },
-    // The bucket and its account.
+    // Bucket and account errors.
     KnownError {
         matchers: &[
             (S3, Codes(&["NoSuchBucket"])),
@@ -306,7 +315,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         message: "the bucket or container does not exist",
         hint: "create it, or correct the store's URL or endpoint",
     },
-    // A blob that is missing has the code `BlobNotFound`.
+    // These codes don't indicate a missing blob, which is `BlobNotFound`.
     KnownError {
         matchers: &[(Azure, Codes(&["ResourceNotFound", "InvalidUri"]))],
         retry_class: RetryClass::Permanent(StoreNotFound),
@@ -366,7 +375,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         hint: "check in KMS that the key exists and is enabled, and that its policy allows \
                encrypting and decrypting",
     },
-    // The credentials.
+    // Credential errors.
     KnownError {
         matchers: &[
             (S3, Codes(&["RequestTimeTooSkewed", "RequestExpired"])),
@@ -447,7 +456,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         hint: "allow reading, writing and listing, for example with the role Storage Blob Data \
                Contributor",
     },
-    // The address and the options.
+    // Endpoint and option errors.
     KnownError {
         matchers: &[
             (
@@ -546,7 +555,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         message: "the store refuses the size of the object, or its metadata",
         hint: "write a smaller object, and use short alphanumeric names for metadata",
     },
-    // The general codes.
+    // Generic codes.
     KnownError {
         matchers: &[
             (
@@ -596,7 +605,8 @@ mod tests {
                     Codes(codes) => {
                         codes.iter().map(|code| format!("<Code>{code}</Code>")).collect()
                     }
-                    // Phrases come with general codes.
+                    // A phrase usually arrives with a generic code, and must take precedence over
+                    // it.
                     Phrase(phrase) => vec![
                         format!("<Code>InvalidRequest</Code>{phrase}"),
                         format!("<Code>AccessDenied</Code>{phrase}"),
@@ -621,7 +631,7 @@ mod tests {
         let unknown = answer(400, "<Code>Unheard</Code>").unwrap();
         assert_eq!(unknown.retry_class, RetryClass::Permanent(PermissionDenied));
         assert!(answer(400, "Bad Request").is_none());
-        // S3 says this when a connection has garbled a request.
+        // S3 returns this if the request was corrupted in transit.
         assert_eq!(
             answer(400, "<Code>BadRequest</Code>").unwrap().retry_class,
             RetryClass::Transient
@@ -637,7 +647,7 @@ mod tests {
         assert!(recognise(&error).is_none());
     }
 
-    /// The rows with one of these outlooks, as the lines of a Markdown table.
+    /// Formats the rows whose retry class satisfies `is_wanted` as lines of a Markdown table.
     fn markdown(is_wanted: fn(RetryClass) -> bool) -> String {
         let mut table = String::new();
         for known in KNOWN_ERRORS.iter().filter(|known| is_wanted(known.retry_class)) {

@@ -1,16 +1,18 @@
-//! Sends a second copy of a request that is unusually slow, and takes the first clear answer.
+//! Hedged requests: sends a copy of an unusually slow request, and uses the first clear response.
 //!
-//! Now and then, a store that answers in milliseconds takes seconds over one request. If that is the
-//! poll of an admitted waiter, or a release, the whole queue waits with it. A copy will probably be
-//! answered at the usual speed, long before a timeout would end the original. Dean and Barroso call
-//! this a *hedged request* ("The Tail at Scale", 2013).
+//! A store that normally responds in milliseconds occasionally takes seconds. If the slow request
+//! is a release, or the poll of a waiter that has just been given the lock, it delays the whole
+//! queue. A copy will probably complete at normal speed, long before the original times out. See
+//! Dean and Barroso, "The Tail at Scale" (2013).
 //!
-//! The copy can only shorten the wait. If it brings no clear answer, the original runs to its end as
-//! if it were alone, with its own timeout. The slower of the two is dropped, but may still reach
-//! the store, so callers only hedge what is harmless to apply late (hazard H71).
+//! The copy can only shorten the wait. If it gets no clear response, the original runs to
+//! completion with its own timeout, as if there were no copy. The slower request is dropped but may
+//! still reach the store, so callers only hedge requests that are harmless if applied late (hazard
+//! H71).
 //!
-//! A store that is slow because it is overloaded must not get twice the load. So copies have a
-//! [`Budget`], and none is sent while other requests wait for a slot.
+//! Hedging must not double the load on a store that is slow because it's overloaded. Copies are
+//! therefore limited by a [`Budget`], and aren't sent while other requests are waiting for a slot
+//! in the request limiter.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,29 +24,29 @@ use futures::future::{Either, poll_immediate, select};
 use crate::runtime::clock::{self, Clock};
 use crate::runtime::mutex::Mutex;
 
-/// The shortest time after which a request gets a copy. Below it, a busy host causes more delays than
-/// the store does.
+/// The minimum delay before hedging. Shorter stalls are more often caused by a busy host than by
+/// the store.
 const MIN_DELAY: Duration = Duration::from_millis(50);
-/// The same time for the first request of its kind. That may also have to fetch credentials and to
-/// make a connection.
+/// The minimum delay for the first request of its class, which may also have to fetch credentials
+/// and open a connection.
 const FIRST_DELAY: Duration = Duration::from_millis(350);
-/// At most one in this many requests gets a copy, in the long run.
+/// On average, at most one in this many requests is hedged.
 const REQUESTS_PER_COPY: u32 = 10;
-/// How many copies may follow each other, after enough requests without one.
+/// How many consecutive requests can be hedged when the budget is full.
 const BURST: u32 = 5;
 
-/// The kinds of requests that have a usual time and a budget of their own.
+/// A class of requests with its own latency estimate and hedging budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage) enum Class {
     Read,
-    /// Also a deletion.
+    /// Includes deletes.
     Write,
-    /// The listing of a queue.
+    /// A listing of a lock's queue.
     Listing,
 }
 
 impl Class {
-    /// The label `kind` of the metric `leaselock_hedged_requests_total`.
+    /// Returns the `kind` label for the `leaselock_hedged_requests_total` metric.
     fn metric_label(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -54,14 +56,16 @@ impl Class {
     }
 }
 
-/// What the result of one of the two requests says about both.
+/// How far one request's result can be trusted while the other request is still in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage) enum Certainty {
-    /// It is the answer, whatever becomes of the other request.
+    /// The result is final, whatever happens to the other request.
     Clear,
-    /// It stays true whatever becomes of the other request, but that may bring a better one.
+    /// The result remains valid whatever happens to the other request, but that one may return a
+    /// more definite result.
     Unclear,
-    /// It promises that the write has no effect, which only holds if the other has none either.
+    /// The result says that the write had no effect, which is only true if the other request has
+    /// none either.
     NotApplied,
 }
 
@@ -71,21 +75,21 @@ impl Certainty {
     }
 }
 
-/// How long a request may take before it gets a copy. `usual` is the time that such requests take,
-/// if one has been measured, and `round_trip` is that of a read.
+/// Returns how long to wait before hedging a request. `usual` is the typical latency of its class,
+/// if measured, and `round_trip` is the typical latency of a read.
 pub(super) fn delay(usual: Option<Duration>, round_trip: Duration) -> Duration {
     match usual {
-        // A smaller factor would copy many requests that are about to be answered.
+        // A factor below 2.5 would hedge many requests that are about to complete.
         Some(usual) => (usual.saturating_mul(5) / 2).max(MIN_DELAY),
-        // Writes and listings take about twice as long as reads.
+        // Writes and listings take about twice as long as reads, so double the factor above.
         None => round_trip.saturating_mul(5).max(FIRST_DELAY),
     }
 }
 
-/// Limits the copies of one class of requests, like a token bucket.
+/// Rate-limits hedging for one class of requests, like a token bucket.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// How many further requests it takes to pay for the copies so far.
+    /// How many more requests are needed to pay off the copies sent so far.
     debt: Mutex<u32>,
 }
 
@@ -95,7 +99,7 @@ impl Budget {
         *debt = debt.saturating_sub(1);
     }
 
-    /// Pays for one copy, or returns `false` if there have been too many.
+    /// Charges one copy to the budget. Returns `false` if the budget is exhausted.
     pub(super) fn try_spend(&self) -> bool {
         let mut debt = self.debt.lock();
         if *debt + REQUESTS_PER_COPY > BURST * REQUESTS_PER_COPY {
@@ -106,21 +110,22 @@ impl Budget {
     }
 }
 
-/// One of the two requests, as our HTTP connector sees it.
+/// Tells our HTTP connector about one side of a race: the original or the copy.
 #[derive(Clone, Debug, Default)]
 pub(in crate::storage) struct HedgedAttempt {
     is_copy: bool,
-    /// Set for both when the race has its result.
+    /// Shared by both attempts, and set once the race has a result.
     is_over: Arc<AtomicBool>,
 }
 
 tokio::task_local! {
-    /// Listings and plain deletions have no extensions in which this could travel to the connector.
+    /// A task-local, because listings and unconditional deletes have no request extensions to carry
+    /// this to the connector.
     static CURRENT_ATTEMPT: HedgedAttempt;
 }
 
 impl HedgedAttempt {
-    /// The attempt on whose behalf the caller sends a request, if that request is hedged.
+    /// Returns the attempt that the current request belongs to, or `None` if it isn't hedged.
     pub(in crate::storage) fn current() -> Option<Self> {
         CURRENT_ATTEMPT.try_with(Self::clone).ok()
     }
@@ -129,16 +134,17 @@ impl HedgedAttempt {
         self.is_copy
     }
 
-    /// Whether the other attempt has brought the result, so that nobody waits for this one.
+    /// Whether the other attempt has produced the result, so that this one is no longer awaited.
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     pub(in crate::storage) fn is_needless(&self) -> bool {
         self.is_over.load(Ordering::Relaxed)
     }
 }
 
-/// Awaits `original`. Once that has taken `delay`, `copy` may return a second request to race it.
+/// Awaits `original`. If it takes longer than `delay`, calls `copy`, which may return a second
+/// request to race against it.
 ///
-/// The copy ends in `None` if it has learned nothing, and certainly has no effect.
+/// The copy resolves to `None` if it learned nothing and definitely has no effect.
 pub(super) async fn race<T, C: Future<Output = Option<T>>>(
     clock: &dyn Clock,
     class: Class,
@@ -149,14 +155,14 @@ pub(super) async fn race<T, C: Future<Output = Option<T>>>(
 ) -> T {
     let attempt = HedgedAttempt::default();
     let mut original = pin!(CURRENT_ATTEMPT.scope(attempt.clone(), original));
-    // A store of the caller's own may be in memory, and then needs no timer.
+    // Skip the timer if the request completes immediately, as on a user-supplied in-memory store.
     if let Some(result) = poll_immediate(&mut original).await {
         return result;
     }
     if let Ok(result) = clock::timeout(clock, delay, &mut original).await {
         return result;
     }
-    // Boxed, so that the rare path does not enlarge the future of every request.
+    // Box the copy, so that this rare path doesn't enlarge every request's future.
     let copy = copy().map(|copy| {
         Box::pin(CURRENT_ATTEMPT.scope(HedgedAttempt { is_copy: true, ..attempt.clone() }, copy))
     });
@@ -189,7 +195,7 @@ pub(super) async fn race<T, C: Future<Output = Option<T>>>(
         }
     };
 
-    // The slower attempt is dropped when we return, and its connector must not take that for a timeout.
+    // Returning drops the slower attempt. Its connector must not mistake that for a timeout.
     attempt.is_over.store(true, Ordering::Relaxed);
     result
 }

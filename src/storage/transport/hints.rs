@@ -1,13 +1,13 @@
-//! Explains why a request failed, and what a person can do about it.
+//! Explains why a request failed and how the user can fix it.
 //!
-//! `object_store` tells errors apart only as far as programs act on them. A full disk, a wrong
-//! clock and a closed proxy are all "generic" there. [`explain`] looks at the causes behind such an
-//! error: at their types where it can, and otherwise at the store's [`error_codes`].
+//! `object_store` only distinguishes the errors that programs act on. A full disk, a wrong clock
+//! and an unreachable proxy are all "generic" errors. [`explain`] inspects the underlying causes,
+//! by type where possible and otherwise by the store's [`error_codes`].
 //!
-//! Its result, an *explanation*, is an [`Error`] with a short message and a hint. Its kind matters
-//! too. [`Unavailable`](ErrorKind::Unavailable) means that the fault is transient and worth a
-//! retry, while any other kind lets the caller fail at once instead of waiting in vain. The kind
-//! says nothing about whether a write was applied, which `error.rs` decides.
+//! The result, an *explanation*, is an [`Error`] with a short message and a hint. Its kind affects
+//! retries: [`Unavailable`](ErrorKind::Unavailable) is transient and worth retrying, while any
+//! other kind lets the caller fail immediately. The kind doesn't say whether a write was applied.
+//! `error.rs` decides that.
 
 use std::error::Error as StdError;
 use std::io;
@@ -23,8 +23,8 @@ use crate::storage::config::redact::shown_location;
 use crate::storage::transport::error_codes::{self, RetryClass, WRONG_REGION};
 use crate::storage::transport::error_parsing::ErrorText;
 
-/// No connection to the store was made, so the request was certainly not applied. Our connector
-/// makes this error, because it knows more about the circumstances than `object_store` does.
+/// No connection to the store was made, so the request definitely wasn't applied. Our connector
+/// creates this error, because it has more context than `object_store`.
 #[derive(Debug, thiserror::Error)]
 #[error("no connection to {store}: {source}")]
 pub(in crate::storage) struct NoConnection {
@@ -32,28 +32,30 @@ pub(in crate::storage) struct NoConnection {
     pub(in crate::storage) store: String,
     /// The proxy that the connection would use.
     pub(in crate::storage) proxy: Option<String>,
-    /// Whether the store has responded to this process before, which proves its address right.
+    /// Whether the store has responded to this process before, which proves that its address is
+    /// correct.
     pub(in crate::storage) responded_before: bool,
     pub(in crate::storage) source: Box<dyn StdError + Send + Sync>,
 }
 
-/// Our connector knows why the request cannot succeed, from its proxy or from the headers of its
-/// response. It makes this error in place of the response, because `object_store` would drop those.
+/// A failure that our connector has already diagnosed from the proxy settings or the response. The
+/// connector returns this instead of the response, because `object_store` would discard details
+/// such as the headers.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 #[cfg_attr(not(feature = "__http"), allow(dead_code))]
 pub(in crate::storage) struct ExplainedFailure(pub(in crate::storage) Error);
 
-/// Explains a failed request, or returns `None` if we do not recognise the cause.
+/// Explains a failed request, or returns `None` if we don't recognise the cause.
 ///
-/// If the explanation has a source, that can be shown in the place of `error`.
+/// If the explanation has a source, that source can be displayed instead of `error`.
 pub(in crate::storage) fn explain(error: &(dyn StdError + 'static)) -> Option<Error> {
-    // Types come first, because text can match by accident.
+    // Try types first, because text can match by accident.
     chain(error).find_map(explain_by_type).or_else(|| explain_response(error))
 }
 
-/// Explains one link in a chain of causes, if it has a type that we know. With `None`, the search
-/// goes on to the next cause, and at last to the text.
+/// Explains one error in a cause chain, if we recognise its type. On `None`, `explain` tries the
+/// next cause, and finally the error text.
 fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
     if let Some(error) = cause.downcast_ref::<NoConnection>() {
         return Some(explain_no_connection(error));
@@ -75,14 +77,14 @@ fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
         let message = "the store cannot write conditionally, because it is a LocalFileSystem";
         return Some(Error::new(ErrorKind::UnfitStore, message).with_hint(hint));
     }
-    // Our own errors can pass through `object_store`, such as the one for missing credentials. One
-    // that has a hint is its own explanation. One without would only end the search before a deeper
-    // cause that we can explain.
+    // Our own errors, such as the one for missing credentials, can be wrapped by `object_store`. If
+    // one has a hint, use it as the explanation. Otherwise keep searching, since we may be able to
+    // explain a deeper cause.
     cause.downcast_ref::<Error>().filter(|error| error.hint().is_some()).cloned()
 }
 
-/// Adds a kind and a hint to a refusal of the directory store, whose message is good as it is. None
-/// of these kinds is transient: a person has to act, so callers fail at once.
+/// Adds a kind and a hint to a directory store error, whose message is already clear. None of these
+/// kinds is transient: someone has to intervene, so callers fail immediately.
 #[cfg(unix)]
 fn explain_directory_error(error: &DirectoryError) -> Error {
     use ErrorKind::{InvalidName, OutsideRoot, StoreNotFound, UnfitStore, UnreadableRecord};
@@ -90,7 +92,8 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
     let explained = |kind, hint: &str| Error::new(kind, error.to_string()).with_hint(hint);
     match error {
         DirectoryError::Absent(path) => {
-            // The hint is a command to paste, and a quote in the path would end its argument.
+            // The hint is a shell command to paste, so escape any quote that would end the
+            // argument.
             let url = Url::from_file_path(path);
             let url = url.map_or("URL".into(), |url| url.as_str().replace('\'', "%27"));
             let create =
@@ -114,7 +117,7 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
             UnreadableRecord,
             "stop all processes that use it before you change anything there",
         ),
-        // The key is left out, because the caller adds it to the message, and it may be very long.
+        // Omit the key. The caller adds it to the message, and it may be very long.
         DirectoryError::IllegalKey(_, reason) => {
             let message = "a directory store cannot have an object of this name";
             let hint = "use another name; in a file name, each non-ASCII byte and each character \
@@ -124,16 +127,16 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
     }
 }
 
-/// Explains those errors of a file system that an operator can repair.
+/// Explains file system errors that an operator can fix.
 ///
-/// A lack of permission and a read-only file system fail the caller at once. The others count as
-/// outages, because they can end while a holder still has time to renew. `is_full` singles out a
+/// Missing permissions and a read-only file system fail the call immediately. The other errors
+/// count as outages, because they may clear in time for a holder to renew. `is_full` identifies a
 /// lack of space.
 fn explain_io_error(error: &io::Error) -> Option<Error> {
     use ErrorKind::{PermissionDenied, Unavailable};
 
-    // `io::ErrorKind` has no names for these. Linux and macOS use the same numbers. On Windows,
-    // they mean something else.
+    // `io::ErrorKind` has no variants for these. The numbers are the same on Linux and macOS, but
+    // mean something else on Windows.
     const EIO: i32 = 5;
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
@@ -166,13 +169,13 @@ fn explain_io_error(error: &io::Error) -> Option<Error> {
         (_, Some(EIO)) if cfg!(unix) => {
             (Unavailable, "the disk reports an error", "see `dmesg` for its cause")
         }
-        // We have no advice. The caller shows the error as it is, with the kind it had.
+        // We have no advice, so the caller reports the error with its original message and kind.
         _ => return None,
     };
     Some(Error::new(kind, message).with_hint(hint))
 }
 
-/// The explanation for a process that can open no further file or connection.
+/// Returns the explanation for a process that has run out of file descriptors.
 fn too_many_open_files() -> Error {
     let message = match platform::max_open_files() {
         Some(limit) => format!("too many files are open: this process may have {limit}"),
@@ -183,8 +186,10 @@ fn too_many_open_files() -> Error {
     Error::new(ErrorKind::Unavailable, message).with_hint(hint)
 }
 
-/// The explanation for a request that was sent to another region than the bucket's `region`. `None`
-/// if that is no name of a region, since the hint is meant to be pasted into a shell.
+/// Explains a request that was sent to the wrong region, given the bucket's actual `region`.
+///
+/// Returns `None` if `region` isn't a valid region name, since the hint is meant to be pasted into
+/// a shell.
 pub(in crate::storage) fn wrong_region(region: &str) -> Option<Error> {
     let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
     if region.is_empty() || !region.chars().all(is_legal) {
@@ -195,7 +200,8 @@ pub(in crate::storage) fn wrong_region(region: &str) -> Option<Error> {
     Some(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint))
 }
 
-/// Explains a 404 with this `body` to a request that needs no object, such as a listing.
+/// Explains a 404 with this `body` for a request that doesn't need an existing object, such as a
+/// listing.
 #[cfg(feature = "__http")]
 pub(in crate::storage) fn missing_place(body: &str) -> Error {
     let answer = io::Error::other(body);
@@ -208,13 +214,13 @@ pub(in crate::storage) fn missing_place(body: &str) -> Error {
     explanation.caused_by(format!("404 {}", ErrorText::of(&answer).gist().unwrap_or_default()))
 }
 
-/// The error for an endpoint that uses plain HTTP without permission. `variable` is the one that
-/// would allow it for this provider, if we know that.
+/// Returns the error for a plain HTTP endpoint when HTTP isn't allowed. `variable` is the
+/// provider's environment variable that would allow it, if known.
 pub(in crate::storage) fn plain_http(endpoint: &str, variable: Option<&str>) -> Error {
     let as_variable = variable.map(|name| format!(" ({name}=true)")).unwrap_or_default();
     let hint = format!("use https://, or allow it with the option allow_http=true{as_variable}");
 
-    // An endpoint may have a secret before its host or after it, and this message may end up in a log.
+    // This message may be logged, and an endpoint can have a secret before or after its host.
     let endpoint = match Url::parse(endpoint) {
         Ok(url) if url.has_host() => url.origin().ascii_serialization(),
         _ => shown_location(endpoint),
@@ -223,26 +229,30 @@ pub(in crate::storage) fn plain_http(endpoint: &str, variable: Option<&str>) -> 
     Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
 }
 
-/// Explains a failed connection by the text of its cause, since the libraries for HTTP, TLS and DNS
-/// do not expose their errors as types.
+/// Explains a connection failure by matching its text, since the HTTP, TLS and DNS libraries don't
+/// expose typed errors.
 ///
-/// The order of the cases matters. `CaUsedAsEndEntity` is one special fault of a certificate, and
-/// an unknown host is one special DNS error, so the general cases would swallow them. And with a
-/// proxy, a failed look-up or a refused connection is about the proxy, not about the store.
+/// The order of the cases matters:
+///
+/// - Specific cases must precede general ones. `CaUsedAsEndEntity` is a specific certificate error,
+///   and an unknown host is a specific DNS error.
+/// - The proxy case must precede the network cases. With a proxy, a failed lookup or refused
+///   connection concerns the proxy, not the store.
 fn explain_no_connection(error: &NoConnection) -> Error {
     let NoConnection { store, proxy, responded_before, source } = error;
     let text = with_causes(&**source);
     let says = |phrases: &[&str]| contains_any(&text, phrases);
 
-    // At first, a bad certificate suggests a wrong URL, and we fail at once. But an address that has
-    // worked is right. The fault then lies in the network and is transient, and a holder must keep
-    // trying to renew.
+    // Before the store has responded, a bad certificate suggests a wrong URL, so fail immediately.
+    // Once the address has worked, the error must be a transient network fault, and a holder has to
+    // keep trying to renew.
     let address_error =
         if *responded_before { ErrorKind::Unavailable } else { ErrorKind::InvalidUrl };
 
-    // The first case is our own client's refusal of `http://`, which no retry changes. The cases
-    // that use `Unavailable` directly are retried even before any response: a proxy, a resolver or
-    // the store itself may just be restarting, and the name of a service can vanish while it does.
+    // The first case is our own client rejecting `http://`, which a retry can't fix. Cases that use
+    // `Unavailable` directly are retried even if the store has never responded: a proxy, DNS
+    // resolver or the store may be restarting, and a service's DNS name can disappear during a
+    // restart.
     let (kind, message, hint) = if says(&["URL scheme is not allowed"]) {
         return plain_http(store, None);
     } else if says(&["Too many open files", "No file descriptors available"]) {
@@ -291,12 +301,13 @@ fn explain_no_connection(error: &NoConnection) -> Error {
     Error::new(kind, message).with_hint(hint)
 }
 
-/// Explains an error that quotes the response of a store. `None` if that is none of the known
-/// answers, and the error then keeps its general message and its kind.
+/// Explains an error that quotes a store's response. Returns `None` if the response isn't a known
+/// error, in which case the error keeps its generic message and kind.
 fn explain_response(error: &(dyn StdError + 'static)) -> Option<Error> {
     let known = error_codes::recognise(error)?;
 
-    // Other responses may name a region too, but only here is it the one that the user should set.
+    // Other responses can name a region too, but only this one names the region that the user
+    // should set.
     if known.message == WRONG_REGION
         && let Some(explanation) = ErrorText::of(error).element("Region").and_then(wrong_region)
     {
@@ -304,15 +315,16 @@ fn explain_response(error: &(dyn StdError + 'static)) -> Option<Error> {
     }
 
     let explanation = Error::new(known.retry_class.kind(), known.message).with_hint(known.hint);
-    // The kind says "outage". This marker lets `is_full` tell callers not to wait for its end.
+    // A full store has the same kind as an outage. This marker lets `is_full` tell callers not to
+    // wait.
     if known.retry_class == RetryClass::Full {
         return Some(explanation.with_detail(StoreFull));
     }
     Some(explanation)
 }
 
-/// Whether the `text` of an error has one of the `phrases`, with the same case. This is how we
-/// recognise the causes for which the HTTP client and `object_store` have no types.
+/// Whether `text` contains any of `phrases`, matching case-sensitively. Used to recognise causes
+/// that the HTTP client and `object_store` have no types for.
 fn contains_any(text: &str, phrases: &[&str]) -> bool {
     phrases.iter().any(|phrase| text.contains(phrase))
 }

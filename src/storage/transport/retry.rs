@@ -1,7 +1,7 @@
-//! Decides for how long a call that only reads, such as `inspect` or a listing, tolerates a store that fails.
+//! Retries read-only calls, such as `inspect` and listings, during a store outage.
 //!
-//! The machine of a record retries its own requests. These calls bypass it, and without retries, a
-//! single 503 would wake whoever monitors the store.
+//! A record's state machine retries its own requests, but these calls bypass it. Without retries, a
+//! single 503 would page whoever monitors the store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,31 +13,33 @@ use proto::types::rng::Randomness;
 
 use crate::runtime::clock::{BootTime, Clock};
 
-/// An acquisition without a timeout tolerates as much.
+/// How long to keep retrying. An acquisition without a timeout tolerates an outage of the same
+/// length.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
-/// After this many failures we name the cause, so that somebody with a wrong address need not wait for it.
+/// Log the cause after this many failures, so that a user with a wrong address sees it before the
+/// retries run out.
 const FAILURES_BEFORE_WARNING: u32 = 4;
 
-/// What a reader does after an error that may pass.
+/// What a reader does after a transient error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnOutage {
-    /// It tries again, until [`MAX_OUTAGE`] has passed since its first attempt began.
+    /// Retry until [`MAX_OUTAGE`] has elapsed since the first attempt started.
     Retry,
-    /// It returns the error.
+    /// Return the error.
     Fail,
 }
 
-/// What the readers of one store need to retry. Cheap to clone.
+/// Retry state shared by all readers of one store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadRetrier {
     clock: Arc<dyn Clock>,
     rng: Arc<dyn Randomness>,
-    /// We warn only once, because a listing has about a hundred reads that fail together.
+    /// We warn only once, because a listing can have about a hundred reads that fail together.
     has_warned: Arc<AtomicBool>,
 }
 
-/// The attempts of one read.
+/// Tracks the attempts of a single read.
 pub(crate) struct Attempts<'a> {
     retrier: &'a ReadRetrier,
     on_outage: OnOutage,
@@ -51,7 +53,7 @@ impl ReadRetrier {
         Self { clock, rng, has_warned: Arc::default() }
     }
 
-    /// Calls `read` until it succeeds, or its error has to be reported.
+    /// Calls `read` until it succeeds or fails with an error that shouldn't be retried any further.
     pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
         &self,
         on_outage: OnOutage,
@@ -66,7 +68,7 @@ impl ReadRetrier {
         }
     }
 
-    /// Begins a read for a caller that has a loop of its own.
+    /// Starts tracking attempts, for a caller that runs its own retry loop.
     pub(crate) fn begin(&self, on_outage: OnOutage) -> Attempts<'_> {
         let backoff = Backoff::new(RETRYING, Arc::clone(&self.rng));
         Attempts { retrier: self, on_outage, began: self.clock.now().boot, backoff, failures: 0 }
@@ -74,7 +76,7 @@ impl ReadRetrier {
 }
 
 impl Attempts<'_> {
-    /// Returns the time of the next attempt, or `error` if there shall be none.
+    /// Records a failed attempt. Returns when to retry, or `error` if the caller should give up.
     pub(crate) fn on_failure(&mut self, error: Error) -> Result<BootTime> {
         let now = self.retrier.clock.now().boot;
         let has_time = self.on_outage == OnOutage::Retry && now.since(self.began) < MAX_OUTAGE;

@@ -1,29 +1,30 @@
-//! A timeout that follows the store's round-trip time, like TCP's retransmission timer (RFC 6298).
+//! An adaptive timeout based on the store's round-trip time, like TCP's retransmission timer (RFC
+//! 6298).
 //!
-//! No fixed timeout would do. A short one fails every request over a slow link, and a long one
-//! spends the rest of a lease waiting for a packet that was lost. So the timeout rises at once when
-//! the store is slow or silent, and falls gradually when it is quick again.
+//! A fixed timeout wouldn't work. A short one fails every request on a slow link, and a long one
+//! wastes the rest of a lease waiting for a lost packet. So the timeout rises immediately when the
+//! store is slow or unresponsive, and falls gradually when it speeds up again.
 //!
-//! The *usual* time is a median, because one request that stalls for seconds would dominate an
-//! average for dozens of requests. Meanwhile we would hedge too late, and poll too rarely.
+//! We also track the *usual* latency, as a median. With a mean, one request that stalls for seconds
+//! would skew the next few dozen estimates, making us hedge too late and poll too rarely.
 
 use std::time::Duration;
 
 use proto::storage::USUAL_REQUEST;
 
-/// How many times longer than the last response the next one may take. Latencies vary, so with
-/// less, ordinary responses of a slow store would time out.
+/// The timeout is at least this multiple of the last response's latency. Latency varies, so a
+/// smaller margin would time out normal responses from a slow store.
 const MARGIN: u32 = 3;
-/// Of how many responses the usual time is the median. It follows a lasting change after half of them.
+/// How many responses the median covers. It reflects a lasting change after half this many.
 const WINDOW: usize = 9;
 
-/// The latency of one kind of request, such as reads.
+/// Estimates the latency of one kind of request, such as reads.
 #[derive(Debug, Default)]
 pub(super) struct RttEstimator {
-    /// The timeout, before it is raised to [`USUAL_REQUEST`].
+    /// The timeout before applying the minimum of [`USUAL_REQUEST`].
     timeout: Duration,
     has_responded: bool,
-    /// The latencies of the latest responses, as a ring.
+    /// A ring buffer of the most recent latencies.
     recent: [Duration; WINDOW],
     responses: usize,
     /// The median of `recent`.
@@ -31,32 +32,32 @@ pub(super) struct RttEstimator {
 }
 
 impl RttEstimator {
-    /// How long to wait for the next response. Without the minimum it would be zero at first, and
-    /// on a quick store so short that any hiccup would fail a request.
+    /// Returns how long to wait for the next response, which is at least `USUAL_REQUEST`. Without
+    /// that minimum, the timeout would start at zero, and on a fast store any hiccup would fail a
+    /// request.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout.max(USUAL_REQUEST)
     }
 
-    /// How long a response usually takes. `None` before the first.
+    /// Returns the median latency, or `None` before the first measurement.
     pub(super) fn usual(&self) -> Option<Duration> {
         self.usual
     }
 
-    /// Whether there has been any response.
     pub(super) fn has_responded(&self) -> bool {
         self.has_responded
     }
 
-    /// Takes in that the store has answered after `latency`. A slow response raises the timeout at
-    /// once, to `MARGIN` times as long, and quick ones lower it gradually.
+    /// Records a response that took `latency`. A slow response immediately raises the timeout to
+    /// `MARGIN` times its latency, while fast ones lower it gradually.
     pub(super) fn on_response(&mut self, latency: Duration) {
-        // The timeout falls by an eighth at most. Otherwise one quick response from a store that
-        // is mostly slow would make the following requests time out.
+        // Lower the timeout by at most 1/8. Otherwise one fast response from a mostly slow store
+        // would make the following requests time out.
         let decayed = self.timeout - self.timeout / 8;
         self.timeout = decayed.max(latency.saturating_mul(MARGIN));
 
         self.has_responded = true;
-        // An answer in no time at all has come from a cache or a fake, and not over a network.
+        // Zero latency means that the response came from a cache or a fake, not over a network.
         if latency.is_zero() {
             return;
         }
@@ -65,15 +66,15 @@ impl RttEstimator {
         let mut sorted = self.recent;
         let measured = &mut sorted[..self.responses.min(WINDOW)];
         measured.sort_unstable();
-        // Of two middle values we take the smaller, so that the second response corrects a slow first.
+        // With an even count, use the lower middle value, so that the second response corrects a
+        // slow first one.
         self.usual = Some(measured[(measured.len() - 1) / 2]);
     }
 
-    /// Takes in that no response came within `waited`, so that the next request waits twice as
-    /// long.
+    /// Records that a request timed out after `waited`, so that the next one waits twice as long.
     pub(super) fn on_timeout(&mut self, waited: Duration) {
-        // We double what the request had, and not the current timeout. Many requests may time out
-        // together, and would otherwise double it once each.
+        // Double this request's wait rather than the current timeout. Otherwise, if many requests
+        // timed out together, each would double it again.
         self.timeout = self.timeout.max(waited.saturating_mul(2));
     }
 }

@@ -1,9 +1,10 @@
-//! Gives the user's own objects the time that they need on a slow link.
+//! Extends timeouts for uploading and downloading the user's objects over a slow link.
 //!
-//! Records are small, so a request that takes seconds is probably lost, and is best repeated. A
-//! large object may need minutes. To repeat its upload only makes it slower, because the HTTP client
-//! goes on sending the first one. So an upload gets time by its size, and a download goes on for as
-//! long as bytes arrive. Safety does not depend on these times, since each write has its condition.
+//! Records are small, so a request that takes seconds was probably lost and should be retried. A
+//! large object, however, can take minutes. Retrying its upload only slows it down, because the
+//! HTTP client keeps sending the first attempt. So an upload's timeout scales with its size, and a
+//! download continues as long as data keeps arriving. Safety doesn't depend on these timeouts,
+//! since every write is conditional.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,23 +12,27 @@ use std::time::Duration;
 use crate::runtime::clock::BootTime;
 use crate::runtime::mutex::Mutex;
 
-/// A download of more bytes is not limited by the timeout of its request. Few records are larger.
+/// Downloads larger than this many bytes aren't limited by the request timeout. Few records are
+/// this large.
 pub(in crate::storage) const LARGE_DOWNLOAD: u64 = 64 << 10;
-/// The slowest upload that we wait for, in bytes a second. We cannot see an upload's progress, and
-/// uploads may have a third of the usual 256 requests in flight. At this rate, those 85 succeed on
-/// a link of 1 MB/s.
+/// The slowest upload rate that we allow for, in bytes per second. We can't observe an upload's
+/// progress.
+///
+/// Uploads can use a third of the usual 256 request slots. At this rate, 85 concurrent uploads
+/// succeed on a 1 MB/s link.
 const MIN_UPLOAD_RATE: u64 = 10_000;
-/// Without this limit, a large write that the server never answers would block its caller for days.
+/// Caps an upload's extra time. Otherwise a large write that gets no response would block its
+/// caller for days.
 const MAX_UPLOAD_TIME: Duration = Duration::from_secs(15 * 60);
 
-/// In the extensions of a read, this tells our connector not to wait for a large body.
+/// A request extension that tells our connector not to wait for a large response body.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage) struct StreamLargeBody;
 
-/// The uploads and downloads of one call, such as a `claim`.
+/// Tracks the uploads and downloads of one call, such as a `claim`.
 #[derive(Debug)]
 pub(crate) struct Transfers {
-    /// The end of a timeout that the user has set, which also limits transfers.
+    /// The deadline from the user's timeout, if one was set. It also limits transfers.
     users_deadline: Option<BootTime>,
     longest_upload: Mutex<Duration>,
     longest_download: Mutex<Duration>,
@@ -44,13 +49,13 @@ impl Transfers {
         }
     }
 
-    /// Whether the call's current write has had a slot, and so may have been sent.
+    /// Whether the call's current write has obtained a request slot, and so may have been sent.
     pub(crate) fn has_write_begun(&self) -> bool {
         self.has_write_begun.load(Ordering::Relaxed)
     }
 
-    /// A call makes one write at a time. A retry is no new write, because an earlier attempt may still
-    /// be in flight.
+    /// Called before each new write. A call makes one write at a time. Don't call this for a retry,
+    /// because an earlier attempt may still be in flight.
     pub(crate) fn on_new_write(&self) {
         self.has_write_begun.store(false, Ordering::Relaxed);
     }
@@ -59,12 +64,13 @@ impl Transfers {
         self.has_write_begun.store(true, Ordering::Relaxed);
     }
 
-    /// Until when the call may retry, if it could do so `until` then without transfers.
+    /// Extends the retry deadline `until` by the time spent on transfers, unless the user set a
+    /// deadline.
     ///
-    /// A transfer that breaks off after minutes has to be repeated too, so its time does not count.
-    /// We allow for one upload and two downloads: a read, and the read-back of the write. If we allowed
-    /// for all, a call whose transfers keep failing would never end. The wait for a slot is part of
-    /// a transfer's time.
+    /// A transfer that fails after minutes still has to be retried, so its duration, including the
+    /// wait for a slot, doesn't count against the deadline. We allow for one upload and two
+    /// downloads (a read and the write's read-back). Allowing for every transfer would let a call
+    /// retry forever if they kept failing.
     pub(crate) fn extended(&self, until: BootTime) -> BootTime {
         if self.users_deadline.is_some() {
             return until;
@@ -72,7 +78,8 @@ impl Transfers {
         until.plus(*self.longest_upload.lock()).plus(self.longest_download.lock().saturating_mul(2))
     }
 
-    /// The timeout of an upload that begins `now`, if a small write would get the `usual` one.
+    /// Returns the timeout for an upload of `bytes` that starts `now`. `usual` is the timeout for a
+    /// small write.
     pub(super) fn upload_timeout(&self, bytes: usize, usual: Duration, now: BootTime) -> Duration {
         let most = match self.users_deadline {
             Some(deadline) => deadline.since(now).saturating_sub(usual),
@@ -96,7 +103,7 @@ impl Transfers {
     }
 }
 
-/// Whether an upload of so many `bytes` gets more time than the write of a record.
+/// Whether an upload of this size gets more time than a record write.
 pub(super) fn is_large_upload(bytes: usize) -> bool {
     bytes as u64 >= MIN_UPLOAD_RATE
 }

@@ -1,7 +1,8 @@
-//! Chooses the proxy of a request by `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`.
+//! Selects a request's proxy from `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`.
 //!
-//! The HTTP client passes over an address that it cannot parse. The request would then go past the
-//! proxy without a word, and in a company's network fail like an outage. So we refuse it.
+//! The HTTP client silently ignores a proxy address that it can't parse, and connects directly. On
+//! a corporate network, that failure would look like an outage, so we reject such an address with
+//! an error. An unusable `ALL_PROXY` only causes a warning.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,13 +17,13 @@ const HINT: &str = "write it as http://USER:PASSWORD@HOST:PORT, and percent-enco
      characters in the user and the password, such as %5C for a backslash; SOCKS is not supported; \
      list hosts that need no proxy in NO_PROXY";
 
-/// Each request looks at the variables, and would otherwise repeat the warning.
+/// Ensures that we warn only once, since the variables are checked on every request.
 static HAS_WARNED: AtomicBool = AtomicBool::new(false);
 
-/// The variable that names the proxy for one scheme.
+/// The environment variable that sets the proxy for one URL scheme.
 pub(super) struct ProxyVariable<'a> {
     name: &'static str,
-    /// `None` if we cannot use its value.
+    /// The proxy's URL, or `None` if the variable's value is unusable.
     pub(super) address: Option<String>,
     /// The value of `NO_PROXY`.
     pub(super) excluded_hosts: &'a str,
@@ -30,7 +31,7 @@ pub(super) struct ProxyVariable<'a> {
 
 impl<'a> ProxyVariable<'a> {
     pub(super) fn for_scheme(variables: &'a Variables, is_https: bool) -> Option<Self> {
-        // In a CGI program, whoever sends the header `Proxy` sets HTTP_PROXY.
+        // In a CGI program, any client can set `HTTP_PROXY` by sending a `Proxy` header.
         if variables.exact("REQUEST_METHOD").is_some() {
             return None;
         }
@@ -41,7 +42,8 @@ impl<'a> ProxyVariable<'a> {
         };
         let (name, value) =
             names.into_iter().find_map(|name| Some((name, variables.get(name)?)))?;
-        // boto3 prefers the name in lower case, and so works if only that one is usable.
+        // Fall back to the lowercase variable. boto3 prefers that one, so it works on hosts where
+        // only the lowercase variable is usable.
         let in_lower_case = variables.get(&name.to_ascii_lowercase());
         let address = usable_address(value).or_else(|| usable_address(in_lower_case?));
         let excluded_hosts = variables.get("NO_PROXY").or(variables.get("no_proxy"));
@@ -49,24 +51,25 @@ impl<'a> ProxyVariable<'a> {
     }
 
     fn applies_to(&self, uri: &Uri) -> bool {
-        // boto3 also understands HOST:PORT, which the HTTP client does not. Without a usable proxy the
-        // client connects directly, which is what the author of such an entry wants.
+        // boto3 accepts HOST:PORT entries in `NO_PROXY`, but the HTTP client doesn't. If the proxy
+        // is unusable, the client connects directly anyway, which is what such an entry asks for.
         let server = uri.authority().map(|server| server.as_str());
         let is_listed = self.excluded_hosts.split(',').any(|entry| Some(entry.trim()) == server);
         if is_listed && self.address.is_none() {
             return false;
         }
-        // Any valid proxy will do to ask whether the host is excluded.
+        // We only want to know whether the host is excluded, so any valid proxy URL will do.
         let matcher = Matcher::builder().all("http://proxy.invalid").no(self.excluded_hosts);
         matcher.build_lossy().intercept(uri).is_some()
     }
 }
 
-/// The host and port of the proxy that the `variables` choose for `uri`, or `None` for a direct
+/// Returns the host and port of the proxy that `variables` select for `uri`, or `None` for a direct
 /// connection.
 ///
 /// # Errors
-/// We cannot use that proxy. The error leaves out the variable's value, which may have a password.
+/// Fails if the proxy is unusable. The error omits the variable's value, which may contain a
+/// password.
 pub(super) fn proxy_for(variables: &Variables, uri: &Uri) -> Result<Option<String>> {
     let variable = ProxyVariable::for_scheme(variables, uri.scheme_str() == Some("https"));
     let Some(ProxyVariable { name, address, .. }) = variable.filter(|it| it.applies_to(uri)) else {
@@ -77,7 +80,8 @@ pub(super) fn proxy_for(variables: &Variables, uri: &Uri) -> Result<Option<Strin
     }
 
     let message = format!("the environment variable {name} names no proxy that leaselock can use");
-    // boto3 does not read ALL_PROXY, so it works on hosts that have a SOCKS proxy there.
+    // Only warn about `ALL_PROXY`. boto3 doesn't read it, and so works on hosts where it's set to a
+    // SOCKS proxy.
     if !name.eq_ignore_ascii_case("ALL_PROXY") {
         return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(HINT));
     }
@@ -87,11 +91,13 @@ pub(super) fn proxy_for(variables: &Variables, uri: &Uri) -> Result<Option<Strin
     Ok(None)
 }
 
-/// The `value` of a variable as a URL, if the HTTP client would use the proxy that its author means.
+/// Converts a proxy variable's `value` to a URL. Returns `None` if the HTTP client would ignore it
+/// or misread it.
 fn usable_address(value: &str) -> Option<String> {
     let address = if value.contains("://") { value.to_owned() } else { format!("http://{value}") };
     let url = Url::parse(&address).ok()?;
-    // A `/`, `?` or `#` in a password ends the host early, so the user would be taken for the proxy.
+    // A `/`, `?` or `#` in the password ends the authority early, so the username would be parsed
+    // as the proxy's host.
     let has_split_password = url[url::Position::BeforePath..].contains('@');
     let is_http = matches!(url.scheme(), "http" | "https");
     if is_http && !has_split_password && server_of(&address).is_some() {
@@ -101,7 +107,7 @@ fn usable_address(value: &str) -> Option<String> {
     }
 }
 
-/// The host and port in `address`, without a user and a password.
+/// Returns the host and port of `address`, without the username and password.
 fn server_of(address: &str) -> Option<String> {
     let uri: Uri = address.parse().ok()?;
     uri.authority()?.as_str().rsplit('@').next().map(str::to_owned)
@@ -137,7 +143,7 @@ mod tests {
         }
     }
 
-    /// On Windows, the two spellings are one variable.
+    /// Unix only, because variable names are case-insensitive on Windows.
     #[cfg(unix)]
     #[test]
     fn name_in_lower_case_stands_in_for_an_empty_or_unusable_one() {

@@ -1,8 +1,9 @@
-//! Hides the secrets of a request in the response that refuses it.
+//! Redacts a request's secrets from the error response to that request.
 //!
-//! A service, or a gateway before it, may quote the request in any format. A token need not
-//! look like one, and Google's federation lets the user name the headers. So we do not look for known
-//! forms in the response, but for what we have sent.
+//! A service, or a gateway in front of it, may echo the request in any format. Searching for known
+//! patterns wouldn't be enough: a token can look like anything, and Google's identity federation
+//! lets the user choose the header names. Instead, we search the response for the values that we
+//! sent.
 
 use std::cmp::Reverse;
 
@@ -12,25 +13,26 @@ use url::form_urlencoded;
 
 use crate::storage::config::redact::{HIDDEN, is_secret, may_be_key};
 
-/// Any other header may authenticate.
+/// Headers that never carry credentials. Any other header might.
 const PUBLIC_HEADERS: [&str; 5] =
     ["accept", "content-type", "host", "metadata-flavor", "x-amz-date"];
 
-/// The headers of a request to the store whose whole value is a secret.
+/// Headers of a store request whose entire value is a secret.
 const SECRET_HEADERS: [&str; 4] = [
     "x-amz-s3session-token",
     "x-amz-security-token",
     "x-amz-server-side-encryption-customer-key",
     "x-ms-encryption-key",
 ];
-/// A shorter token is a dummy for an emulator. Hiding it could garble a phrase that we recognise.
+/// Shorter tokens are dummy values for an emulator. They aren't redacted, because that could garble
+/// a phrase by which we recognise an error.
 const MIN_TOKEN_LEN: usize = 16;
-/// The stores' error codes are shorter than this, and the clouds' tokens are longer or have
-/// punctuation.
+/// Distinguishes error codes from tokens. Store error codes are shorter than this, while cloud
+/// tokens are longer or contain punctuation.
 const MAX_CODE_LEN: usize = 64;
 
-/// Like [`hide`], but keeps the store's error code even if a secret contains it. The code decides
-/// whether an object is absent (hazard H30), and whether we retry.
+/// Like [`hide`], but preserves the store's error code even if a secret contains it. We need the
+/// code to decide whether an object is absent (hazard H30) and whether to retry.
 pub(super) fn hide_around_code(secrets: &[String], body: &str) -> String {
     if let Some((before, rest)) = body.split_once("<Code>")
         && let Some((code, after)) = rest.split_once("</Code>")
@@ -42,11 +44,11 @@ pub(super) fn hide_around_code(secrets: &[String], body: &str) -> String {
     hide(secrets, body)
 }
 
-/// Returns `text` without these `secrets`, however it has escaped them.
+/// Redacts `secrets` from `text`, regardless of how they were escaped.
 pub(in crate::storage::cloud) fn hide(secrets: &[String], text: &str) -> String {
     let mut pieces = Vec::new();
     for secret in secrets {
-        // Of a header such as `Basic SECRET`, the service may quote only the last word.
+        // For a header value like `Basic SECRET`, the service may echo only the last word.
         let last_word = secret.split_whitespace().next_back().unwrap_or_default();
         for whole in [secret.trim(), last_word] {
             if !is_ordinary_word(whole) {
@@ -54,16 +56,17 @@ pub(in crate::storage::cloud) fn hide(secrets: &[String], text: &str) -> String 
                 pieces.push(form_urlencoded::byte_serialize(whole.as_bytes()).collect());
             }
         }
-        // In the place of a region, it becomes a part of a host name.
+        // A key that was mistakenly set as the region ends up in a host name, in lowercase.
         if may_be_key(secret) {
             pieces.push(secret.to_lowercase());
         }
-        // Each format escapes punctuation in its own way, but none changes letters and digits.
+        // Formats escape punctuation differently, but they all leave letters and digits unchanged.
         let parts = secret.split(|sign: char| !sign.is_ascii_alphanumeric());
         pieces.extend(parts.filter(|part| looks_random(part)).map(str::to_owned));
     }
 
-    // If one piece is a part of another, replacing it first would leave the rest of the other.
+    // Replace the longest pieces first. If a substring of a longer piece went first, the rest of
+    // the longer piece would stay visible.
     pieces.sort_by_key(|piece| Reverse(piece.len()));
     let mut text = text.to_owned();
     for piece in pieces {
@@ -72,7 +75,7 @@ pub(in crate::storage::cloud) fn hide(secrets: &[String], text: &str) -> String 
     text
 }
 
-/// The values in the headers, the query and the body that may authenticate a request for credentials.
+/// Returns the possible secrets in the headers, query and body of a request for credentials.
 pub(in crate::storage::cloud) fn of_login(request: &HttpRequest) -> Vec<String> {
     let mut secrets = Vec::new();
     for (name, value) in request.headers() {
@@ -90,7 +93,8 @@ pub(in crate::storage::cloud) fn of_login(request: &HttpRequest) -> Vec<String> 
     } else {
         fields.extend(form_urlencoded::parse(body).into_owned());
     }
-    // The other fields, such as the role or the client's id, help to understand the refusal.
+    // Leave the other fields visible. The role or client ID, for example, helps to explain the
+    // error.
     for (name, value) in fields {
         if (is_secret(&name) || name == "client_assertion") && !name.ends_with("_type") {
             secrets.push(value);
@@ -99,8 +103,8 @@ pub(in crate::storage::cloud) fn of_login(request: &HttpRequest) -> Vec<String> 
     secrets
 }
 
-/// The secrets in a request to the store: its tokens, its encryption key, the signature of its SAS,
-/// and a misplaced secret key.
+/// Returns the secrets in a store request: tokens, the encryption key, the SAS signature, and any
+/// secret key that was put in the wrong setting.
 pub(super) fn of_store_request(request: &HttpRequest) -> Vec<String> {
     let header = |name: &str| request.headers().get(name)?.to_str().ok();
     let bearer = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer "));
@@ -115,24 +119,27 @@ pub(super) fn of_store_request(request: &HttpRequest) -> Vec<String> {
     secrets
 }
 
-/// The access key ID and the region of a request to S3, if a secret key seems to have taken their place.
-/// Stores quote both when they refuse them.
+/// Returns the access key ID or region of an S3 request if it looks like a misplaced secret key.
+/// Stores echo both values when they reject them.
 fn in_credential_scope(request: &HttpRequest) -> Vec<String> {
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let Some((_, rest)) = header.unwrap_or_default().split_once("Credential=") else {
         return Vec::new();
     };
-    // It is ID/DATE/REGION/SERVICE/aws4_request, and a secret in place of the ID may have slashes.
+    // The format is ID/DATE/REGION/SERVICE/aws4_request. Split from the right, because a secret key
+    // used as the ID may contain slashes.
     let scope = rest.split(',').next().unwrap_or_default();
     scope.rsplitn(5, '/').filter(|part| may_be_key(part)).map(str::to_owned).collect()
 }
 
-/// Whether `text` is like `0` or `true`. To hide that would only garble the service's explanation.
+/// Whether `text` is a common value like `0` or `true`. Redacting those would only garble the
+/// service's error message.
 fn is_ordinary_word(text: &str) -> bool {
     text.len() < 4 || (text.len() < 8 && text.chars().all(|letter| letter.is_ascii_lowercase()))
 }
 
-/// Whether a run of letters and digits is no word, as `Signature` in the header `Authorization` is.
+/// Whether an alphanumeric string looks like part of a secret, rather than a word such as
+/// `Signature` in the `Authorization` header.
 fn looks_random(part: &str) -> bool {
     let mut after_first = part.chars().skip(1);
     part.len() >= 16 || (part.len() >= 4 && !after_first.all(|letter| letter.is_ascii_lowercase()))
