@@ -1,7 +1,7 @@
-//! The steps of building a client that all providers share.
+//! The steps for building a client that are common to all cloud providers.
 //!
-//! The three builders of `object_store` have the same methods but no common trait, so the steps
-//! that call them are macros.
+//! The three `object_store` builders have the same methods but no common trait, so the steps that
+//! call them are macros.
 
 use std::cmp::Reverse;
 use std::error::Error as StdError;
@@ -17,16 +17,16 @@ use crate::storage::cloud::http::clients::NO_ROOTS;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::transport::hints;
 
-/// The hint if the program's own credentials fail.
+/// The hint shown when the application's credential callback fails.
 pub(super) const OWN_CREDENTIAL_HELP: &str = "check the credential provider of this program";
 
-/// A store that signs with credentials of the type `C`, and the client that sends its requests.
+/// A store that signs requests with credentials of type `C`, and the HTTP client that sends them.
 pub(super) struct BuiltStore<C> {
     pub(super) store: Reauthenticating<C>,
     pub(super) client: HttpClient,
 }
 
-/// Makes a builder of the given type, with our defaults and then the user's [`Settings`].
+/// Creates a builder of the given type, and applies our defaults, then the user's [`Settings`].
 macro_rules! configured_builder {
     ($builder:ty, $settings:expr) => {{
         use $crate::storage::cloud::build::no_retries;
@@ -42,12 +42,18 @@ macro_rules! configured_builder {
 }
 pub(crate) use configured_builder;
 
-/// Builds a store with our connector, and with credentials that are cached and renewed.
+/// Builds a store that uses our connector, and caches and refreshes its credentials.
 ///
-/// They come from the first of these that there is: the program's callback; `$source`,
-/// a source of ours; and the provider that the builder chooses. The last two send their requests
-/// through `$connector`. `$help` is the hint for a user who has no credentials. It lists the
-/// provider's variables, which would be of no use with a callback, so that case has its own hint.
+/// The credentials come from the first of these that is present:
+///
+/// 1. The application's callback.
+/// 2. `$source`, which is one of our own sources.
+/// 3. The credential provider that the builder selects.
+///
+/// The last two send their requests through `$connector`.
+///
+/// `$help` is the hint shown when no credentials are found. It lists the cloud's environment
+/// variables, which are irrelevant with a callback, so a callback gets a different hint.
 macro_rules! build_store {
     ($builder:expr, $options:expr, $source:expr, $connector:expr, $help:expr) => {{
         use std::sync::Arc;
@@ -64,9 +70,9 @@ macro_rules! build_store {
             (Some(own), _) => Ok(Box::new(own)),
             (None, Some(source)) => Ok(source),
             (None, None) => {
-                // A builder reveals which provider it has chosen only through a finished store, so
-                // we build one just for that. The provider keeps this connector, so its responses
-                // are never taken for the store's.
+                // The only way to get the builder's provider is from a built store, so build a
+                // throwaway one. The provider keeps using the credential connector, so responses to
+                // its requests are never mistaken for the store's.
                 let builder = $builder.clone().with_http_connector($connector.clone());
                 let make = move || Ok(builder.clone().build()?.credentials().clone());
                 ProviderSource::built_in(make).map(|source| Box::new(source) as _)
@@ -90,10 +96,10 @@ macro_rules! build_store {
 }
 pub(crate) use build_store;
 
-/// Turns the result of a builder into a usable store, or into an error that is safe to print.
+/// Converts a builder's result into a usable store, or an error that is safe to print.
 ///
 /// # Errors
-/// The builder has failed, or the store that it has built could send no request.
+/// Fails if the builder failed, or if the store it built wouldn't be able to send any requests.
 pub(super) fn finish<C, K>(
     built: object_store::Result<BuiltStore<C>>,
     credential_help: &str,
@@ -109,9 +115,9 @@ pub(super) fn finish<C, K>(
         }
 
         let fault = without_values(&error, settings);
-        // This only chooses the hint. The two phrases report a value that cannot be parsed, and
-        // options from which no HTTP client can be made. The other complaints of `object_store`
-        // are mostly about a missing account or a malformed key.
+        // This only affects the hint. "Config error" means that a value can't be parsed, and "HTTP
+        // client error" that no client can be built from the options. Most other `object_store`
+        // errors here are about a missing account or a malformed key.
         let is_about_an_option =
             fault.contains("Config error") || fault.contains("HTTP client error");
         let hint = if is_about_an_option {
@@ -125,17 +131,17 @@ pub(super) fn finish<C, K>(
     })
 }
 
-/// Refuses an endpoint with plain HTTP unless the settings allow it. The builders accept such an
-/// endpoint, but every request to it would fail.
+/// Rejects a plain HTTP endpoint unless the settings allow it. The builders would accept it, but
+/// every request would then fail.
 fn reject_plain_http<K>(settings: &Settings<K>) -> Result<()> {
-    // The builder for Azure allows plain HTTP by itself for the emulator, so its requests succeed
-    // without `allow_http`, and we would refuse a store that works.
+    // `azure::for_emulator` always allows plain HTTP, so the emulator works without `allow_http`
+    // and must not be rejected.
     if settings.is_on("allow_http") || settings.is_on("azure_storage_use_emulator") {
         return Ok(());
     }
 
-    // The endpoint for S3 comes first, because the builder prefers it to the general one. Only the
-    // first that is set counts, since an endpoint that is not used does no harm.
+    // Only check the first endpoint that is set, since an unused one does no harm. The S3-specific
+    // endpoint comes first, because the builder prefers it to the general one.
     let endpoints = [
         ("aws_endpoint_url_s3", "AWS_ALLOW_HTTP"),
         ("aws_endpoint", "AWS_ALLOW_HTTP"),
@@ -148,19 +154,20 @@ fn reject_plain_http<K>(settings: &Settings<K>) -> Result<()> {
         Some((endpoint, switch)) if endpoint.to_ascii_lowercase().starts_with("http:") => {
             Err(hints::plain_http(endpoint, Some(switch)))
         }
-        // It is HTTPS, or none is set.
+        // The endpoint is HTTPS or unset.
         _ => Ok(()),
     }
 }
 
-/// The text of a builder's `error` without the values of the settings. `object_store` quotes a
-/// secret key that it cannot parse, and the message may end up in a log.
+/// Formats a builder's `error` with the values of all settings redacted. `object_store` quotes a
+/// secret key that it can't parse, and the message may end up in a log.
 fn without_values<K>(error: &(dyn StdError + 'static), settings: &Settings<K>) -> String {
-    // Very short values, such as `1` or `yes`, are no secrets. They would match inside ordinary
-    // words and make the message unreadable. The exact limit is a judgment call.
+    // Skip very short values such as `1` or `yes`. They aren't secrets, and would match inside
+    // ordinary words and garble the message. The exact limit is a judgment call.
     let values = settings.iter().map(|setting| setting.value.as_str());
     let mut values: Vec<_> = values.filter(|value| value.len() > 3).collect();
-    // If one value is a part of another, replacing it first would leave the rest of the other.
+    // Replace longer values first. If one value contains another, replacing the shorter one first
+    // would leave the rest of the longer one visible.
     values.sort_by_key(|value| Reverse(value.len()));
 
     let mut text = without_quoted_input(&with_causes(error));
@@ -170,9 +177,11 @@ fn without_values<K>(error: &(dyn StdError + 'static), settings: &Settings<K>) -
     text
 }
 
-/// Turns off the retries of `object_store`. It would retry for three minutes, which is far longer
-/// than a lease, and report only the last attempt. A retry that meets its own first write would
-/// then look like a lost race. We retry ourselves, and read back in between.
+/// Disables `object_store`'s retries. We do our own, and read the object back between attempts.
+///
+/// `object_store` would retry for three minutes, far longer than a lease, and report only the last
+/// attempt. A retry that conflicted with its own first attempt would then look like a conflict with
+/// another writer.
 pub(super) fn no_retries() -> RetryConfig {
     RetryConfig { max_retries: 0, retry_timeout: Duration::ZERO, ..RetryConfig::default() }
 }

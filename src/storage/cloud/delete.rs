@@ -1,12 +1,13 @@
-//! Sends the kinds of `DELETE` that `object_store` lacks: one with a condition, and on Azure and at
-//! Google also a plain one. This file can go once it has both.
+//! Implements the `DELETE` requests that `object_store` lacks: conditional deletes, and plain
+//! single-object deletes on Azure and Google. This file can be removed once it supports both.
 //!
-//! We build and sign the request ourselves, and send it through the store's own connector with its
-//! credentials. To add a header to a deletion of `object_store` would be shorter, but if that ever
-//! failed to apply, a plain delete would go out.
+//! We build and sign the request ourselves, and send it with the store's own connector and
+//! credentials. Injecting a header into an `object_store` delete would take less code, but if the
+//! injection ever failed, we'd send an unconditional delete.
 //!
-//! The condition is always a header. A `versionId` or `generation` in the URL would remove that
-//! version from a bucket that keeps old ones, and on S3 uncover the one before, which has a holder.
+//! The condition always goes in a header. In a versioned bucket, a `versionId` or `generation` in
+//! the URL would remove that specific version. On S3, that would bring back the previous version of
+//! the record, which still has a holder.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,16 +23,16 @@ use crate::storage::backend::BoxError;
 use crate::storage::backend::delete::{Deleter, HttpDelete, unsupported};
 use crate::storage::cloud::build::BuiltStore;
 
-/// What differs between the providers.
+/// The provider-specific parts of a delete.
 pub(super) trait Provider: fmt::Debug + Send + Sync + 'static {
     type Credential: PartialEq + Send + Sync + 'static;
 
-    /// The header of the condition, and the part of `version` that it compares.
+    /// Returns the precondition header, and the part of `version` to use as its value.
     fn condition(version: &UpdateVersion) -> (HeaderName, Option<&str>) {
         (http::header::IF_MATCH, version.e_tag.as_deref())
     }
 
-    /// Where to send the plain `DELETE` of `key`. `None` if `object_store` sends one itself.
+    /// Returns the URL for a plain `DELETE` of `key`, or `None` to leave that to `object_store`.
     fn plain_delete_url(&self, _key: &Path) -> Option<String> {
         None
     }
@@ -68,8 +69,8 @@ pub(super) struct Azure {
 impl Provider for Azure {
     type Credential = object_store::azure::AzureCredential;
 
-    /// `object_store` deletes even one blob by a batch. That needs the permission to write the
-    /// container, which a holder should not have, and OneLake refuses it.
+    /// `object_store` uses a batch request even for a single blob. That requires write permission
+    /// on the container, which a holder shouldn't have, and OneLake rejects it.
     fn plain_delete_url(&self, key: &Path) -> Option<String> {
         let mut url = self.container.clone();
         url.path_segments_mut().expect("an endpoint has a path").extend(key.parts());
@@ -84,7 +85,7 @@ impl Provider for Azure {
 #[cfg(feature = "gcp-base")]
 #[derive(Debug)]
 pub(super) struct Google {
-    /// The server to which `object_store` sends its requests.
+    /// The server that `object_store` sends its requests to.
     pub(super) base_url: String,
     pub(super) bucket: String,
 }
@@ -97,20 +98,20 @@ impl Provider for Google {
         (HeaderName::from_static("x-goog-if-generation-match"), version.version.as_deref())
     }
 
-    /// Since 0.14.3, `object_store` deletes even one object by a batch. That goes to another API,
-    /// outside the bucket's path, which gateways and emulators may lack.
+    /// Since 0.14.3, `object_store` uses a batch request even for a single object. Batches use a
+    /// separate API outside the bucket's path, which gateways and emulators may not support.
     fn plain_delete_url(&self, key: &Path) -> Option<String> {
         use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-        // We spell the URL exactly as `object_store` does for a write. If a server took ours for
-        // another object, its 404 would pass for a deletion.
+        // Encode the URL exactly as `object_store` does for a write. If a server resolved our URL
+        // to a different object, we'd mistake its 404 for a successful delete.
         let bucket = utf8_percent_encode(&self.bucket, NON_ALPHANUMERIC);
         let key = utf8_percent_encode(key.as_ref(), NON_ALPHANUMERIC);
         Some(format!("{}/{bucket}/{key}", self.base_url))
     }
 
     fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
-        // An emulator has an empty token.
+        // The token is empty when we're using an emulator.
         if !credential.bearer.is_empty() {
             let value = HeaderValue::try_from(format!("Bearer {}", credential.bearer));
             let mut value = value.map_err(generic)?;
@@ -121,7 +122,7 @@ impl Provider for Google {
     }
 }
 
-/// The conditional delete of the store that was `built`.
+/// Creates the deleter for the store in `built`.
 pub(super) fn deleter<P: Provider>(
     provider: P,
     built: BuiltStore<P::Credential>,
@@ -166,7 +167,7 @@ impl<P: Provider> HttpDelete for Bucket<P> {
 
 impl<P: Provider> Bucket<P> {
     async fn sign_and_send(&self, mut request: HttpRequest) -> Result<()> {
-        // Signing may add a secret to the URL, which must not appear in an error.
+        // Save the URL for error messages before signing, which may add a secret to it.
         let url = request.uri().to_string();
         if !self.skips_signature {
             let credential = self.built.store.credential().await?;
@@ -183,19 +184,19 @@ impl<P: Provider> Bucket<P> {
     }
 }
 
-/// The request to delete this `version` of the object that was read from `address`.
+/// Builds a request that deletes the object read from `address` only if it's still at `version`.
 ///
 /// # Errors
-/// The version has nothing that the provider could compare.
+/// Fails if `version` has no value that the provider can compare.
 fn unsigned_request<P: Provider>(address: &Uri, version: &UpdateVersion) -> Result<HttpRequest> {
     let (header, expected) = P::condition(version);
-    // Servers take an empty condition for none, and the asterisk matches every version.
+    // Servers treat an empty condition as no condition, and `*` matches every version.
     let Some(expected) = expected.filter(|value| !matches!(value.trim_matches('"'), "" | "*"))
     else {
         return Err(unsupported("the store returned no object version"));
     };
 
-    // The query can only be a shared access signature of Azure, which signing adds again.
+    // Strip the query. It can only be an Azure shared access signature, which signing adds back.
     let address = address.to_string();
     let url = address.split_once('?').map_or(&*address, |(url, _query)| url);
 
@@ -204,15 +205,15 @@ fn unsigned_request<P: Provider>(address: &Uri, version: &UpdateVersion) -> Resu
     Ok(request)
 }
 
-/// The unsigned request to delete whatever is at `url`.
+/// Builds an unsigned, unconditional request to delete `url`.
 fn plain_request(url: &str) -> Result<HttpRequest> {
     let request =
         http::Request::builder().method(Method::DELETE).uri(url).header(CONTENT_LENGTH, 0);
     request.body(HttpRequestBody::empty()).map_err(generic)
 }
 
-/// The error that `object_store` would make of this response. The transport takes the status and the
-/// store's error code out of its text, so that has the same form too.
+/// Builds the error that `object_store` would return for this response. The text has the same
+/// format too, because the transport parses the status and the store's error code out of it.
 fn error_of(url: String, status: StatusCode, body: &str) -> Error {
     let source = format!(
         "Error performing DELETE {url} - Server returned non-2xx status code: {status}: {body}"

@@ -1,14 +1,15 @@
-//! Finds credentials where the AWS tools find them.
+//! The AWS credential chain.
 //!
-//! Users expect that leaselock acts as the same identity as `aws s3 ls` or boto3 would. So we try
-//! the sources in the order of boto3, and leave the protocols of single sign-on, containers and EC2
-//! to `reqsign`. Its own chain has another order, and passes over a source that fails, so that we
-//! would act as whoever comes next. Here the first source that is configured decides, whether it
-//! works or not.
+//! Users expect leaselock to act as the same identity as `aws s3 ls` or boto3, so we try the
+//! credential sources in boto3's order. `reqsign` implements the SSO, container and EC2 protocols
+//! for us, but we don't use its chain: the order differs, and it skips a source that fails, which
+//! would have us act as whichever identity comes next. In our chain, the first configured source is
+//! used, and its failure is an error.
 //!
-//! A tool that rewrites a file leaves it empty or half written for a moment, and the next source
-//! would then be the first. So a store keeps to the source that has once given it credentials. A
-//! store that is opened later may take an earlier source, as after a login, but no later one.
+//! A file is briefly empty or half written while a tool rewrites it, so its source can appear to be
+//! unconfigured. To avoid falling through to the next source at that moment, a store sticks with
+//! the first source that returns credentials. A store opened later may switch to a source earlier
+//! in the chain (after a login, for example), but not to a later one.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,15 +39,15 @@ use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
 use crate::storage::config::redact::may_be_key;
 
-/// The hint for a person without credentials.
+/// The hint shown when no credentials are found.
 pub(super) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
      AWS_SECRET_ACCESS_KEY, or AWS_PROFILE to a profile in ~/.aws (`aws configure list-profiles`); \
      leaselock also supports web identities, EC2 instance profiles, and ECS and EKS roles";
 
-/// The variables of a web identity.
+/// The environment variables that configure a web identity.
 const WEB_IDENTITY_VARIABLES: [&str; 3] =
     ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN", "AWS_ROLE_SESSION_NAME"];
-/// How long we wait for a token of EC2's metadata service if we may do without, as boto3 does.
+/// How long to wait for an IMDSv2 token if falling back to IMDSv1 is allowed. Matches boto3.
 const OPTIONAL_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 const HOP_LIMIT: &str = "the EC2 metadata service does not respond to the IMDSv2 token request. In \
@@ -54,9 +55,10 @@ const HOP_LIMIT: &str = "the EC2 metadata service does not respond to the IMDSv2
      modify-instance-metadata-options --http-put-response-hop-limit 2`), or set \
      AWS_IMDSV1_FALLBACK=true if the instance allows requests without a token";
 
-/// The source in each profile that has last been chosen by a store of this process. Task queues open a
-/// store for each task, and a forked child opens its parent's again, so it is not enough that each store
-/// remembers its own.
+/// For each profile, the source that a store in this process chose most recently.
+///
+/// Remembering the source per store isn't enough, because task queues open a new store for each
+/// task, and a forked child reopens its parent's stores.
 static PROFILE_SOURCES: ProcessLocal<Mutex<HashMap<ProfileId, SourceKind>>> = ProcessLocal::new();
 
 /// A step of the credential chain.
@@ -67,18 +69,18 @@ enum SourceKind {
     WebIdentityOfProfile,
     SingleSignOn,
     Keys(File),
-    /// We cannot use this one, but must not pass over it.
+    /// Unsupported. If configured, it must cause an error rather than be skipped.
     LoginSession,
     Process,
-    /// Likewise.
+    /// A legacy credentials file. Unsupported, and must not be skipped either.
     ObsoleteFile,
     Container,
     Host,
 }
 
 impl SourceKind {
-    /// In the order of boto3. The host comes last, since only a timeout may show that it has no
-    /// metadata service.
+    /// The sources in boto3's order. The host comes last, because it can take a timeout to find out
+    /// that it has no metadata service.
     const CHAIN: [Self; 11] = [
         Self::Role,
         Self::WebIdentityOfVariables,
@@ -93,7 +95,8 @@ impl SourceKind {
         Self::Host,
     ];
 
-    /// What a profile has if it configures this source. `None` for a source outside the profiles.
+    /// Describes the profile setting that configures this source. Returns `None` for sources that
+    /// aren't configured in a profile.
     fn in_profile(self) -> Option<&'static str> {
         match self {
             Self::Role => Some("role_arn"),
@@ -109,19 +112,19 @@ impl SourceKind {
     }
 }
 
-/// All sources of credentials, other than keys in the settings.
+/// All credential sources except static keys in the store's settings.
 pub(super) struct AwsSources {
     choice: ProfileChoice,
     variables: Variables,
-    /// Settings that name no token service are only an error for somebody who needs a role.
+    /// Invalid STS settings are only reported if we need to assume a role.
     token_service: std::result::Result<TokenService, String>,
-    /// The address of EC2's metadata service, unless it is the usual one.
+    /// The address of the EC2 metadata service, or `None` for the default.
     metadata_endpoint: Option<String>,
-    /// The variables and the I/O with which `reqsign` works.
+    /// Provides `reqsign` with environment variables and I/O.
     context: Context,
-    /// Becomes false when the metadata service refuses a request without a token.
+    /// Cleared when the metadata service rejects a request that has no token.
     allows_imdsv1: Arc<AtomicBool>,
-    /// The first source that has given credentials, and the only one that we ask from then on.
+    /// The first source that returned credentials. Once this is set, no other source is tried.
     chosen: OnceLock<SourceKind>,
 }
 
@@ -133,10 +136,10 @@ impl Source<AwsCredential> for AwsSources {
         let credentials = AwsCredential {
             key_id: found.access_key_id,
             secret_key: found.secret_access_key,
-            // An empty token means none, and must not be sent as a header.
+            // Treat an empty token as absent, so that we don't send an empty header.
             token: found.session_token.filter(|token| !token.is_empty()),
         };
-        // These two go into headers, which cannot hold every character.
+        // The key ID and the token are sent in headers, which can't hold arbitrary characters.
         let headers = [Some(&credentials.key_id), credentials.token.as_ref()];
         if !headers.into_iter().flatten().all(|text| text.chars().all(|c| c.is_ascii_graphic())) {
             return Err(
@@ -153,7 +156,7 @@ impl Source<AwsCredential> for AwsSources {
 }
 
 impl AwsSources {
-    /// Prepares the sources without asking any. `profile` is the chosen one.
+    /// Sets up the sources for the chosen `profile`, without fetching any credentials.
     pub(super) fn new(
         choice: ProfileChoice,
         profile: &Profile,
@@ -161,8 +164,7 @@ impl AwsSources {
         connector: &CredentialConnector,
         clock: &Arc<dyn Clock>,
     ) -> Self {
-        // Version 1 of the metadata protocol has no session token, and is less safe. As in
-        // `object_store`, the user has to ask for it.
+        // IMDSv1 has no session token and is less secure, so it's opt-in, as in `object_store`.
         let allows_imdsv1 = Arc::new(AtomicBool::new(settings.is_on("aws_imdsv1_fallback")));
         let http = HopLimitAware {
             http: Http::new(connector, settings),
@@ -189,11 +191,12 @@ impl AwsSources {
         }
     }
 
-    /// Gets the credentials of the chosen source. Each call reads the files again, and so sees what a
-    /// login tool has changed.
+    /// Fetches credentials from the chosen source, choosing one first if necessary. Each call
+    /// rereads the files, to pick up changes made by login tools.
     async fn find(&self) -> Result<aws::Credential> {
         let profile = self.load(self.choice.name())?;
-        // A profile that an option names is meant for this very store, and overrides variables.
+        // A profile named by a store option was meant for this particular store, so it takes
+        // precedence over environment variables.
         let variables =
             if self.choice.is_option() { HashMap::new() } else { self.context.env_vars() };
         let Some(&source) = self.chosen.get() else {
@@ -203,13 +206,14 @@ impl AwsSources {
         found.ok_or_else(|| disappeared(&profile, source))
     }
 
-    /// Gets the credentials of the first source that is configured, and notes which one that is.
+    /// Fetches credentials from the first configured source, and remembers that source.
     async fn choose_source(
         &self,
         profile: &Profile,
         variables: &HashMap<String, String>,
     ) -> Result<aws::Credential> {
-        // With a mistyped profile, we would go on to the host's role, and act as somebody else.
+        // A mistyped profile name would otherwise fall through to the host's role, and we'd act as
+        // the wrong identity.
         self.choice.require(profile).map_err(Error::config_invalid)?;
 
         let profile_sources = PROFILE_SOURCES.get_or_inherit();
@@ -217,7 +221,8 @@ impl AwsSources {
         for source in SourceKind::CHAIN {
             if let Some(credentials) = self.of_source(source, profile, variables).await? {
                 self.chosen.get_or_init(|| source);
-                // The other sources depend on variables, in which the next store may differ.
+                // Only remember sources in the profile. The rest depend on environment variables,
+                // which may be different for the next store.
                 if source.in_profile().is_some() {
                     profile_sources.lock().insert(self.choice.id(), source);
                 }
@@ -230,8 +235,8 @@ impl AwsSources {
         Err(Error::config_invalid("no source has credentials"))
     }
 
-    /// The credentials of one source, or `None` if it is not configured. The `variables` of a web
-    /// identity override the profile's keys, each by itself.
+    /// Fetches credentials from `source`, or returns `None` if it isn't configured. Each web
+    /// identity variable in `variables` overrides only the matching profile key.
     async fn of_source(
         &self,
         source: SourceKind,
@@ -269,7 +274,8 @@ impl AwsSources {
         }
     }
 
-    /// The credentials that a profile has without the help of another, if it configures any.
+    /// Fetches the profile's own credentials, without following a reference to another profile.
+    /// Returns `None` if it configures none.
     async fn of_profile(&self, profile: &Profile) -> Result<Option<aws::Credential>> {
         for source in SourceKind::CHAIN {
             if source != SourceKind::Role
@@ -292,8 +298,10 @@ impl AwsSources {
         }
     }
 
-    /// Assumes the role of a profile, with the credentials of the source that it names. `visited`
-    /// has the profiles that have led to this one. The future is boxed because it is recursive.
+    /// Assumes the profile's role, using credentials from the source that the profile names.
+    ///
+    /// `visited` lists the profiles that led to this one, to detect cycles. The future is boxed
+    /// because the function is recursive.
     fn of_role<'a>(
         &'a self,
         profile: &'a Profile,
@@ -311,7 +319,7 @@ impl AwsSources {
                 arn: profile.get("role_arn").unwrap_or_default(),
                 session_name: profile.get("role_session_name"),
                 external_id: profile.get("external_id"),
-                // Like boto3, we leave the duration to the service if this is no number.
+                // Like boto3, let STS choose the duration if this isn't a number.
                 duration_seconds: profile
                     .get("duration_seconds")
                     .and_then(|text| text.parse().ok()),
@@ -321,7 +329,7 @@ impl AwsSources {
         .boxed()
     }
 
-    /// The credentials with which a profile asks for its role.
+    /// Fetches the credentials that sign the `AssumeRole` request for this profile.
     async fn caller_of_role(
         &self,
         profile: &Profile,
@@ -334,7 +342,8 @@ impl AwsSources {
                 }
                 visited.push(profile.name().to_owned());
 
-                // A source with keys does not assume its own role. That lets a profile name itself.
+                // If the source profile has keys, use them instead of assuming its role. This
+                // allows a profile to be its own `source_profile`.
                 let source = self.load(name)?;
                 let has_keys =
                     source.has("aws_access_key_id") || source.has("aws_secret_access_key");
@@ -357,8 +366,8 @@ impl AwsSources {
         }
     }
 
-    /// Exchanges the token in a file, which another platform has issued, for the keys of a role. Returns
-    /// `None` if no such file is named.
+    /// Exchanges a web identity token, which another platform has written to a file, for a role's
+    /// credentials. Returns `None` if no token file is configured.
     async fn of_web_identity(
         &self,
         profile: &Profile,
@@ -383,7 +392,7 @@ impl AwsSources {
         self.token_service()?.assume(&self.context, &role, &auth_method).await.map(Some)
     }
 
-    /// Gets the keys of a profile's role with the token that `aws sso login` has left.
+    /// Fetches credentials for the profile's role, using the token cached by `aws sso login`.
     async fn of_single_sign_on(&self, profile: &Profile) -> Result<aws::Credential> {
         let mut envs = self.context.env_vars();
         envs.insert("AWS_CONFIG_FILE".to_owned(), SsoConfig::PATH.to_owned());
@@ -398,8 +407,8 @@ impl AwsSources {
         found.ok_or_else(|| fault(profile, "has incomplete sso_… keys"))
     }
 
-    /// Runs a profile's `credential_process`. `reqsign` would split its `command` by other rules
-    /// than boto3, and so pass other arguments.
+    /// Runs the profile's `credential_process`. We don't leave this to `reqsign`, because it splits
+    /// `command` into arguments differently from boto3.
     async fn of_process(&self, profile: &Profile, command: &str) -> Result<aws::Credential> {
         #[derive(Deserialize)]
         struct Printed {
@@ -433,11 +442,12 @@ impl AwsSources {
         self.token_service.as_ref().map_err(|fault| Error::config_invalid(fault.as_str()))
     }
 
-    /// The credentials of the host's role.
+    /// Fetches the credentials of the EC2 instance profile.
     async fn of_host(&self) -> Result<Option<aws::Credential>> {
         let allowed_imdsv1 = self.allows_imdsv1.load(Ordering::Relaxed);
         let result = self.ask(self.metadata_service()).await;
-        // We have given up on a slow token, but the service insists on one. This time we wait for it.
+        // We gave up on a slow token and fell back to IMDSv1, but the service requires a token.
+        // Retry, and wait for the token this time.
         if allowed_imdsv1 && !self.allows_imdsv1.load(Ordering::Relaxed) {
             return self.ask(self.metadata_service()).await;
         }
@@ -455,13 +465,14 @@ impl AwsSources {
         service
     }
 
-    /// Asks one source, which returns `None` if it is not configured.
+    /// Fetches credentials from a `reqsign` provider. Returns `None` if it isn't configured.
     async fn ask(
         &self,
         source: impl ProvideCredential<Credential = aws::Credential>,
     ) -> Result<Option<aws::Credential>> {
         source.provide_credential(&self.context).await.map_err(|error| {
-            // `reqsign` quotes a field of the response that it cannot read, such as an expiry that is a token.
+            // `reqsign` quotes response fields that it can't parse, and those may hold a secret (a
+            // token in the expiry field, for example).
             let message = with_context(&error);
             let is_in_key = |sign: char| sign.is_ascii_alphanumeric() || matches!(sign, '+' | '/');
             let words = message.split(|sign| !is_in_key(sign));
@@ -475,8 +486,9 @@ impl AwsSources {
     }
 }
 
-/// Whether [`AwsSources`] would log in with a web identity that the `settings` can shape. Only then does
-/// it use their role. This follows the order of [`SourceKind::CHAIN`].
+/// Whether [`AwsSources`] would authenticate with a web identity that `settings` can configure.
+/// That is the only case in which it uses the role from `settings`. Mirrors the order of
+/// [`SourceKind::CHAIN`].
 pub(super) fn uses_web_identity(
     choice: &ProfileChoice,
     profile: &Profile,
@@ -490,13 +502,13 @@ pub(super) fn uses_web_identity(
     of_variable.or(profile.get("web_identity_token_file")).is_some_and(|file| !file.is_empty())
 }
 
-/// Whether the profile gets its role with other credentials, and not with a web identity.
+/// Whether the profile assumes its role with other credentials, as opposed to a web identity.
 fn assumes_role(profile: &Profile) -> bool {
     profile.has("role_arn") && !profile.has("web_identity_token_file")
 }
 
-/// The keys that a profile has in one `file`, if any. A secret or a session token from the other file would
-/// not belong to them.
+/// Returns the profile's static keys from `file`, if it has any. The other file is ignored, because
+/// a secret key or session token in it wouldn't match this access key ID.
 fn keys_of(profile: &Profile, file: File) -> Result<Option<aws::Credential>> {
     let Some(id) = profile.get_in(file, "aws_access_key_id") else { return Ok(None) };
     let secret = profile.get_in(file, "aws_secret_access_key").unwrap_or_default();
@@ -520,13 +532,13 @@ fn fault(profile: &Profile, fault: &str) -> Error {
     Error::config_invalid(format!("the profile {:?} in ~/.aws {fault}", profile.name()))
 }
 
-/// The error for a source that has given credentials, and is not configured any more.
+/// The error for a source that returned credentials earlier but is no longer configured.
 fn disappeared(profile: &Profile, source: SourceKind) -> Error {
     let what = source.in_profile().unwrap_or("settings");
     fault(profile, &format!("no longer has its {what}: {RESTART_ADVICE}"))
 }
 
-/// The error for a way of logging in that needs a person, or the command `aws` itself.
+/// The error for an authentication method that needs user interaction or the AWS CLI itself.
 fn unsupported(profile: &Profile, key: &str) -> Error {
     let way_out = format!(
         "has {key}, which leaselock does not support: use another profile with `credential_process \
@@ -536,14 +548,14 @@ fn unsupported(profile: &Profile, key: &str) -> Error {
     fault(profile, &way_out)
 }
 
-/// The environment that `reqsign` is to see. It reads only variables, so our settings and the
-/// chosen profile have to become variables too.
+/// Builds the environment for `reqsign`. It's configured only through environment variables, so we
+/// translate our settings and the chosen profile into variables too.
 fn effective_variables(
     settings: &Settings<AmazonS3ConfigKey>,
     choice: &ProfileChoice,
 ) -> HashMap<String, String> {
     let mut variables = reqsign::environment(settings.variables());
-    // For boto3, these override the profile even if they are empty.
+    // In boto3, these variables override the profile even when they're empty.
     for name in WEB_IDENTITY_VARIABLES {
         if settings.variables().exact(name).is_some() {
             variables.entry(name.to_owned()).or_default();
@@ -556,12 +568,13 @@ fn effective_variables(
         variables.insert(setting.name.to_uppercase(), setting.value.clone());
     }
     variables.insert("AWS_PROFILE".to_owned(), choice.name().to_owned());
-    // `object_store` and the AWS tools have different names for this one.
+    // `object_store` and the AWS tools use different names for this setting.
     if let Some(endpoint) = settings.get("aws_metadata_endpoint") {
         variables.insert("AWS_EC2_METADATA_SERVICE_ENDPOINT".to_owned(), endpoint.to_owned());
     }
 
-    // Of each of these pairs, the AWS tools prefer the first variable, and `reqsign` the second.
+    // If both variables of a pair are set, the AWS tools use the first, but `reqsign` would use the
+    // second.
     for (preferred, other) in [
         ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "AWS_CONTAINER_AUTHORIZATION_TOKEN"),
@@ -573,12 +586,14 @@ fn effective_variables(
     variables
 }
 
-/// Shows `reqsign` a file `config` that has only the single sign-on of one profile, as the profile
-/// `default`. It takes these settings from nowhere else, and would read the real file by other rules.
+/// A virtual AWS config file for `reqsign`, which holds one profile's SSO settings as `[default]`.
+///
+/// `reqsign` only takes these settings from a config file, and would parse the real file
+/// differently from us.
 #[derive(Debug)]
 struct SsoConfig {
     text: String,
-    /// Reads all other files, such as the token.
+    /// Used to read all other files, such as the cached token.
     context: Context,
 }
 
@@ -618,11 +633,11 @@ impl FileRead for SsoConfig {
     }
 }
 
-/// Sends the requests of `reqsign`, and deals with the *hop limit* of EC2's metadata service.
+/// Sends HTTP requests for `reqsign`, and handles the *hop limit* of the EC2 metadata service.
 ///
-/// That service sends its session token in packets that may cross only so many routers. With a limit
-/// of one, they do not reach a container. All other packets do, so the request for the token gets a
-/// connection, but never a response.
+/// The hop limit caps the number of routers that the packets of a token response may cross. With a
+/// limit of 1, they never reach a container. Other packets aren't affected, so the token request
+/// connects successfully but never gets a response.
 #[derive(Debug)]
 struct HopLimitAware {
     http: Http,
@@ -651,7 +666,7 @@ impl HttpSend for HopLimitAware {
         }
         match timeout(&*self.clock, OPTIONAL_TOKEN_TIMEOUT, response).await {
             Ok(result) => result,
-            // `reqsign` only does without a token if the service refuses to issue one.
+            // Fake a 403, because `reqsign` only falls back to IMDSv1 if the token is refused.
             Err(_timed_out) => Ok(http::Response::builder().status(403).body(Bytes::new())?),
         }
     }

@@ -1,19 +1,20 @@
-//! Chooses among Amazon's own hosts, for a store without an endpoint.
+//! Selects the AWS host for a store that has no configured endpoint.
 //!
-//! `object_store` derives one host from the region. But Amazon has several *partitions*, which are
-//! separate clouds with their own domains and buckets, such as that in China. And a region has
-//! further hosts for special needs. The names here are those that boto3 uses.
+//! `object_store` derives a single host from the region, which isn't always the right one. AWS has
+//! several *partitions* (separate clouds with their own domains and buckets, such as AWS China),
+//! and a region also has special-purpose hosts, such as FIPS and dual-stack ones. We use the same
+//! host names as boto3.
 
 use proto::types::error::{Error, ErrorKind, Result};
 
-/// The domain of the ordinary regions.
+/// The domain of the standard regions.
 const USUAL_DOMAIN: &str = "amazonaws.com";
 
-/// The name by which the AWS tools mean the hosts without a region.
+/// The pseudo-region that the AWS tools use for global endpoints.
 pub(super) const GLOBAL_REGION: &str = "aws-global";
 
-/// How the regions of each other partition begin, its domain, and the domain in which services other
-/// than S3 have their hosts with IPv6.
+/// The partitions with their own domain, as `(region prefix, domain, dual-stack domain)`. The
+/// dual-stack domain is for services other than S3.
 const PARTITIONS: [(&str, &str, &str); 6] = [
     ("cn-", "amazonaws.com.cn", "api.amazonwebservices.com.cn"),
     ("eu-isoe-", "cloud.adc-e.uk", "api.cloud-aws.adc-e.uk"),
@@ -23,29 +24,29 @@ const PARTITIONS: [(&str, &str, &str); 6] = [
     ("us-isof-", "csp.hci.ic.gov", "api.aws.hci.ic.gov"),
 ];
 
-/// The settings of the AWS tools that choose between hosts for the same bucket.
+/// The AWS settings that select between different hosts for the same bucket.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HostPreferences {
-    /// A host whose cryptography is validated by the standard FIPS 140.
+    /// Use a host with FIPS 140 validated cryptography.
     pub(super) fips: bool,
-    /// A host that also has IPv6.
+    /// Use a host that supports IPv6 as well as IPv4.
     pub(super) dual_stack: bool,
-    /// A host near the client, from which Amazon's network carries the request.
+    /// Use S3 Transfer Acceleration, which enters the AWS network at a host near the client.
     pub(super) accelerate: bool,
-    /// The bucket's name in the host, and not in the path.
+    /// Put the bucket name in the host instead of the path.
     pub(super) virtual_hosted: bool,
 }
 
 impl HostPreferences {
-    /// Whether Amazon's host only takes requests that have the bucket's name in front of it.
+    /// Whether the selected AWS host only accepts virtual-hosted requests.
     pub(super) fn need_bucket_in_host(self) -> bool {
         self.fips || self.accelerate
     }
 
-    /// The host for the buckets of a region.
+    /// Returns the S3 host for `region`, without a bucket name.
     ///
     /// # Errors
-    /// Amazon has no host with this combination of properties.
+    /// Fails if AWS has no host for this combination of preferences and region.
     pub(super) fn host(self, region: &str) -> Result<String> {
         let domain = domain_of(region);
         let dual_stack = if self.dual_stack { ".dualstack" } else { "" };
@@ -63,8 +64,9 @@ impl HostPreferences {
         Ok(format!("{service}{dual_stack}.{region}.{domain}"))
     }
 
-    /// Checks that the host which `object_store` derives for a directory bucket is the right one. It
-    /// asks that host for a session whatever the endpoint, so we cannot choose another.
+    /// Checks that the host `object_store` derives for a directory bucket matches these
+    /// preferences. We can't substitute another host, because `object_store` requests its session
+    /// from that one regardless of the endpoint.
     pub(super) fn check_for_directory_bucket(self, region: &str) -> Result<()> {
         let setting = if self.fips {
             "use_fips_endpoint (AWS_USE_FIPS_ENDPOINT)"
@@ -89,13 +91,13 @@ pub(super) fn dual_stack_domain_of(region: &str) -> &'static str {
     partition.map_or("api.aws", |(.., domain)| domain)
 }
 
-/// The domains of all partitions.
+/// Returns the domains of all partitions.
 pub(super) fn domains() -> impl Iterator<Item = &'static str> {
     PARTITIONS.iter().map(|(_, domain, _)| *domain).chain([USUAL_DOMAIN])
 }
 
-/// Whether this is the name of a *directory bucket* (S3 Express One Zone), such as
-/// `locks--use1-az4--x-s3`, or of an access point for one. Amazon reserves these endings.
+/// Whether `bucket` names a *directory bucket* (S3 Express One Zone), such as
+/// `locks--use1-az4--x-s3`, or an access point for one. AWS reserves these suffixes.
 pub(super) fn is_directory_bucket(bucket: &str) -> bool {
     bucket.ends_with("--x-s3") || bucket.ends_with("--xa-s3")
 }

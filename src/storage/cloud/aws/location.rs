@@ -1,14 +1,15 @@
-//! Locates a bucket of Amazon, of Cloudflare, or of another server with the protocol of S3.
+//! Resolves the location of a bucket on Amazon S3, Cloudflare R2 or another S3-compatible server.
 //!
-//! A request names its bucket in one of two styles: in the path (`https://server/bucket/key`), or
-//! in the host (`https://bucket.server/key`), which is called *virtual-hosted*. Both reach the same
-//! object, as long as the request names the bucket exactly once. If it does so twice, the second
-//! becomes a part of the key, and if not at all, the first part of the key becomes the bucket.
-//! Either way, this process would use other records than the rest, and hold the lock beside them.
+//! A request names its bucket either in the path (`https://server/bucket/key`) or, in the
+//! *virtual-hosted* style, in the host (`https://bucket.server/key`). Both styles reach the same
+//! object, provided that the bucket appears exactly once. If it appears twice, the second
+//! occurrence becomes part of the key. If it's missing, the first segment of the key is taken as
+//! the bucket. Either way, this process would use different records from all other processes, and
+//! could hold the lock at the same time as one of them.
 //!
-//! The *server* in a `StoreAddress` directs no request. It is compared and hashed into the store's
-//! identity. If two spellings of a store had different servers, a quorum would not notice that the
-//! store is listed twice, and would give it two votes.
+//! The *server* in a `StoreAddress` isn't used to route requests. It's only compared, and hashed
+//! into the store's identity. All spellings of a store must produce the same server. Otherwise a
+//! quorum wouldn't notice that the store is listed twice, and would give it two votes.
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -24,18 +25,19 @@ use crate::storage::config::redact::may_be_key;
 
 const VIRTUAL_HOSTED: &str = "aws_virtual_hosted_style_request";
 
-/// Where a request names its bucket.
+/// Where the bucket name goes in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Style {
     Path,
     VirtualHosted,
 }
 
-/// Gives the builder its bucket, its endpoint and the style of its requests. The builder already
-/// has the settings.
+/// Sets the bucket, endpoint and addressing style on `builder`, which must already have `settings`
+/// applied.
 ///
 /// # Errors
-/// The URL and the endpoint could mean two places, or the server is known to ignore conditions.
+/// Fails if the URL and the endpoint are ambiguous about the location, or if the server is known to
+/// ignore preconditions.
 pub(super) fn locate(
     url: &Url,
     mut builder: AmazonS3Builder,
@@ -43,10 +45,10 @@ pub(super) fn locate(
     preferences: HostPreferences,
 ) -> Result<(AmazonS3Builder, StoreAddress)> {
     let named = S3Url::parse(url)?;
-    // A region in the URL wins over the settings, because requests that are made for another region
-    // than the bucket's are refused.
+    // A region in the URL overrides the settings, because requests signed for a region other than
+    // the bucket's are rejected.
     let region = named.region.or(settings.get("aws_region")).or(settings.get("aws_default_region"));
-    // The AWS tools use this region without any, and for their name of the global host.
+    // The AWS tools use us-east-1 if no region is set, and for `aws-global`.
     let region = match region {
         None | Some(endpoints::GLOBAL_REGION) => "us-east-1",
         Some(region) => region,
@@ -56,15 +58,15 @@ pub(super) fn locate(
     let bucket = address.bucket.as_str();
     builder = builder.with_bucket_name(bucket).with_region(region);
 
-    // Like the builder, we prefer the endpoint for S3 to the general one.
+    // Like the builder, prefer the S3-specific endpoint to the general one.
     let configured_endpoint = settings.get("aws_endpoint_url_s3").or(settings.get("aws_endpoint"));
     let configured_style = configured_style(settings);
 
-    // The style of the URL only says something about the URL's own server: a configured endpoint
-    // may have no host for each bucket. A name that cannot go into a host falls back to the path,
-    // which reaches the same objects.
+    // The URL's style applies only to the URL's own server, since a configured endpoint may not
+    // have a host per bucket. If the bucket name can't go in a host, we fall back to the path
+    // style, which reaches the same objects.
     let is_at_amazon = configured_endpoint.is_none() && named.endpoint.is_none();
-    // The region would become a part of the host, which errors name.
+    // The region would become part of the host name, which appears in error messages.
     if is_at_amazon && may_be_key(region) {
         return Err(Error::new(ErrorKind::InvalidUrl, "the region looks like a secret key")
             .with_hint("set a region such as eu-west-1, in AWS_REGION or ~/.aws/config"));
@@ -79,40 +81,42 @@ pub(super) fn locate(
     if let Some(endpoint) = configured_endpoint.or(named.endpoint.as_deref()) {
         let mut endpoint = parse_endpoint(url, endpoint)?;
         reject_google(&endpoint)?;
-        // The request would name the bucket once in the endpoint's path, and once more by its
-        // style.
+        // Requests would name the bucket twice: once in the endpoint's path, and once where the
+        // addressing style puts it.
         if ends_with_bucket(&endpoint, bucket) {
             return Err(bucket_twice(url));
         }
 
-        // An endpoint that we have derived from the URL never has the bucket in it. We do not ask
-        // about it, because a host that happens to begin with the bucket's name would be refused as
-        // ambiguous.
+        // Only check a configured endpoint. One derived from the URL never contains the bucket, but
+        // would be rejected as ambiguous if its host happened to start with the bucket name.
         let has_bucket = configured_endpoint.is_some()
             && host_has_bucket(url, &endpoint, bucket, configured_style)?;
         address.server = server(&endpoint, has_bucket.then_some(bucket));
 
-        // A variable or a profile must not lead away from the server that the URL names, because
-        // processes with the same URL but without that setting would use other records. An option
-        // may, because it was written together with the URL. And s3://BUCKET names no server from
-        // which to lead away.
+        // An environment variable or a profile must not override the server in the URL, because
+        // processes with the same URL but without that setting would use different records. An
+        // option may override it, since options are written together with the URL. A URL like
+        // s3://BUCKET names no server, so there's nothing to override.
         let endpoint_is_option =
             settings.is_option("aws_endpoint") || settings.is_option("aws_endpoint_url_s3");
         if !endpoint_is_option && named.server.is_some_and(|server| server != address.server) {
             return Err(redirected(url));
         }
 
-        // With an endpoint, the builder adds the bucket to the path or else nowhere. So the style
-        // must be virtual-hosted exactly if the endpoint's host has the bucket. A host that has it
-        // overrides a wish for the path style, which would name it twice. A host that lacks it has
-        // to get it for the virtual-hosted style, or no request would name it.
+        // Given an endpoint, the builder appends the bucket to the path in the path style, and
+        // doesn't add it at all in the virtual-hosted style. So the style must be virtual-hosted if
+        // and only if the endpoint's host contains the bucket:
+        //
+        // - If the host contains it, override the path style, which would name the bucket twice.
+        // - If it doesn't and the style is virtual-hosted, add the bucket to the host. Otherwise
+        //   requests wouldn't name the bucket at all.
         if has_bucket {
             style = Style::VirtualHosted;
         } else if style == Style::VirtualHosted {
             style = move_bucket_into_host(&mut endpoint, bucket);
         }
-        // This key wins over the general endpoint. A last slash would be doubled in the
-        // virtual-hosted style, and the second would become a part of each key.
+        // `S3Endpoint` takes precedence over the general endpoint. In the virtual-hosted style, a
+        // trailing slash would be doubled, and the extra slash would become part of every key.
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, without_last_slash(&endpoint));
     } else if named.server.is_some_and(|server| server != address.server) {
         let fault = "its host belongs to a different AWS partition than the region in the settings";
@@ -122,7 +126,7 @@ pub(super) fn locate(
             "name the region in the host, or write s3://BUCKET/PREFIX",
         ));
     } else if is_express(bucket, settings) {
-        // The builder derives the host of the bucket's zone, and gets a session from it.
+        // The builder derives the host for the bucket's zone, and requests a session from it.
         preferences.check_for_directory_bucket(region)?;
         builder = builder.with_s3_express(true);
     } else {
@@ -134,15 +138,16 @@ pub(super) fn locate(
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
 
-    // We only override the setting where we differ from it. Otherwise it stays as the user wrote
-    // it, so that the builder refuses a value that is neither on nor off.
+    // Only override the setting if we chose a different style. Otherwise keep the user's value, so
+    // that the builder can reject it if it isn't a valid boolean.
     if style != configured_style.unwrap_or(Style::Path) {
         builder = builder.with_virtual_hosted_style_request(style == Style::VirtualHosted);
     }
     Ok((builder, address))
 }
 
-/// Whether the bucket is in S3 Express One Zone. Its name tells, unless the user does.
+/// Whether the bucket is in S3 Express One Zone. Uses the `aws_s3_express` setting if it's present,
+/// and the bucket name otherwise.
 pub(super) fn is_express(bucket: &str, settings: &Settings<AmazonS3ConfigKey>) -> bool {
     if settings.contains("aws_s3_express") {
         settings.is_on("aws_s3_express")
@@ -151,15 +156,16 @@ pub(super) fn is_express(bucket: &str, settings: &Settings<AmazonS3ConfigKey>) -
     }
 }
 
-/// The server of all of Amazon's hosts in a domain. A bucket's name is unique across its regions.
+/// Returns the single server that stands for all S3 hosts in an AWS domain. The region is left out,
+/// because bucket names are unique across the domain's regions.
 fn amazon_server(domain: &str) -> String {
     format!("s3.{domain}")
 }
 
-/// The style that the user has asked for, if any.
+/// Returns the style that the user explicitly configured, if any.
 ///
-/// "Off" differs from "unset", because it settles that an endpoint's host is not the bucket, where
-/// `host_has_bucket` would otherwise refuse to guess.
+/// "Off" isn't the same as "unset": it declares that the endpoint's host doesn't contain the
+/// bucket, in a case where `host_has_bucket` would otherwise refuse to guess.
 fn configured_style(settings: &Settings<AmazonS3ConfigKey>) -> Option<Style> {
     if settings.is_on(VIRTUAL_HOSTED) {
         Some(Style::VirtualHosted)
@@ -170,8 +176,8 @@ fn configured_style(settings: &Settings<AmazonS3ConfigKey>) -> Option<Style> {
     }
 }
 
-/// Puts the bucket in front of the endpoint's host if that is possible, and returns the style that
-/// the endpoint then needs.
+/// Prepends the bucket to the endpoint's host if possible. Returns the style to use with the
+/// resulting endpoint.
 fn move_bucket_into_host(endpoint: &mut Url, bucket: &str) -> Style {
     // An IP address has no subdomains.
     let Some(domain) = endpoint.domain() else { return Style::Path };
@@ -179,12 +185,12 @@ fn move_bucket_into_host(endpoint: &mut Url, bucket: &str) -> Style {
     let host = format!("{bucket}.{domain}");
     match endpoint.set_host(Some(&host)) {
         Ok(()) => Style::VirtualHosted,
-        // The endpoint is unchanged, so the bucket has to go into the path, or it would be missing.
+        // The endpoint is unchanged, so the bucket has to go in the path.
         Err(_) => Style::Path,
     }
 }
 
-/// What a URL says by itself. Only those with `https` say more than the bucket and the prefix.
+/// The parts of a store URL. Only `https` URLs specify more than the bucket and the prefix.
 #[derive(Default)]
 struct S3Url<'a> {
     bucket: &'a str,
@@ -192,17 +198,17 @@ struct S3Url<'a> {
     path: &'a str,
     region: Option<&'a str>,
     server: Option<String>,
-    /// The endpoint without the bucket, unless it is the usual one of the region.
+    /// The endpoint, without the bucket. `None` if it's the region's default endpoint.
     endpoint: Option<String>,
     is_virtual_hosted: bool,
 }
 
 impl<'a> S3Url<'a> {
-    /// Splits the URL into the bucket, the prefix, and what its host says about the server.
+    /// Splits the URL into the bucket, the prefix and any server details implied by the host.
     ///
     /// # Errors
-    /// It is an `https` URL in none of the forms of Amazon and Cloudflare that we know. We could
-    /// only guess whether its host or its path has the bucket.
+    /// Fails for an `https` URL that isn't in a known AWS or Cloudflare format, because we'd have
+    /// to guess whether the bucket is in the host or the path.
     fn parse(url: &'a Url) -> Result<Self> {
         let host = url.host_str().unwrap_or_default();
         // s3://BUCKET/PREFIX
@@ -217,8 +223,9 @@ impl<'a> S3Url<'a> {
                 Some(bucket) => (bucket, url.path()),
                 None => split_path(url),
             };
-            // We derive the usual host from the region. The others are chosen for a reason: a
-            // computer that has only IPv6, for example, needs the dual-stack one.
+            // The default host can be derived from the region, but other hosts were chosen for a
+            // reason and have to be kept. An IPv6-only machine needs the dual-stack host, for
+            // example.
             let is_special = amazon.service.starts_with("s3.dualstack.")
                 || amazon.service.starts_with("s3-fips.");
             return Ok(Self {
@@ -249,16 +256,18 @@ impl<'a> S3Url<'a> {
     }
 }
 
-/// Whether the host is `ACCOUNT[.JURISDICTION].r2.cloudflarestorage.com`, so that the bucket is in
-/// the path. A URL with any other host of Cloudflare's is refused. If we took such a host for an
-/// account, the first segment of the prefix would be taken for the bucket.
+/// Whether the host is `ACCOUNT[.JURISDICTION].r2.cloudflarestorage.com`, in which case the bucket
+/// is in the path.
+///
+/// URLs with any other Cloudflare host are rejected. If we mistook one for an account host, we'd
+/// use the first segment of the prefix as the bucket.
 fn is_cloudflare_account(host: &str) -> bool {
     let Some(labels) = host.strip_suffix(".r2.cloudflarestorage.com") else { return false };
     match labels.split_once('.') {
-        // One label can only be the account.
+        // A single label must be the account.
         None => true,
-        // `BUCKET.ACCOUNT` has two labels as well, and its path has no bucket. We tell them apart
-        // by the second: a jurisdiction is a word such as `eu`, and an account has 32 hex digits.
+        // `BUCKET.ACCOUNT` also has two labels, but no bucket in its path. The second label tells
+        // them apart: a jurisdiction is a word such as `eu`, and an account is 32 hex digits.
         Some((_account, rest)) => rest.chars().all(|letter| letter.is_ascii_lowercase()),
     }
 }
@@ -269,43 +278,44 @@ struct AmazonHost<'a> {
     /// The host without the bucket.
     service: &'a str,
     region: Option<&'a str>,
-    /// Such as `amazonaws.com`.
+    /// For example, `amazonaws.com`.
     domain: &'static str,
 }
 
 impl<'a> AmazonHost<'a> {
-    /// Reads the host from its end, because a bucket's name may contain dots, and even `s3`.
-    /// Returns `None` for a host that is not Amazon's, or has another form.
+    /// Parses `host`, or returns `None` if it isn't an AWS host of this form. Works from right to
+    /// left, because a bucket name may contain dots, and even the label `s3`.
     fn parse(host: &'a str) -> Option<Self> {
         let domain = endpoints::domains().find(|domain| host.ends_with(domain))?;
         let labels: Vec<_> = host.strip_suffix(domain)?.strip_suffix('.')?.split('.').collect();
         let (bucket_labels, region) = match &labels[..] {
             // The global host, which has no region.
             [bucket @ .., "s3"] => (bucket, None),
-            // No region begins with `s3`. Such a label is another service, such as `s3-accelerate`,
-            // and the `s3` before it belongs to the name of a bucket.
+            // No region starts with `s3`. A label that does is another service, such as
+            // `s3-accelerate`, and the `s3` before it is part of the bucket name.
             [bucket @ .., "s3" | "s3-fips", "dualstack", region]
             | [bucket @ .., "s3" | "s3-fips", region]
                 if !region.starts_with("s3") =>
             {
                 (bucket, Some(*region))
             }
-            // Any other form, such as `s3-accelerate` or an access point. Like the host of an
-            // unknown provider, it is refused in a store's URL, but may be an endpoint.
+            // Any other form, such as `s3-accelerate` or an access point. Like an unknown
+            // provider's host, it's rejected in a store URL but allowed as an endpoint.
             _ => return None,
         };
 
-        // Each label is followed by a dot. Without a bucket, there is no dot to strip below.
+        // Each bucket label is followed by a dot. If there's no bucket, `strip_suffix` below finds
+        // no dot and returns `None`.
         let bucket_length = bucket_labels.iter().map(|label| label.len() + 1).sum();
         let (bucket, service) = host.split_at(bucket_length);
         Some(Self { bucket: bucket.strip_suffix('.'), service, region, domain })
     }
 }
 
-/// Whether the endpoint's host names the bucket already.
+/// Whether the endpoint's host already contains the bucket.
 ///
 /// # Errors
-/// The host names another bucket, or it could be read in both ways and the user has not said which.
+/// Fails if the host names a different bucket, or if it's ambiguous and no style is configured.
 fn host_has_bucket(
     url: &Url,
     endpoint: &Url,
@@ -314,8 +324,8 @@ fn host_has_bucket(
 ) -> Result<bool> {
     let host = endpoint.domain().unwrap_or_default();
 
-    // We know the form of Amazon's hosts, so there is nothing to guess. If the host names another
-    // bucket, the requests would go to that one, and not to the one in the URL.
+    // AWS hosts have a known format, so they're never ambiguous. If the host names a different
+    // bucket, requests would go to that bucket instead of the one in the URL.
     if let Some(amazon) = AmazonHost::parse(host) {
         if amazon.bucket.is_some_and(|named| named != bucket) {
             let hint = "remove the bucket from the endpoint";
@@ -324,13 +334,14 @@ fn host_has_bucket(
         return Ok(amazon.bucket.is_some());
     }
 
-    // Such a host is the server alone, as is an IP address, for which `host` is empty. That holds
-    // even if the user asks for the virtual-hosted style: `locate` then adds the bucket.
+    // A host that doesn't start with the bucket name is just the server. So is an IP address, for
+    // which `host` is empty. This holds even if the user asked for the virtual-hosted style, in
+    // which case `locate` adds the bucket.
     if !host.starts_with(&format!("{bucket}.")) {
         return Ok(false);
     }
-    // `locks.example.com` may be the bucket `locks`, or a server that happens to have that name. A
-    // wrong guess would name the bucket twice or not at all, so the user has to say which.
+    // `locks.example.com` could be the bucket `locks`, or a server that happens to have that name.
+    // A wrong guess would name the bucket twice or not at all, so the user has to tell us.
     let Some(style) = configured_style else {
         let fault = "the host of its endpoint begins with the bucket's name, and may or may not \
                      mean the bucket";
@@ -341,11 +352,13 @@ fn host_has_bucket(
     Ok(style == Style::VirtualHosted)
 }
 
-/// The server behind an endpoint. It leaves out `bucket_in_host`, which is the bucket if the
-/// endpoint's host begins with it. Otherwise the two styles of one store would count as two stores,
-/// each with a vote in a quorum.
+/// Returns the normalised server for an endpoint.
+///
+/// If the endpoint's host starts with the bucket, pass that as `bucket_in_host` to have it
+/// stripped. Otherwise the two addressing styles of one store would count as two stores, each with
+/// its own vote in a quorum.
 fn server(endpoint: &Url, bucket_in_host: Option<&str>) -> String {
-    // A bucket at Amazon is the same through every host, and also without an endpoint.
+    // An AWS bucket is the same bucket whichever host is used, including the default one.
     if let Some(amazon) = endpoint.domain().and_then(AmazonHost::parse) {
         return amazon_server(amazon.domain);
     }
@@ -354,18 +367,21 @@ fn server(endpoint: &Url, bucket_in_host: Option<&str>) -> String {
     rest.unwrap_or(&server).to_owned()
 }
 
-/// Whether a bucket's name can go into a host. Capitals would be lost there, and a wildcard
-/// certificate does not cover a name with dots. Requests would go to another bucket, or fail in
-/// their handshake. For such a name, `locate` puts the bucket into the path instead.
+/// Whether the bucket name can be used in a host name. If not, `locate` uses the path style.
+///
+/// Uppercase letters would be lowercased, sending requests to a different bucket. Dots would break
+/// the TLS handshake, because a wildcard certificate only covers one label.
 fn is_host_label(bucket: &str) -> bool {
     bucket
         .chars()
         .all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-')
 }
 
-/// Refuses Google's endpoint for S3, which accepts `If-Match` and ignores it, so that two
-/// contenders could both win a lock. We search the whole host, because it may have a bucket in
-/// front. Any other server passes here, and is left to the check of its conditional writes.
+/// Rejects Google's S3-compatible endpoint. It accepts `If-Match` but ignores it, so two contenders
+/// could both acquire a lock.
+///
+/// We match anywhere in the host, because it may start with a bucket name. All other servers are
+/// accepted here, and the store check tests their conditional writes.
 fn reject_google(endpoint: &Url) -> Result<()> {
     if !endpoint.domain().is_some_and(|host| host.contains("storage.googleapis.com")) {
         return Ok(());

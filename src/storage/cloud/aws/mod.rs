@@ -1,14 +1,20 @@
-//! Opens a bucket of Amazon S3, or of another server with its protocol. Begin with [`open`].
+//! Opens a bucket on Amazon S3 or an S3-compatible server. The entry point is [`open`].
 //!
-//! Settings can come from three places. From the strongest to the weakest, they are the options
-//! (also those in the URL), the environment variables, and a *profile* in `~/.aws`. A profile that
-//! an option names is the exception, because its credentials override those of the environment.
-//! `python/tests/test_botocore.py` compares the resulting server and keys with those of boto3.
+//! Settings come from three places, in order of precedence:
 //!
-//! - [`location`] finds the server and the bucket, and [`endpoints`] chooses among Amazon's own hosts.
-//! - [`credentials`] finds the keys, and [`sts`] asks for those of a role.
-//! - [`profile`] and [`profile_syntax`] read `~/.aws`, and [`profile_secrets`] keeps its secrets out of errors.
-//! - [`write_headers`] adds the headers that a bucket policy can demand.
+//! 1. Store options, including those in the URL.
+//! 2. Environment variables.
+//! 3. A *profile* in `~/.aws`.
+//!
+//! As an exception, if the profile is named by an option, its credentials override those in the
+//! environment. `python/tests/test_botocore.py` checks that we resolve the same server and keys as
+//! boto3.
+//!
+//! - [`location`] resolves the server and the bucket, and [`endpoints`] selects an AWS host.
+//! - [`credentials`] implements the credential chain, and [`sts`] assumes roles.
+//! - [`profile`] and [`profile_syntax`] read the files in `~/.aws`, and [`profile_secrets`] keeps
+//!   their secrets out of error messages.
+//! - [`write_headers`] adds headers that a bucket policy may require.
 
 mod credentials;
 mod endpoints;
@@ -61,10 +67,11 @@ const SESSION_TOKEN: &str = "aws_session_token";
 const ENDPOINT: &str = "aws_endpoint";
 const S3_ENDPOINT: &str = "aws_endpoint_url_s3";
 
-/// Makes the client for `url`, without sending a request.
+/// Creates the client for `url`. Doesn't send any requests.
 ///
 /// # Errors
-/// The URL, a setting or the profile is invalid, or they could mean two places.
+/// Fails if the URL, a setting or the profile is invalid, or if they're ambiguous about the
+/// location.
 pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     let profile_option = take_option(&mut options.store_options, &[PROFILE_OPTION]);
     let profile_option = profile_option.filter(|name| !name.is_empty());
@@ -82,14 +89,14 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     }
     remove_overridden_variables(&mut settings, &choice);
 
-    // The profile chooses the server even if the keys come from elsewhere, as it does for boto3.
-    // Otherwise one URL would lead to two places, depending on how a process logs in.
+    // As in boto3, the profile selects the server even if the keys come from elsewhere. Otherwise
+    // the same URL could lead to different servers, depending on how a process authenticates.
     let profile = choice.load(choice.name()).map_err(invalid_profile)?;
     add_profile(&mut settings, &profile)?;
     reject_fips_region(&settings)?;
 
-    // One half of a key pair is enough, so that the builder reports the missing half, and we do not
-    // silently act as somebody else.
+    // Half a key pair counts too. The builder then reports the missing half, instead of us silently
+    // falling back to another identity.
     let settings_decide_signing = settings.contains(KEY_ID)
         || settings.contains(SECRET_KEY)
         || settings.is_on("aws_skip_signature");
@@ -97,16 +104,17 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     if has_other_login || !uses_web_identity(&choice, &profile, &settings) {
         reject_options_of_web_identity(&settings)?;
     }
-    // A mistyped profile may have been meant to choose the server. If it also has to provide the
-    // credentials, their source reports it, before any request is sent.
+    // A mistyped profile may have been meant to select the server, so it's an error. If the profile
+    // also has to supply the credentials, the credential source reports the error instead, before
+    // any request is sent.
     if has_other_login && !has_endpoint(&settings) {
         choice.require(&profile).map_err(invalid_profile)?;
     }
 
-    // We delete one object at a time, and not every server knows the request for many.
+    // We only delete one object at a time, and not every server supports bulk deletes.
     let builder = configured_builder!(AmazonS3Builder, settings).with_disable_bulk_delete(true);
     let (builder, address) = location::locate(url, builder, &settings, host_preferences(&profile))?;
-    // The profile may choose the account, so it is part of the store's identity.
+    // The profile may select the account, so it's part of the store's identity.
     let identity = address.identity(&settings, Some(choice.name()));
 
     let provider = provider_for_deletes(&builder, &settings);
@@ -127,14 +135,15 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
         objects: bucket.clone(),
-        // S3 Express has no `start-after`, but no versioning either.
+        // S3 Express doesn't support `start-after`. Without versioning it has no delete markers to
+        // skip, so we don't need it there.
         listing: Some(BucketListing {
             bucket,
             needs_whole_folders,
             takes_offset: !needs_whole_folders,
         }),
         deleter: provider.map(|provider| deleter(provider, built, skips_signature)),
-        // An ETag of S3 is usually a digest of the body, so equal bodies get equal versions.
+        // An S3 ETag is usually a digest of the body, so identical bodies get identical versions.
         backend: Backend::Cloud { has_digest_etags: true },
         identity: Some(identity),
         prefix: address.prefix,
@@ -142,8 +151,8 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     })
 }
 
-/// How to sign a conditional delete. `None` for a directory bucket, whose requests `object_store` signs
-/// with a session that it keeps to itself.
+/// Returns the parameters for signing a conditional delete. Returns `None` for a directory bucket,
+/// because `object_store` signs those requests with a session that it doesn't expose.
 fn provider_for_deletes(
     builder: &AmazonS3Builder,
     settings: &Settings<AmazonS3ConfigKey>,
@@ -160,29 +169,29 @@ fn provider_for_deletes(
     })
 }
 
-/// Removes the variables that would defeat an option of another name. `remove_variable` leaves a
-/// setting alone if an option has set it.
+/// Removes environment variables that would interfere with an option of a different name.
+/// `remove_variable` never removes a setting that came from an option.
 fn remove_overridden_variables(settings: &mut Settings<AmazonS3ConfigKey>, choice: &ProfileChoice) {
-    // The builder prefers the endpoint for S3 to the general one, wherever each has come from. The
-    // variable would thus send the requests to another server than the option names.
+    // The builder prefers the S3-specific endpoint to the general one, regardless of where each
+    // came from. The variable would therefore override the server named by the option.
     if settings.is_option(ENDPOINT) {
         settings.remove_variable(S3_ENDPOINT);
     }
-    // A token in the environment belongs to the key in the environment. With another key, the store
-    // would deny every request.
+    // A session token in the environment belongs to the key in the environment. If we sent it with
+    // a different key, the store would deny every request.
     if settings.is_option(KEY_ID) || choice.is_option() {
         settings.remove_variable(SESSION_TOKEN);
     }
-    // With keys in the settings, we would act as the environment's account instead of the one that
-    // the option names.
+    // If these keys stayed, we'd use the environment's account instead of the profile named by the
+    // option.
     if choice.is_option() {
         settings.remove_variable(KEY_ID);
         settings.remove_variable(SECRET_KEY);
     }
 }
 
-/// Adds the profile's region and endpoint, unless the settings have their own. Each has two names,
-/// and either one counts.
+/// Fills in the region and endpoint from the profile, unless they're already set. Both settings
+/// have two names, and count as set under either.
 fn add_profile(settings: &mut Settings<AmazonS3ConfigKey>, profile: &Profile) -> Result<()> {
     let origin = |key| format!("{key} of the profile {:?} in ~/.aws", profile.name());
 
@@ -203,8 +212,8 @@ fn add_profile(settings: &mut Settings<AmazonS3ConfigKey>, profile: &Profile) ->
     Ok(())
 }
 
-/// Refuses an old name such as `fips-us-east-1`. boto3 takes it for a region and a wish for FIPS, but
-/// we would look for a host that does not exist.
+/// Rejects legacy pseudo-regions such as `fips-us-east-1`. boto3 interprets them as a region with
+/// FIPS enabled, but we would derive a host that doesn't exist.
 fn reject_fips_region(settings: &Settings<AmazonS3ConfigKey>) -> Result<()> {
     match settings.get("aws_region").or(settings.get("aws_default_region")) {
         Some(region) if region.starts_with("fips-") || region.ends_with("-fips") => {
@@ -215,9 +224,11 @@ fn reject_fips_region(settings: &Settings<AmazonS3ConfigKey>) -> Result<()> {
     }
 }
 
-/// Refuses the options that only a login with a web identity uses. To ignore a role would sign the
-/// requests as somebody whom the user has not meant. The variables of the same names may be left over
-/// from other work, so we pass over them, as boto3 does.
+/// Rejects options that only apply to a web identity. Called when we aren't using one.
+///
+/// Silently ignoring a role would sign requests with an identity that the user didn't intend. Like
+/// boto3, we do ignore the equivalent environment variables, which may be left over from other
+/// work.
 fn reject_options_of_web_identity(settings: &Settings<AmazonS3ConfigKey>) -> Result<()> {
     for name in ["aws_role_arn", "aws_web_identity_token_file"] {
         if settings.is_option(name) && settings.contains(name) {
@@ -241,7 +252,7 @@ fn has_endpoint(settings: &Settings<AmazonS3ConfigKey>) -> bool {
 fn host_preferences(profile: &Profile) -> HostPreferences {
     HostPreferences {
         fips: profile.is_on("use_fips_endpoint"),
-        // For boto3, neither of the two can turn the other off.
+        // As in boto3, either setting enables this, and neither can disable the other.
         dual_stack: profile.get_for_s3("use_dualstack_endpoint").is_some_and(is_true)
             || profile.is_on("use_dualstack_endpoint"),
         accelerate: profile.get_for_s3("use_accelerate_endpoint").is_some_and(is_true),
@@ -249,8 +260,8 @@ fn host_preferences(profile: &Profile) -> HostPreferences {
     }
 }
 
-/// The error for a profile with which the store cannot be opened. Its kind is `InvalidUrl`, which
-/// also covers a store's options.
+/// The error for a profile that prevents the store from opening. Its kind is `InvalidUrl`, which
+/// also covers store options.
 fn invalid_profile(fault: String) -> Error {
     Error::new(
         ErrorKind::InvalidUrl,

@@ -1,16 +1,20 @@
-//! Reads the *profiles* of the AWS tools: named sets of settings in `~/.aws`.
+//! Reads AWS *profiles*, the named sets of settings in `~/.aws`.
 //!
-//! A profile has a section in each of two files, `config` and `credentials`. It may choose the
-//! region and the server, hold keys, or lead to them through a role, single sign-on or a program.
-//! `object_store` reads none of that, and `reqsign` does not show the parts that choose the server.
+//! A profile has a section in each of two files, `config` and `credentials`. It can select the
+//! region and the server, and can either hold keys or obtain them through a role, SSO or an
+//! external program. `object_store` doesn't read profiles, and `reqsign` doesn't expose the
+//! settings that select the server.
 //!
-//! We read the files and ask for roles ourselves, because a lock must go to the same server as the
-//! user's boto3. `python/tests/test_botocore.py` compares the two on generated setups, and no crate that
-//! we tried agrees on them. `rust-ini` 0.21 joins every indented line to the one before. `configparser`
-//! 3.3 is closest, but takes `[ default ]` for `[default]` and a continued line in brackets for a
-//! section, and accepts repeated sections. Amazon's `aws-runtime` needs Rust 1.94. The providers of
-//! `reqsign` 4 send `AssumeRole` as a GET, refuse MinIO's role names, and split a `credential_process`
-//! by other rules.
+//! We parse the files and assume roles ourselves, because a lock must use the same server as the
+//! user's boto3. `python/tests/test_botocore.py` compares us with boto3 on generated
+//! configurations. None of the crates we tried matches boto3 on those:
+//!
+//! - `rust-ini` 0.21 joins every indented line to the previous one.
+//! - `configparser` 3.3 comes closest, but reads `[ default ]` as `[default]`, treats a
+//!   continuation line in brackets as a section header, and accepts duplicate sections.
+//! - Amazon's `aws-runtime` requires Rust 1.94.
+//! - The providers in `reqsign` 4 send `AssumeRole` as a GET, reject MinIO's role names, and split
+//!   a `credential_process` into arguments differently.
 
 use std::path::{Path, PathBuf};
 
@@ -19,18 +23,18 @@ use crate::storage::cloud::aws::profile_secrets;
 use crate::storage::cloud::aws::profile_syntax::{self, Quoting, Section};
 use crate::storage::cloud::http::quoted_secrets;
 
-/// Which profile a store uses, and where the files are.
+/// The profile that a store uses, and the paths of the files to read it from.
 #[derive(Clone, Debug)]
 pub(super) struct ProfileChoice {
     name: String,
-    /// The option or variable that names it. Without one, it is the profile `default`.
+    /// The option or variable that named the profile. `None` if we fell back to `default`.
     named_by: Option<&'static str>,
     config_file: Option<PathBuf>,
     credentials_file: Option<PathBuf>,
     variables: Variables,
 }
 
-/// Tells a profile from those of other names or in other files.
+/// Identifies a profile by its name and the files that it's read from.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct ProfileId {
     name: String,
@@ -44,15 +48,16 @@ pub(super) enum File {
     Credentials,
 }
 
-/// The name of the store option that chooses a profile.
+/// The name of the store option that selects a profile.
 pub(super) const PROFILE_OPTION: &str = "aws_profile";
 
 impl ProfileChoice {
-    /// The profile that the `option` names, or else the environment.
+    /// Selects the profile named by `option`, falling back to the environment.
     ///
     /// # Errors
-    /// Two variables name different profiles, and the AWS tools do not agree on which of them wins.
-    /// Or a variable has a path that we cannot follow.
+    /// Fails if `AWS_PROFILE` and `AWS_DEFAULT_PROFILE` name different profiles, since the AWS
+    /// tools disagree on which one wins. Also fails if a variable holds a path that we can't
+    /// expand.
     pub(super) fn new(option: Option<String>, variables: &Variables) -> Result<Self, String> {
         let variable = |name| variables.get(name).map(str::to_owned);
         let (name, named_by) =
@@ -91,15 +96,16 @@ impl ProfileChoice {
         ProfileId { name: self.name.clone(), files }
     }
 
-    /// Whether an option has named the profile, which then overrides credentials in variables.
+    /// Whether the profile was named by an option. If so, it overrides credentials in environment
+    /// variables.
     pub(super) fn is_option(&self) -> bool {
         self.named_by == Some(PROFILE_OPTION)
     }
 
-    /// Reads the profile `name` from the files. One that does not exist is empty, and no error.
+    /// Reads the profile `name` from the files. Returns an empty profile if it doesn't exist.
     ///
     /// # Errors
-    /// A file is malformed.
+    /// Fails if a file is malformed.
     pub(super) fn load(&self, name: &str) -> Result<Profile, String> {
         let config_file = read(self.config_file.as_deref())?;
         let credentials = read(self.credentials_file.as_deref())?;
@@ -120,12 +126,12 @@ impl ProfileChoice {
         Ok(profile)
     }
 
-    /// Returns `message` without the secrets that it may quote from the files. We look at all their
-    /// sections, because a profile can refer to others.
+    /// Redacts from `message` any secrets that it quotes from the files. Checks every section,
+    /// because a profile can refer to other profiles.
     pub(super) fn without_secrets(&self, message: &str) -> String {
         let mut secrets = Vec::new();
         for path in [&self.config_file, &self.credentials_file] {
-            // The error for a malformed file quotes nothing.
+            // A malformed file can be skipped, because its error doesn't quote any content.
             for (_, section) in read(path.as_deref()).unwrap_or_default() {
                 for (key, value) in &section {
                     secrets.extend(profile_secrets::in_value(key, value));
@@ -135,8 +141,8 @@ impl ProfileChoice {
         quoted_secrets::hide(&secrets, message)
     }
 
-    /// Checks that the chosen `profile` exists, if the user has named it. An absent default profile
-    /// is normal, as on a host with a role.
+    /// Checks that `profile` exists, if the user named it explicitly. It's normal for the default
+    /// profile to be missing, for example on a host that has a role.
     pub(super) fn require(&self, profile: &Profile) -> Result<(), String> {
         match self.named_by {
             Some(origin) if !profile.exists() => {
@@ -147,16 +153,16 @@ impl ProfileChoice {
     }
 }
 
-/// One profile. It has no `Debug`, because it may hold secrets.
+/// A single profile. Doesn't implement `Debug`, because it may hold secrets.
 pub(super) struct Profile {
     name: String,
     config: Option<Section>,
     credentials: Option<Section>,
-    /// The section to which the key `services` refers, with an endpoint for each service.
+    /// The section named by the `services` key, which holds per-service endpoints.
     services: Option<Section>,
-    /// The section to which the key `sso_session` refers.
+    /// The section named by the `sso_session` key.
     sso_session: Option<Section>,
-    /// They override some keys.
+    /// Environment variables, which override some of the keys.
     variables: Variables,
 }
 
@@ -169,8 +175,8 @@ impl Profile {
         self.config.is_some() || self.credentials.is_some()
     }
 
-    /// The value of a key, from the file `credentials` or else from `config`. As for boto3, a key
-    /// with an empty value is there, and hides the one in the other file.
+    /// Looks up `key` in the `credentials` file, then in `config`. As in boto3, a key with an empty
+    /// value counts as present, and shadows the key in the other file.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         value_in(self.credentials.as_ref(), key).or(value_in(self.config.as_ref(), key))
     }
@@ -187,20 +193,21 @@ impl Profile {
         value_in(section.as_ref(), key)
     }
 
-    /// The value of a key in the indented lines below `s3 =`.
+    /// Looks up `key` in the indented block under `s3 =`.
     pub(super) fn get_for_s3(&self, key: &str) -> Option<&str> {
         profile_syntax::value_in_table(self.get("s3")?, key)
     }
 
-    /// The value of a key in the section of the profile's session of single sign-on.
+    /// Looks up `key` in the profile's `sso-session` section.
     pub(super) fn get_for_sso_session(&self, key: &str) -> Option<&str> {
         value_in(self.sso_session.as_ref(), key)
     }
 
-    /// The endpoint for one service, such as `s3`, or else that for all services.
+    /// Returns the endpoint for `service` (such as `s3`), falling back to the one for all services.
     ///
     /// # Errors
-    /// The profile refers to a section of services that is missing, and may have had the endpoint.
+    /// Fails if the profile refers to a missing `services` section, which might have held the
+    /// endpoint.
     pub(super) fn endpoint(&self, service: &str) -> Result<Option<&str>, String> {
         if let (Some(name), None) = (self.get("services"), &self.services) {
             let name = quoted_secrets::hide(&profile_secrets::in_value("services", name), name);
@@ -213,34 +220,35 @@ impl Profile {
         Ok(candidates.into_iter().flatten().find(|endpoint| !endpoint.is_empty()))
     }
 
-    /// A setting from its variable (`AWS_` and the key in capitals) or else from its key. As for
-    /// boto3, even an empty variable wins.
+    /// Looks up a setting in its environment variable (`AWS_` plus the key in uppercase), then in
+    /// the profile. As in boto3, the variable wins even if it's empty.
     pub(super) fn setting(&self, key: &str) -> Option<String> {
         let variable = self.variables.exact(&format!("AWS_{}", key.to_ascii_uppercase()));
         variable.or(self.get(key)).map(str::to_owned)
     }
 
-    /// Whether a [`setting`](Self::setting) is on.
+    /// Whether a boolean [`setting`](Self::setting) is enabled.
     pub(super) fn is_on(&self, key: &str) -> bool {
         self.setting(key).is_some_and(|value| is_true(&value))
     }
 }
 
-/// The AWS tools know only this one way to turn a switch on.
+/// Parses a boolean the way the AWS tools do: only `true` enables a setting.
 pub(super) fn is_true(value: &str) -> bool {
     value.eq_ignore_ascii_case("true")
 }
 
-/// The program and the arguments of a `credential_process`, or `None` if a quote is not closed.
+/// Splits a `credential_process` into the program and its arguments. Returns `None` if a quote
+/// isn't closed.
 pub(super) fn command_words(command: &str) -> Option<Vec<String>> {
     profile_syntax::words(command, if cfg!(windows) { Quoting::Windows } else { Quoting::Posix })
 }
 
-/// A file of boto 2 or of the first tools for EC2 that has keys. boto3 still prefers those keys to
-/// the role of the host.
+/// Returns the path of a legacy credentials file (from boto 2 or the original EC2 tools) that has
+/// keys, if there is one. boto3 still prefers those keys to the host's role.
 ///
 /// # Errors
-/// Such a file is malformed.
+/// Fails if such a file is malformed.
 pub(super) fn obsolete_file_with_keys(variables: &Variables) -> Result<Option<String>, String> {
     if let Some(path) = variables.get("AWS_CREDENTIAL_FILE") {
         return Ok(Some(path.to_owned()));
@@ -258,11 +266,12 @@ pub(super) fn obsolete_file_with_keys(variables: &Variables) -> Result<Option<St
     Ok(None)
 }
 
-/// The path in a variable, or else the `default`. An empty variable names no file.
+/// Returns the path in the variable `name`, or `default` if it's unset. An empty variable means no
+/// file.
 ///
 /// # Errors
-/// boto3 would expand a variable or another user's home in the path. If we just found no file there,
-/// we would go on to another server or identity.
+/// Fails if the path relies on `$NAME` or `~USER`, which boto3 expands and we don't. Treating the
+/// file as missing would make us fall through to a different server or identity.
 fn file_path(variables: &Variables, name: &str, default: &str) -> Result<Option<PathBuf>, String> {
     let text = variables.exact(name).unwrap_or(default);
     let path = with_home(variables, text);
@@ -276,7 +285,8 @@ fn file_path(variables: &Variables, name: &str, default: &str) -> Result<Option<
     Ok(path)
 }
 
-/// Replaces a leading `~/` by the home. Returns `None` if that is needed, and there is none.
+/// Expands a leading `~/` to the home directory. Returns `None` if the path needs a home directory
+/// and there isn't one.
 fn with_home(variables: &Variables, path: &str) -> Option<PathBuf> {
     // On Windows, a backslash may follow the tilde.
     match path.strip_prefix('~').and_then(|rest| rest.strip_prefix(std::path::is_separator)) {
@@ -285,7 +295,7 @@ fn with_home(variables: &Variables, path: &str) -> Option<PathBuf> {
     }
 }
 
-/// The sections of a file. As for the AWS tools, one that cannot be read is empty.
+/// Reads and parses a file. Like the AWS tools, treats an unreadable file as empty.
 fn read(path: Option<&Path>) -> Result<Vec<(String, Section)>, String> {
     let Some(path) = path else { return Ok(Vec::new()) };
     let Ok(bytes) = std::fs::read(path) else { return Ok(Vec::new()) };
@@ -294,20 +304,21 @@ fn read(path: Option<&Path>) -> Result<Vec<(String, Section)>, String> {
     })
 }
 
-/// The section with exactly this title.
+/// Returns the section with exactly this title.
 fn titled(file: Vec<(String, Section)>, title: &str) -> Option<Section> {
     let (_, section) = file.into_iter().find(|(other, _)| other == title)?;
     Some(section)
 }
 
-/// The section `[KIND NAME]` of the file `config`. A name with spaces is written in quotes. Of
-/// several spellings, such as `[default]` and `[profile default]`, only the last one counts.
+/// Returns the section `[KIND NAME]` of the `config` file. A name that contains spaces is quoted.
+/// If the section appears under several spellings, such as `[default]` and `[profile default]`,
+/// only the last one is used.
 fn section(file: &[(String, Section)], kind: &str, name: &str) -> Option<Section> {
     let is_wanted = |title: &str| {
         if title == "default" {
             return kind == "profile" && name == "default";
         }
-        // boto3 looks only at the beginning, and so also takes `[profiles NAME]`.
+        // boto3 only checks how the title starts, so it also accepts `[profiles NAME]`.
         let words = profile_syntax::words(title, Quoting::Posix).unwrap_or_default();
         title.starts_with(kind) && words.len() == 2 && words[1] == name
     };

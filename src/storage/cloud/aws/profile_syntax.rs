@@ -1,45 +1,45 @@
-//! The syntax of the files in `~/.aws`.
+//! A parser for the files in `~/.aws`.
 //!
-//! It has no specification, and Amazon's own libraries disagree about it. We read it as boto3 and
-//! the command `aws` do, which use Python's modules `configparser` and `shlex`. If we read one line
-//! differently, the lock could go to another server than the data that it protects. What they refuse
-//! as malformed we refuse too, since we could only guess what it means.
+//! The format has no specification, and Amazon's own libraries parse it differently. We follow
+//! boto3 and the AWS CLI, which use Python's `configparser` and `shlex` modules. If we read even
+//! one line differently, the lock could end up on a different server from the data it protects. We
+//! also reject any file that they reject as malformed, since we could only guess what it means.
 
 use std::collections::BTreeMap;
 
-/// The keys of a section in lower case, with their values. A value may be empty, or have several
+/// Maps a section's keys, in lowercase, to their values. A value may be empty or span several
 /// lines.
 pub(super) type Section = BTreeMap<String, String>;
 
-/// The title of the section whose keys all other sections of its file inherit. In these capitals it
-/// is not the profile `default`.
+/// The title of the section whose keys are inherited by all other sections in the file. Not to be
+/// confused with the lowercase `default` profile.
 const INHERITED: &str = "DEFAULT";
 
-/// What is wrong with a file. It quotes nothing, because any part of the file may be a secret.
+/// A syntax error. It doesn't quote the file, because any part of it may be a secret.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed {
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub(super) line: usize,
     pub(super) fault: &'static str,
 }
 
-/// The sections of a file with their titles, in the order of the file.
+/// Parses a file into `(title, section)` pairs, in order of appearance.
 pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> {
     let mut sections = vec![(INHERITED.to_owned(), Section::new())];
     let mut current: Option<usize> = None;
-    // The last key of the current section, and how far it is indented.
+    // The most recent key in the current section, and its indentation.
     let mut last_key: Option<(String, usize)> = None;
 
     for (index, line) in text.replace("\r\n", "\n").split(['\n', '\r']).enumerate() {
         let malformed = |fault| Malformed { line: index + 1, fault };
         let content = line.trim();
-        // Only a whole line can be a comment. After a value, `#` is a part of that value.
+        // There are no inline comments: a `#` after a value is part of the value.
         if content.is_empty() || content.starts_with(['#', ';']) {
             continue;
         }
 
-        // A line that is indented more deeply than the last key continues its value, even if it
-        // looks like a title.
+        // A line indented further than the previous key continues that key's value, even if it
+        // looks like a section title.
         let indentation = line.chars().take_while(|letter| letter.is_whitespace()).count();
         if let (Some(current), Some((key, key_indentation))) = (current, &last_key)
             && indentation > *key_indentation
@@ -87,18 +87,20 @@ pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> 
     Ok(sections)
 }
 
-/// The text between the brackets of a title, with its spaces. What follows the last one is ignored.
+/// Returns the text between a section title's brackets, without trimming it. Anything after the
+/// last `]` is ignored.
 fn title_in(line: &str) -> Option<&str> {
     let (title, _rest) = line.strip_prefix('[')?.rsplit_once(']')?;
     if title.is_empty() { None } else { Some(title) }
 }
 
-/// Whether a value begins on the line below its key, and so has keys of its own, as `s3 =` does.
+/// Whether a value is a nested table of keys, like the block under `s3 =`. A table starts on the
+/// line after its key.
 fn is_table(value: &str) -> bool {
     value.starts_with('\n')
 }
 
-/// The value of a key in such a table. Here the case of the key matters, and the last one wins.
+/// Looks up `key` in a nested table. These keys are case-sensitive, and the last duplicate wins.
 pub(super) fn value_in_table<'a>(table: &'a str, key: &str) -> Option<&'a str> {
     if !is_table(table) {
         return None;
@@ -108,20 +110,20 @@ pub(super) fn value_in_table<'a>(table: &'a str, key: &str) -> Option<&'a str> {
     Some(value.trim())
 }
 
-/// The rules by which [`words`] splits a text.
+/// The quoting rules for [`words`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quoting {
     /// Single quotes, double quotes and backslashes, as in a shell.
     Posix,
-    /// Only double quotes. A backslash is part of a path, unless it stands before one of them.
+    /// Double quotes only. A backslash is literal, as in a path, unless it precedes a double quote.
     Windows,
 }
 
-/// Splits a title or a command into words, and expands nothing. Returns `None` if it ends within
-/// quotes or an escape.
+/// Splits a section title or a command into words, without expanding anything. Returns `None` if
+/// the text ends inside a quote or an escape sequence.
 pub(super) fn words(text: &str, quoting: Quoting) -> Option<Vec<String>> {
     let mut words = Vec::new();
-    // `None` between two words. An empty word can be written as `""`.
+    // `None` between words. That's different from an empty word, which can be written as `""`.
     let mut word: Option<String> = None;
     let mut quote = None;
 
@@ -154,7 +156,7 @@ pub(super) fn words(text: &str, quoting: Quoting) -> Option<Vec<String>> {
     if quote.is_none() { Some(words) } else { None }
 }
 
-// `python/tests/test_botocore.py` compares the rest with botocore itself.
+// Everything else is tested against botocore itself, in `python/tests/test_botocore.py`.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,8 +1,8 @@
-//! Asks Amazon's Security Token Service (STS), or that of another server, for the keys of a role.
+//! Assumes a role through the AWS Security Token Service (STS), or another server's equivalent.
 //!
-//! We send the request that boto3 sends, to the same host. The providers of `reqsign` do not: they
-//! send `AssumeRole` as a GET, which MinIO does not understand, refuse the role names of other
-//! servers, and know no hosts for FIPS or IPv6.
+//! We send the same request as boto3, to the same host. The `reqsign` providers don't: they send
+//! `AssumeRole` as a GET (which MinIO doesn't understand), reject the role names of other servers,
+//! and don't support FIPS or dual-stack hosts.
 
 use bytes::Bytes;
 use object_store::aws::AmazonS3ConfigKey;
@@ -16,11 +16,11 @@ use crate::storage::cloud::aws::endpoints::{self, GLOBAL_REGION};
 use crate::storage::cloud::aws::profile::Profile;
 use crate::storage::cloud::settings::Settings;
 
-/// The name under which the service's logs show our use of a role, unless the user has chosen one.
+/// The default role session name, which identifies us in the service's logs.
 const SESSION_NAME: &str = "leaselock";
 
-/// The regions that use the global service if `sts_regional_endpoints` is `legacy`. Later regions
-/// never do, because they do not accept its tokens.
+/// The regions that use the global STS endpoint if `sts_regional_endpoints` is `legacy`. Newer
+/// regions never use it, because they don't accept its tokens.
 const LEGACY_REGIONS: [&str; 15] = [
     "ap-northeast-1",
     "ap-south-1",
@@ -39,7 +39,7 @@ const LEGACY_REGIONS: [&str; 15] = [
     "us-west-2",
 ];
 
-/// The role for which we ask.
+/// The role to assume.
 pub(super) struct Role<'a> {
     pub(super) arn: &'a str,
     pub(super) session_name: Option<&'a str>,
@@ -47,11 +47,11 @@ pub(super) struct Role<'a> {
     pub(super) duration_seconds: Option<i64>,
 }
 
-/// How we prove that we may have the role.
+/// How we prove that we're allowed to assume the role.
 pub(super) enum AuthMethod<'a> {
-    /// We sign the request with other keys.
+    /// Sign the request with existing credentials.
     Keys(&'a aws::Credential),
-    /// We send a token that another platform has issued.
+    /// Send a token issued by another platform.
     WebIdentity(&'a str),
 }
 
@@ -61,11 +61,11 @@ pub(super) struct TokenService {
 }
 
 impl TokenService {
-    /// Chooses the service. That is up to the `profile` that the user has chosen, also for the roles
-    /// of other profiles to which it refers.
+    /// Selects the STS endpoint. `profile` is the one that the user chose. It also determines the
+    /// endpoint for the roles of any profiles that it refers to.
     ///
     /// # Errors
-    /// The settings name no service that exists.
+    /// Fails if the settings don't resolve to a valid STS endpoint.
     pub(super) fn new(
         settings: &Settings<AmazonS3ConfigKey>,
         profile: &Profile,
@@ -76,7 +76,8 @@ impl TokenService {
             None => amazon_endpoint(region.unwrap_or(GLOBAL_REGION), profile)?,
         };
 
-        // The parser would drop a line break, and join the next line of the file to the address.
+        // Reject whitespace, because the URL parser would drop a line break and make the file's
+        // next line part of the address.
         let url = Url::parse(&endpoint).ok().filter(|url| {
             matches!(url.scheme(), "http" | "https") && !endpoint.contains(char::is_whitespace)
         });
@@ -84,7 +85,7 @@ impl TokenService {
         Ok(Self { url, signing_region: signing_region.to_owned() })
     }
 
-    /// Gets temporary keys for the `role`, with one request.
+    /// Fetches temporary credentials for `role`. Sends a single request.
     pub(super) async fn assume(
         &self,
         context: &Context,
@@ -95,7 +96,7 @@ impl TokenService {
         let digest = hex_sha256(context.crypto_provider()?, body.as_bytes())?;
         let request = http::Request::post(self.url.as_str())
             .header("content-type", "application/x-www-form-urlencoded; charset=utf-8")
-            // Without this header the signature would leave out the body, which STS does not allow.
+            // STS requires the signature to cover the body, and it only does so with this header.
             .header("x-amz-content-sha256", digest)
             .body(Bytes::from(body))?;
 
@@ -113,7 +114,7 @@ impl TokenService {
         }
         let response = context.http_send_as_string(http::Request::from_parts(head, body)).await?;
 
-        // The parser's own message could quote the keys.
+        // Discard the parser's error, which could quote the credentials.
         let answer: StsResponse = quick_xml::de::from_str(response.body()).unwrap_or_default();
         let mut fault = match (answer.result, answer.error) {
             (Some(result), _) => return Ok(result.credentials.into()),
@@ -129,7 +130,7 @@ impl TokenService {
     }
 }
 
-/// Keys as the token service writes them in XML, and a `credential_process` in JSON.
+/// Credentials as returned by STS (in XML) or a `credential_process` (in JSON).
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct IssuedKeys {
@@ -145,8 +146,8 @@ impl From<IssuedKeys> for aws::Credential {
             access_key_id: keys.access_key_id,
             secret_access_key: keys.secret_access_key,
             session_token: keys.session_token,
-            // Keys whose end we cannot read are usable all the same. They are fetched again every
-            // few minutes, and when the store refuses them.
+            // Credentials are still usable if we can't parse their expiry. They're refetched every
+            // few minutes, and when the store rejects them.
             expires_in: keys.expiration.and_then(|time| time.parse().ok()),
         }
     }
@@ -173,8 +174,8 @@ struct StsError {
     message: String,
 }
 
-/// The body of the request. We leave it to the service to judge the values, because each server has
-/// its own rules for them.
+/// Builds the form-encoded request body. We leave validation to the service, because each server
+/// has its own rules for these values.
 fn form(role: &Role<'_>, auth_method: &AuthMethod<'_>) -> String {
     let (action, token) = match auth_method {
         AuthMethod::Keys(_) => ("AssumeRole", None),
@@ -195,8 +196,9 @@ fn form(role: &Role<'_>, auth_method: &AuthMethod<'_>) -> String {
     form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish()
 }
 
-/// The endpoint for STS, or else that for all services. The store option `aws_endpoint` does not
-/// count, because it is only for the store, like the argument `endpoint_url` of boto3.
+/// Returns the configured STS endpoint, falling back to the one for all services. The store option
+/// `aws_endpoint` is ignored, because it applies only to the store, like boto3's `endpoint_url`
+/// argument.
 fn configured_endpoint(
     settings: &Settings<AmazonS3ConfigKey>,
     profile: &Profile,
@@ -211,7 +213,7 @@ fn configured_endpoint(
     }
 }
 
-/// Amazon's endpoint for a region, and the region for which it expects signatures.
+/// Returns the AWS STS endpoint for `region`, and the region to sign its requests for.
 fn amazon_endpoint<'a>(
     region: &'a str,
     profile: &Profile,
@@ -230,7 +232,7 @@ fn amazon_endpoint<'a>(
     if region == GLOBAL_REGION {
         return Err("a role needs a region with FIPS or dual stack: set AWS_REGION".to_owned());
     }
-    // The ordinary hosts of GovCloud are validated already.
+    // The standard GovCloud hosts are already FIPS validated.
     let has_fips_host = fips && (dual_stack || !region.starts_with("us-gov-"));
     let service = if has_fips_host { "sts-fips" } else { "sts" };
     let domain = if dual_stack {

@@ -1,9 +1,9 @@
-//! Headers that a policy of an S3 bucket can demand of each write, and for which `object_store` has no
-//! option.
+//! Adds headers that an S3 bucket policy may require on every write, but that `object_store` has no
+//! options for.
 //!
-//! S3 refuses an `x-amz-` header that the signature does not cover, so our connector cannot add them.
-//! `object_store` signs its *default headers*, but sends them with reads and deletions too. We
-//! therefore build a second store that has them, and use it only for writes.
+//! Our connector can't add them, because S3 rejects unsigned `x-amz-` headers. `object_store` does
+//! sign its *default headers*, but also sends them with reads and deletes. So we build a second
+//! store with these as its default headers, and use it only for writes.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,10 @@ use proto::types::error::{Error, ErrorKind, Result};
 use crate::storage::cloud::build::BuiltStore;
 use crate::storage::cloud::settings::take_option;
 
-/// Each option without its `aws_`, and its header. We read no variables of these names, because one
-/// such as `AWS_STORAGE_CLASS` may be meant for a backup tool, and would send records to an archive.
+/// Maps each option (without its `aws_` prefix) to its header.
+///
+/// These aren't read from the environment. A variable such as `AWS_STORAGE_CLASS` may be meant for
+/// a backup tool, and would send our records to archive storage.
 const OPTIONS: [(&str, &str); 6] = [
     ("acl", "x-amz-acl"),
     ("grant_full_control", "x-amz-grant-full-control"),
@@ -27,10 +29,11 @@ const OPTIONS: [(&str, &str); 6] = [
     ("tagging", "x-amz-tagging"),
 ];
 
-/// Removes these options from `options`, and returns their headers. An empty option has none.
+/// Removes the header options from `options`, and returns the headers that they specify. Empty
+/// options are skipped.
 ///
 /// # Errors
-/// A value cannot be that of a header.
+/// Fails if a value isn't a valid header value.
 pub(super) fn take_options(options: &mut BTreeMap<String, String>) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, header) in OPTIONS {
@@ -50,7 +53,8 @@ pub(super) fn take_options(options: &mut BTreeMap<String, String>) -> Result<Hea
     Ok(headers)
 }
 
-/// Lets the store that `builder` has `built` send the `headers` with each write.
+/// Makes `built` send `headers` with every write. `builder` is the builder that it was created
+/// from.
 pub(super) fn add(
     mut built: BuiltStore<AwsCredential>,
     builder: AmazonS3Builder,
@@ -60,7 +64,8 @@ pub(super) fn add(
         return Ok(built);
     }
 
-    // This is the only other option of the client that shapes a request, and not its connection.
+    // Carry over the content type. It's the only other client option that affects the request
+    // itself rather than the connection.
     let content_type = AmazonS3ConfigKey::Client(ClientConfigKey::DefaultContentType);
     let mut options = ClientOptions::new().with_default_headers(headers);
     if let Some(content_type) = builder.get_config_value(&content_type) {
@@ -73,7 +78,8 @@ pub(super) fn add(
     Ok(built)
 }
 
-/// Gives the second store the connections of the first, and what they have learned about the server.
+/// Lets the second store share the first store's HTTP client, including its connections and what it
+/// has learned about the server.
 #[derive(Debug)]
 struct SameClient(HttpClient);
 

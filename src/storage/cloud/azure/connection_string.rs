@@ -1,13 +1,14 @@
-//! Turns a *connection string* of Azure into settings, since `object_store` does not read those.
+//! Converts an Azure *connection string* into settings, since `object_store` doesn't support them.
 //!
-//! Azure's portal shows one for each account, and most of Azure's tools accept it. It names the
-//! account, the server and the secret at once:
+//! The Azure portal shows a connection string for each account, and most Azure tools accept one. It
+//! combines the account, the server and the secret:
 //!
 //! ```text
 //! DefaultEndpointsProtocol=https;AccountName=team;AccountKey=…;EndpointSuffix=core.windows.net
 //! ```
 //!
-//! No message here quotes any part of it, because any part of a malformed one may be the secret.
+//! Error messages never quote a connection string, because any part of a malformed one may be the
+//! secret.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use url::Url;
 use crate::storage::cloud::azure::location::{EMULATOR_ACCOUNT, account_in};
 use crate::storage::cloud::settings::{Rank, Settings};
 
-/// The names of the store option. The short one is that of adlfs and PyIceberg.
+/// The names of the store option. adlfs and PyIceberg use the short one.
 pub(super) const OPTION_NAMES: &[&str] = &["azure_storage_connection_string", "connection_string"];
 const VARIABLE: &str = "AZURE_STORAGE_CONNECTION_STRING";
 
@@ -28,7 +29,7 @@ const EMULATOR: &str = "azure_storage_use_emulator";
 const KEY: &str = "azure_storage_account_key";
 const SIGNATURE: &str = "azure_storage_sas_key";
 
-/// The settings by which a user chooses how to log in.
+/// The settings that select an authentication method.
 const CREDENTIAL_SETTINGS: [&str; 7] = [
     KEY,
     SIGNATURE,
@@ -39,11 +40,12 @@ const CREDENTIAL_SETTINGS: [&str; 7] = [
     "azure_use_azure_cli",
 ];
 
-/// Adds what the connection string in the `option`, or else in the variable, says. It overrides
-/// other variables, but no option.
+/// Applies the connection string from `option`, or failing that from the environment, to
+/// `settings`. Its values override other environment variables, but not options.
 ///
 /// # Errors
-/// It is malformed, or it is for another account than the URL or the other settings name.
+/// Fails if the string is malformed, or if its account conflicts with the URL or the other
+/// settings.
 pub(super) fn apply(
     option: Option<String>,
     url: &Url,
@@ -57,7 +59,7 @@ pub(super) fn apply(
         }
         (None, None) => return Ok(()),
     };
-    // An empty option cancels the variable.
+    // An empty option disables the environment variable.
     if text.trim().is_empty() {
         return Ok(());
     }
@@ -71,10 +73,11 @@ pub(super) fn apply(
     if named_account.is_some_and(|named| !named.eq_ignore_ascii_case(&string.account)) {
         let is_named_for_this_store = account_in(url).is_some() || settings.is_option(ACCOUNT);
         match (rank, is_named_for_this_store) {
-            // The variable is meant for other work, and its secret is of no use here.
+            // The variable was set for some other account, so its secret is useless here.
             (Rank::Variable, true) => return Ok(()),
             (Rank::Option, false) => {}
-            // Neither is stronger. To choose would let two processes use different records.
+            // Neither takes precedence. If we picked one, two processes could end up using
+            // different records.
             _ => {
                 let message = format!("{origin} is for another account than the URL or {ACCOUNT}");
                 return Err(
@@ -90,7 +93,7 @@ pub(super) fn apply(
     match &string.endpoint {
         Some(endpoint) => {
             settings.imply(rank, &origin, ENDPOINT, endpoint)?;
-            // Its author has asked for plain HTTP, and Azure's tools need no further permission.
+            // The string explicitly asks for plain HTTP, and Azure's tools need no other opt-in.
             if endpoint.starts_with("http:") {
                 settings.imply(Rank::Default, &origin, "allow_http", "true")?;
             }
@@ -111,14 +114,15 @@ pub(super) fn apply(
 
 struct ConnectionString {
     account: String,
-    /// `None` for the emulator Azurite at its usual address.
+    /// `None` means the Azurite emulator at its default address.
     endpoint: Option<String>,
-    /// The name of a setting, and its value. Without one, the other settings say how to log in.
+    /// The secret, as `(setting name, value)`. If `None`, the other settings determine how to
+    /// authenticate.
     secret: Option<(&'static str, String)>,
 }
 
 impl ConnectionString {
-    /// Parses `NAME=VALUE;…`, and passes over the parts for queues, tables and files.
+    /// Parses `NAME=VALUE;…`, ignoring the parts for the queue, table and file services.
     fn parse(text: &str) -> Result<Self, &'static str> {
         let mut parts = BTreeMap::new();
         for part in text.split(';').filter(|part| !part.trim().is_empty()) {
@@ -160,7 +164,8 @@ impl ConnectionString {
     }
 }
 
-/// The account of an endpoint: the path for an emulator, and otherwise the first label of the host.
+/// Extracts the account name from an endpoint. An emulator has it in the path. Otherwise it's the
+/// first label of the host.
 fn account_of(endpoint: &str) -> Option<String> {
     let endpoint = Url::parse(endpoint).ok()?;
     let account = match endpoint.path().trim_matches('/') {

@@ -1,7 +1,7 @@
-//! The login of Azure's command `az`.
+//! Fetches access tokens from the Azure CLI (`az`).
 //!
-//! `object_store` can ask that command too. But it would pass on the variables of the process and
-//! not of the store, and would block the thread that renews leases until the command has ended.
+//! `object_store` can run `az` too, but it would pass the process's environment variables instead
+//! of the store's, and would block the thread that renews leases until the command exits.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -15,7 +15,8 @@ use crate::storage::cloud::credentials::{Expiry, Fetched, Source, checked_token,
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
 
-/// The logins that `object_store` prefers to `azure_use_azure_cli`, each with the settings it needs.
+/// The authentication methods that `object_store` prefers to `azure_use_azure_cli`. Each is listed
+/// as the settings that it requires.
 const STRONGER_CREDENTIALS: [&[&str]; 6] = [
     &[
         "azure_fabric_token_service_url",
@@ -43,17 +44,18 @@ pub(super) struct AzureCommand {
     variables: Variables,
 }
 
-/// What the command prints.
+/// The JSON output of `az account get-access-token`.
 #[derive(Deserialize)]
 struct Printed {
     #[serde(rename = "accessToken")]
     token: String,
-    /// Seconds since 1970. Versions before 2.54 print only a local time, without its zone.
+    /// A Unix timestamp in seconds. Missing before `az` 2.54, which prints only a local time with
+    /// no time zone.
     expires_on: Option<u32>,
 }
 
 impl AzureCommand {
-    /// Returns `None` if the settings choose another login.
+    /// Returns `None` if the settings select a different authentication method.
     pub(super) fn if_chosen(settings: &Settings<AzureConfigKey>) -> Option<Self> {
         let is_complete = |login: &&[&str]| login.iter().all(|name| settings.get(name).is_some());
         let is_chosen = match settings.get("azure_credential_type").unwrap_or("auto") {
@@ -70,7 +72,7 @@ impl AzureCommand {
 #[async_trait]
 impl Source<AzureCredential> for AzureCommand {
     async fn fetch(&self, _: RefreshReason) -> Result<Fetched<AzureCredential>, String> {
-        // On Windows it is a batch file.
+        // On Windows, `az` is a batch file, so run it through `cmd`.
         let mut command = self.variables.command(if cfg!(windows) { "cmd" } else { "az" });
         if cfg!(windows) {
             command.args(["/C", "az"]);
@@ -84,7 +86,7 @@ impl Source<AzureCredential> for AzureCommand {
             return Err(format!("the command `az` failed: {}", complaint.trim()));
         }
 
-        // The parser's message could quote the token.
+        // Discard the parser's error, which could quote the token.
         let printed: Printed = serde_json::from_slice(&output.stdout)
             .map_err(|_| "the command `az` printed no access token")?;
         let expiry = match printed.expires_on {

@@ -1,7 +1,7 @@
-//! Locates a container of Azure Blob Storage.
+//! Resolves the location of an Azure Blob Storage container.
 //!
-//! A container belongs to an *account*, and each account has its own host. A URL has one of three
-//! forms, of which the first leaves the account to the settings:
+//! A container belongs to a storage *account*, and each account has its own host. A URL has one of
+//! three forms. With the first, the account comes from the settings:
 //!
 //! ```text
 //! az://CONTAINER/PREFIX
@@ -9,9 +9,9 @@
 //! https://ACCOUNT.blob.core.windows.net/CONTAINER/PREFIX
 //! ```
 //!
-//! The hosts with `.dfs.` and with `.blob.` serve the same objects, so they count as one server.
-//! The *server* in a `StoreAddress` is compared and hashed into the store's
-//! identity, so that a quorum can refuse a store that is listed twice under two spellings.
+//! The *server* in a `StoreAddress` is compared, and hashed into the store's identity, so that a
+//! quorum can reject a store that is listed twice under different spellings. The `.dfs.` and
+//! `.blob.` hosts serve the same objects, so they count as one server.
 
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use proto::types::error::Result;
@@ -25,16 +25,18 @@ use crate::storage::cloud::location::{
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::url_parts::azure_domain;
 
-/// The account that the emulator Azurite has by default.
+/// The default account of the Azurite emulator.
 pub(super) const EMULATOR_ACCOUNT: &str = "devstoreaccount1";
 
 const ENDPOINT: &str = "azure_storage_endpoint";
 
-/// Gives the builder its URL and its endpoint. The builder already has the settings. The last result
-/// is the URL of the container, to which the builder's store sends its requests.
+/// Sets the URL and endpoint on `builder`, which must already have `settings` applied.
+///
+/// Returns the builder, the store's address, and the container URL that the store will send its
+/// requests to.
 ///
 /// # Errors
-/// The URL and the endpoint could mean two places.
+/// Fails if the URL and the endpoint are ambiguous about the location.
 pub(super) fn locate(
     url: &Url,
     mut builder: MicrosoftAzureBuilder,
@@ -44,8 +46,8 @@ pub(super) fn locate(
     let (account, server) = account_and_server(url, settings);
     let mut address = StoreAddress::new(url, server, container, path)?;
 
-    // The builder knows only the URLs of Azure's public cloud. For a national one, we give it the
-    // parts.
+    // The builder can only parse URLs for Azure's public cloud. For a national cloud, pass the
+    // account and container separately.
     if names_account(url) && azure_domain(url).is_some_and(|domain| domain != "core.windows.net") {
         builder = builder.with_account(account).with_container_name(container);
     } else {
@@ -56,39 +58,42 @@ pub(super) fn locate(
         Some(endpoint) => Some(parse_endpoint(url, endpoint)?),
         None => None,
     };
-    // The emulator has an address of its own, so the checks of the other branch do not
-    // apply. `emulator_account` only makes sure that the endpoint names no other server. With
-    // neither the emulator nor an endpoint, requests go to the account's host, and there is nothing
-    // to check.
+    // There are three cases:
+    //
+    // - The emulator has its own address, so we only check (in `emulator_account`) that the
+    //   endpoint doesn't name a different server.
+    // - Any other endpoint gets the checks in the second branch.
+    // - With neither, requests go to the account's host, and there's nothing to check.
     let mut service = format!("https://{}", address.server);
     if settings.is_on("azure_storage_use_emulator") {
         let emulator = emulator_account(url, endpoint.as_ref(), account, settings.variables())?;
         address.server = server_of(&emulator);
         service = emulator.into();
     } else if let Some(endpoint) = endpoint {
-        // The builder adds the container to each path. If the endpoint names it too, the records
-        // would end up in a folder of that name, where other processes do not look. But the path of
-        // an emulator's endpoint is the account, which may happen to have the same name, and must
-        // not be refused for that. A host with `.blob.` names the account itself, so its path is
-        // never the account.
+        // The builder adds the container to every path. If the endpoint already ends with it, the
+        // records would end up in a folder of that name, where other processes don't look.
+        //
+        // The exception is an emulator's endpoint, whose path is the account. That's valid even if
+        // the account has the same name as the container. A `.blob.` host already names the
+        // account, so its path is never the account.
         let path_is_account = endpoint.domain().is_none_or(|host| !host.contains(".blob."))
             && endpoint.path().trim_matches('/') == account;
         if ends_with_bucket(&endpoint, container) && !path_is_account {
             return Err(bucket_twice(url));
         }
 
-        // A variable must not lead away from the server that the URL names, because processes with
-        // the same URL but without the variable would use other records. An option may, because it
-        // was written together with the URL. And az://CONTAINER names no server from which to lead
-        // away.
+        // An environment variable must not override the server in the URL, because processes with
+        // the same URL but without the variable would use different records. An option may override
+        // it, since options are written together with the URL. A URL like az://CONTAINER names no
+        // server, so there's nothing to override.
         let server = server_of(&endpoint).replace(".dfs.", ".blob.");
         if names_account(url) && !settings.is_option(ENDPOINT) && server != address.server {
             return Err(redirected(url));
         }
 
         address.server = server;
-        // The builder adds a slash of its own. With two, this spelling of the endpoint would
-        // request other paths, and not find the records that other processes use.
+        // The builder adds its own slash. A double slash would change the request paths, and we
+        // wouldn't find the records that other processes use.
         service = without_last_slash(&endpoint);
     }
     if let Some(host) = private_link_host(url) {
@@ -100,38 +105,40 @@ pub(super) fn locate(
     Ok((builder.with_endpoint(service), address, container_url))
 }
 
-/// The host of `url` if it is the private link of a workspace of Microsoft Fabric, such as
-/// `WORKSPACE.z12.dfs.fabric.microsoft.com`. The builder prefers that to any endpoint.
+/// Returns the URL's host if it's the private link of a Microsoft Fabric workspace, such as
+/// `WORKSPACE.z12.dfs.fabric.microsoft.com`. The builder prefers such a host to any endpoint.
 fn private_link_host(url: &Url) -> Option<&str> {
     let host = url.host_str()?;
     let (_workspace, rest) = host.split_once('.')?;
     (rest.starts_with('z') && rest.ends_with("fabric.microsoft.com")).then_some(host)
 }
 
-/// The account that the URL itself names, if it does.
+/// Returns the account named in the URL itself, if any.
 pub(super) fn account_in(url: &Url) -> Option<&str> {
     if names_account(url) { url.host_str()?.split('.').next() } else { None }
 }
 
-/// Whether the host of the URL is that of an account, as in the `https` form and the `abfss` form,
-/// whose container stands before the `@`, where other URLs have a user. Otherwise the host is the
-/// container, and the settings choose the account and the server. Only `abfs` and `abfss` URLs
-/// still have a user here: opening rewrites or refuses the others that have one.
+/// Whether the URL's host is an account's host, as in the `https` and `abfss` forms. Otherwise the
+/// host is the container, and the account and server come from the settings.
+///
+/// The `abfss` form puts the container before the `@`, so it parses as the username. Only `abfs`
+/// and `abfss` URLs can still have a username at this point. Other URLs with one were rewritten or
+/// rejected earlier in opening the store.
 fn names_account(url: &Url) -> bool {
     url.scheme() == "https" || !url.username().is_empty()
 }
 
-/// The name of the container, and the part of the URL's path that is the prefix.
+/// Returns the container name, and the part of the URL's path that is the prefix.
 ///
 /// # Errors
-/// The container's name has a percent sign.
+/// Fails if the container name contains a percent sign.
 fn container_and_path<'a>(
     url: &'a Url,
     settings: &'a Settings<AzureConfigKey>,
 ) -> Result<(&'a str, &'a str)> {
     let (container, path) = match url.scheme() {
-        // The URL names only the account, so a setting has to name the container. If none does,
-        // `StoreAddress::new` refuses the empty name.
+        // The URL names only the account, so the container has to come from the settings. If it's
+        // missing there too, `StoreAddress::new` rejects the empty name.
         "https" if url.path() == "/" => {
             (settings.get("azure_container_name").unwrap_or_default(), "")
         }
@@ -142,8 +149,8 @@ fn container_and_path<'a>(
         _ => (url.host_str().unwrap_or_default(), url.path()),
     };
 
-    // `StoreAddress::new` would decode the name and the builder would not, so we would validate and
-    // identify another container than the one to which the requests go.
+    // `StoreAddress::new` percent-decodes the name but the builder doesn't, so we'd validate and
+    // identify one container while sending requests to another.
     if container.contains('%') {
         let hint = "write the container's name as it is";
         return Err(refusal(url, "the container's name has a percent sign", hint));
@@ -151,31 +158,34 @@ fn container_and_path<'a>(
     Ok((container, path))
 }
 
-/// The name of the account, and the server that it has unless an endpoint says otherwise.
+/// Returns the account name and its default server, which an endpoint may override.
 fn account_and_server<'a>(
     url: &'a Url,
     settings: &'a Settings<AzureConfigKey>,
 ) -> (&'a str, String) {
-    // The builder too prefers the URL's account to that of the settings. We make the same choices
-    // as it does, or the identity would describe another server than the requests reach.
+    // Like the builder, prefer the URL's account to the one in the settings. Our choices must match
+    // the builder's, or the store's identity would describe a server that the requests don't go to.
     if let Some(account) = account_in(url) {
         let host = url.host_str().unwrap_or_default();
         return (account, host.to_ascii_lowercase().replace(".dfs.", ".blob."));
     }
 
-    // Without an account the builder fails later, unless it is for the emulator. Microsoft Fabric
-    // has the same protocol under another domain. With the wrong domain, a quorum would not
-    // recognise the same store under its `https` URL.
+    // If there's no account, the builder fails later (except with the emulator).
+    //
+    // Microsoft Fabric uses the same protocol under a different domain. With the wrong domain, a
+    // quorum wouldn't recognise this store when it's also listed by its `https` URL.
     let account = settings.get("azure_storage_account_name").unwrap_or_default();
     let is_fabric = settings.is_on("azure_use_fabric_endpoint");
     let domain = if is_fabric { "fabric.microsoft.com" } else { "core.windows.net" };
     (account, format!("{account}.blob.{domain}"))
 }
 
-/// The URL of the account in the emulator Azurite, with the defaults of `object_store`.
+/// Returns the URL of the account in the Azurite emulator, using the same defaults as
+/// `object_store`.
 ///
 /// # Errors
-/// The `endpoint` is another server. To ignore it would silently keep the locks in the emulator.
+/// Fails if `endpoint` names a different server. Ignoring the endpoint would silently keep the
+/// locks in the emulator.
 fn emulator_account(
     url: &Url,
     endpoint: Option<&Url>,
@@ -188,8 +198,7 @@ fn emulator_account(
     let mut with_account = emulator.clone();
     with_account.path_segments_mut().expect("an endpoint has a path").push(account);
 
-    // An endpoint may name the emulator with or without the account. Without an endpoint, nothing
-    // can disagree.
+    // The endpoint, if there is one, may name the emulator with or without the account.
     let agrees = endpoint
         .map(server_of)
         .is_none_or(|named| named == server_of(&with_account) || named == server_of(&emulator));

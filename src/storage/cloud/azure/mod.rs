@@ -1,7 +1,11 @@
-//! Opens a container of Azure Blob Storage.
+//! Opens an Azure Blob Storage container.
 //!
-//! Begin with [`open`], which also chooses the kind of credential. [`credentials`] has the one that we do not leave to
-//! `object_store`. [`location`] finds the account and the container, and [`connection_string`] turns such a string into settings.
+//! The entry point is [`open`], which also selects the credential source.
+//!
+//! - [`credentials`] fetches tokens from the Azure CLI. All other sources are left to
+//!   `object_store`.
+//! - [`location`] resolves the account and the container.
+//! - [`connection_string`] converts a connection string into settings.
 
 mod connection_string;
 mod credentials;
@@ -34,23 +38,23 @@ const VARIABLES: ProviderVariables = ProviderVariables {
     without_option: &["AZURITE_BLOB_STORAGE_URL", "IDENTITY_HEADER"],
 };
 
-/// The hint for a person without credentials.
+/// The hint shown when no credentials are found.
 const CREDENTIAL_HELP: &str = "set AZURE_STORAGE_CONNECTION_STRING, or \
      AZURE_STORAGE_ACCOUNT_NAME and one of AZURE_STORAGE_ACCOUNT_KEY, AZURE_STORAGE_SAS_TOKEN, \
      AZURE_CLIENT_ID with its secret and tenant, or AZURE_USE_AZURE_CLI=true after `az login`; \
      leaselock also supports a workload identity, and the managed identity of a virtual machine or \
      of App Service";
 
-/// The key of [`EMULATOR_ACCOUNT`], which Microsoft has published.
+/// The well-known key for [`EMULATOR_ACCOUNT`], published by Microsoft.
 const EMULATOR_KEY: &str =
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 
-/// Makes the client for `url`, without sending a request.
+/// Creates the client for `url`. Doesn't send any requests.
 ///
 /// # Errors
-/// The URL or a setting is invalid, or they could mean two places.
+/// Fails if the URL or a setting is invalid, or if they're ambiguous about the location.
 pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
-    // The settings are the environment's variables, overridden by the options.
+    // Settings come from environment variables and options. Options take precedence.
     let string_option = take_option(&mut options.store_options, connection_string::OPTION_NAMES);
     let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     connection_string::apply(string_option, url, &mut settings)?;
@@ -58,7 +62,8 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let builder = configured_builder!(MicrosoftAzureBuilder, settings);
     let (mut builder, address, container) = location::locate(url, builder, &settings)?;
 
-    // Credentials are only fetched for the first request, so missing ones are usually no error here.
+    // Credentials aren't fetched until the first request, so missing credentials usually don't
+    // cause an error here.
     let mut source: Option<Box<dyn Source<AzureCredential>>> = None;
     if settings.is_on("azure_storage_use_emulator") {
         builder = for_emulator(builder, &settings);
@@ -74,7 +79,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
 
-    // Only the emulator works without the name of an account.
+    // The account name can only be missing if we're using the emulator.
     let account = location::account_in(url).or(settings.get("azure_storage_account_name"));
     let provider = Azure { account: account.unwrap_or(EMULATOR_ACCOUNT).to_owned(), container };
     let bucket = Arc::new(built.store.clone());
@@ -82,24 +87,26 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
         objects: bucket.clone(),
         listing: Some(BucketListing { bucket, needs_whole_folders: false, takes_offset: false }),
         deleter: Some(deleter(provider, built, settings.is_on("azure_skip_signature"))),
-        // Azure gives each write a new ETag, whatever its body.
+        // Azure generates a new ETag for every write, even if the body is the same.
         backend: Backend::Cloud { has_digest_etags: false },
-        // The identity tells whether two opened stores are the same. Only AWS has profiles.
+        // The identity is used to compare opened stores. There's no profile outside AWS.
         identity: Some(address.identity(&settings, None)),
         prefix: address.prefix,
         limiter: Some(options.new_limiter()),
     })
 }
 
-/// Sets the builder up for the emulator Azurite, whose endpoint it has already. Its own switch for
-/// that would take the address from a variable of the process, and not of the store.
+/// Configures `builder` for the Azurite emulator. The endpoint must already be set.
+///
+/// We avoid the builder's own emulator mode, because it reads the address from the process's
+/// environment variables instead of the store's.
 fn for_emulator(
     builder: MicrosoftAzureBuilder,
     settings: &Settings<AzureConfigKey>,
 ) -> MicrosoftAzureBuilder {
     let account = settings.get("azure_storage_account_name").unwrap_or(EMULATOR_ACCOUNT);
     let key = settings.get("azure_storage_account_key");
-    // A real identity, such as that of the host, is never sent to an emulator.
+    // Never send a real identity, such as the host's, to an emulator.
     let login =
         match (key, settings.get("azure_storage_token"), settings.get("azure_storage_sas_key")) {
             (None, Some(_), _) => "bearer_token",

@@ -1,12 +1,12 @@
-//! Decides when the source of credentials is asked, and who waits for it.
+//! Caches credentials and refreshes them in the background.
 //!
-//! `object_store` asks for credentials before each request. If a request had to wait for a slow
-//! token service, or failed with it, a holder would lose its lease to an outage that has nothing to
-//! do with the store (hazard H20). So we answer from memory while the last credentials are valid,
-//! and fetch the next ones beside the requests, some minutes before they are needed.
+//! `object_store` asks for credentials before every request. If requests had to wait for a slow
+//! token service, or failed whenever it did, a holder could lose its lease to an outage unrelated
+//! to the store (hazard H20). So we serve credentials from memory while they're valid, and fetch
+//! new ones in the background a few minutes before they're needed.
 //!
-//! There is at most one fetch at a time, and a pause after each. Token services throttle their
-//! callers, and some sources ask a person for a code.
+//! At most one fetch is in flight at a time, and each is followed by a pause. That's because token
+//! services throttle their callers, and some sources prompt the user for a code.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,55 +25,56 @@ use crate::storage::cloud::credentials::{Expiry, Fetched, Source, without_quoted
 use crate::storage::config::credentials::RefreshReason;
 use crate::storage::config::redact::redact;
 
-/// How long a source may take. It is long, because some sources are programs that ask a person for
-/// a code.
+/// The timeout for one call to the source. It's long because some sources are programs that prompt
+/// the user for a code.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// We fetch new credentials this long before the old ones expire, so that the old ones can bridge
-/// an outage of their source.
+/// How long before expiry we refresh credentials, so that the old ones can cover an outage of the
+/// source.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(5 * 60);
-/// How often credentials without an expiry are read again, since login tools replace them. A
-/// shorter interval would notice that sooner, but run a `credential_process` more often.
+/// How often to reread credentials that never expire, since login tools may replace them. A shorter
+/// interval would notice that sooner, but would run a `credential_process` more often.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// How long we take credentials with a hidden expiry to be valid. The providers of `object_store`
-/// renew theirs four or five minutes before the end. If others end sooner, the store refuses them,
-/// and we fetch new ones then.
+/// How long we assume that credentials with a hidden expiry are valid. `object_store`'s providers
+/// refresh theirs four or five minutes before they expire. If credentials expire sooner than
+/// assumed, the store rejects them, which triggers a new fetch.
 const ASSUMED_VALIDITY: Duration = Duration::from_secs(4 * 60);
-/// The shortest pause after a successful fetch, and the longest after a failed one.
+/// The minimum pause after a successful fetch, and the maximum pause after a failed one.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The first pause in an outage of the source. It doubles with each failed fetch, up to [`PAUSE`].
+/// The initial backoff during an outage of the source. Doubles with each failure, up to [`PAUSE`].
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// How often a fetch is repeated at the beginning of an outage before any request hears of it. One
-/// hiccup then does not fail an operation that makes a single attempt, such as an inspection.
+/// How many times to retry at the start of an outage before reporting it to waiting requests. This
+/// keeps a brief glitch from failing an operation that makes only one attempt, such as an
+/// inspection.
 const SILENT_RETRIES: u32 = 2;
-/// The pause between two fetches that the store's refusals cause. It is short, because a holder
-/// cannot renew its lease until it has the new credentials.
+/// The minimum interval between fetches triggered by the store rejecting our credentials. It's
+/// short because a holder can't renew its lease until it has new credentials.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(2);
 
 const OUTAGE_HELP: &str = "try again later; if this persists, check that this host can reach that \
      service, and that not too many processes call it concurrently";
 
-/// Provides the credentials of a source from memory.
+/// An in-memory cache in front of a credential source.
 pub(in crate::storage::cloud) struct CachedCredentials<C> {
     fetcher: Arc<Fetcher<C>>,
-    /// The latest fetch, which may have finished.
+    /// The most recent fetch, which may already have finished.
     latest_fetch: Mutex<Option<SharedFetch>>,
 }
 
-/// One fetch, for which several requests can wait. It leaves its result in the [`State`].
+/// A fetch that several requests can await. It stores its result in [`State`].
 type SharedFetch = Shared<BoxFuture<'static, ()>>;
 
-/// All that a fetch needs, which may outlive the request that has started it.
+/// Everything a fetch needs, shared so that the fetch can outlive the request that started it.
 struct Fetcher<C> {
     source: Box<dyn Source<C>>,
-    /// The connector through which the source sends its requests.
+    /// The connector that the source uses for its requests.
     connector: CredentialConnector,
-    /// The hint for a person without credentials, which says where the source looks for them.
+    /// The hint shown when no credentials are found. It says where the source looks for them.
     help: &'static str,
     clock: Arc<dyn Clock>,
     state: Mutex<State<C>>,
 }
 
-/// Counts how often the credentials have been replaced by different ones.
+/// A counter that is incremented whenever the credentials change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Generation(u64);
 
@@ -88,25 +89,27 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
         Self { fetcher: Arc::new(fetcher), latest_fetch: Mutex::default() }
     }
 
-    /// The generation of the credentials with which a request would be signed now.
+    /// Returns the generation of the current credentials.
     pub(super) fn generation(&self) -> Generation {
         self.fetcher.state.lock().generation
     }
 
-    /// Tries to replace the credentials of a generation that the store has `refused`, and returns
-    /// whether there are others now.
+    /// Called when the store has rejected the credentials of generation `refused`. Tries to replace
+    /// them, and returns whether different credentials are now available.
     ///
     /// # Errors
-    /// Their source has an outage, so that the refusal is no reason to give up. Or it has failed in
-    /// another way, which the user has to mend, and of which the store's answer would say nothing.
+    /// Fails if there are no new credentials because the source failed. An outage is reported as
+    /// such, so that the caller doesn't give up because of the rejection. Any other failure is
+    /// reported because the user has to fix it, and the store's response wouldn't mention it.
     pub(super) async fn replace(&self, refused: Generation) -> object_store::Result<bool> {
-        // A store that skips signatures has never had any, and must not ask the host's metadata service now.
+        // A store that doesn't sign its requests has never fetched credentials, and must not start
+        // querying the host's metadata service now.
         if self.fetcher.state.lock().last.is_none() {
             return Ok(false);
         }
 
-        // A routine fetch that is in flight may bring new ones. But it may also come back with the
-        // same, from the source's memory, so we do not leave it at that.
+        // A routine fetch that is already in flight may return new credentials. But it may also
+        // return the same ones from the source's own cache, so follow up with a `Refused` fetch.
         for refresh_reason in [RefreshReason::Due, RefreshReason::Refused] {
             if self.generation() == refused
                 && let Some(fetch) = self.join_or_start_fetch(refresh_reason)
@@ -125,7 +128,7 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
                 let message = "the store refuses the last credentials, and there are no new ones";
                 let refusal = Error::new(ErrorKind::PermissionDenied, message);
                 let refusal = refusal.with_hint(error.hint().unwrap_or(self.fetcher.help));
-                // As a generic error, it would leave open whether the request was applied.
+                // Not `Generic`, which would leave it ambiguous whether the request was applied.
                 let source = refusal.caused_by(error.without_hint()).into();
                 Err(object_store::Error::PermissionDenied { path: String::new(), source })
             }
@@ -133,16 +136,19 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
         }
     }
 
-    /// Returns the fetch that is in flight, or starts one unless it is too soon for that. A fetch
-    /// that needs no waiting, as for keys in a file, has ended when this returns.
+    /// Returns the in-flight fetch, or starts a new one. Returns `None` if it's too soon for that.
+    ///
+    /// A fetch that doesn't have to wait, such as reading keys from a file, completes before this
+    /// returns.
     fn join_or_start_fetch(&self, refresh_reason: RefreshReason) -> Option<SharedFetch> {
         let mut latest = self.latest_fetch.lock();
-        // `peek` has a result once the fetch has finished.
+        // `peek` returns `Some` once the fetch has finished.
         let in_flight = latest.as_ref().filter(|fetch| fetch.peek().is_none()).cloned();
         if let Some(fetch) = in_flight {
             drop(latest);
-            // The task below ends with its runtime, which may be a short-lived one of the program.
-            // The fetch must still come to an end, or we would never start another.
+            // Poll the fetch here too. The task spawned below dies with its runtime, which may be a
+            // short-lived application runtime. If the fetch never finished, we'd never start
+            // another.
             let _ = fetch.clone().now_or_never();
             return Some(fetch);
         }
@@ -155,7 +161,7 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
         *latest = Some(fetch.clone());
         drop(latest);
 
-        // A task of its own keeps the fetch going if this request gives up, or does not wait.
+        // Spawn a task, so that the fetch continues if this request is cancelled or doesn't wait.
         if fetch.clone().now_or_never().is_none() {
             tokio::spawn(fetch.clone());
         }
@@ -167,7 +173,7 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
 impl<C: PartialEq + Send + Sync + 'static> CredentialProvider for CachedCredentials<C> {
     type Credential = C;
 
-    /// Called before each request to the store. It fails only if there never were any credentials.
+    /// Called before every request to the store. Fails only if no fetch has ever succeeded.
     async fn get_credential(&self) -> object_store::Result<Arc<C>> {
         let Fetcher { clock, state, .. } = &*self.fetcher;
         if let Some(fetch) = self.join_or_start_fetch(RefreshReason::Due) {
@@ -177,8 +183,8 @@ impl<C: PartialEq + Send + Sync + 'static> CredentialProvider for CachedCredenti
             }
         }
 
-        // We use the last ones however old they are. They may well work, and if they do not, the
-        // store refuses them, which is no worse than failing the request here.
+        // Use the last credentials however old they are. They may still work. If they don't, the
+        // store rejects them, which is no worse than failing the request here.
         let state = state.lock();
         match (&state.last, &state.failure) {
             (Some(last), _) => Ok(Arc::clone(&last.credentials)),
@@ -188,7 +194,7 @@ impl<C: PartialEq + Send + Sync + 'static> CredentialProvider for CachedCredenti
     }
 }
 
-// Written by hand, because some types of credentials would print their secrets.
+// Not derived, because some credential types would print their secrets.
 impl<C> fmt::Debug for CachedCredentials<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CachedCredentials").finish_non_exhaustive()
@@ -196,7 +202,7 @@ impl<C> fmt::Debug for CachedCredentials<C> {
 }
 
 impl<C: PartialEq> Fetcher<C> {
-    /// Asks the source, and notes the result in the state.
+    /// Fetches from the source, and records the result in `state`.
     async fn fetch(self: Arc<Self>, refresh_reason: RefreshReason) {
         loop {
             let error = match self.ask_source(refresh_reason).await {
@@ -216,9 +222,9 @@ impl<C: PartialEq> Fetcher<C> {
         }
     }
 
-    /// Asks the source once. The error has the kind `Unavailable` if asking again may help.
+    /// Calls the source once. The error's kind is `Unavailable` if a retry may help.
     async fn ask_source(&self, refresh_reason: RefreshReason) -> Result<Fetched<C>, Error> {
-        // A reason may quote a setting, or a request that the service has refused.
+        // Redact the reason, which may quote a setting or a request that the service rejected.
         let outage = |reason: String| {
             Error::new(ErrorKind::Unavailable, "the source of credentials is unavailable")
                 .with_hint(OUTAGE_HELP)
@@ -230,7 +236,7 @@ impl<C: PartialEq> Fetcher<C> {
                 .caused_by(redact(&reason))
         };
 
-        // A fetch that hung for good would keep us from ever starting another.
+        // Without a timeout, a hung fetch would keep us from ever starting another.
         let result = timeout(&*self.clock, SOURCE_TIMEOUT, self.source.fetch(refresh_reason)).await;
         let outcome = self.connector.take_last_outcome();
         let reason = match result {
@@ -249,21 +255,21 @@ impl<C: PartialEq> Fetcher<C> {
     }
 }
 
-/// What the fetches so far have brought, and when the next may begin.
+/// The results of previous fetches, and when the next one may start.
 struct State<C> {
     last: Option<LastCredentials<C>>,
     generation: Generation,
-    /// The error of the latest fetch, if that has failed.
+    /// The error from the most recent fetch, if it failed.
     failure: Option<Error>,
     failures_in_a_row: u32,
     due_at: BootTime,
-    /// Until then, a refusal by the store starts no fetch.
+    /// Until this time, a rejection by the store doesn't trigger a fetch.
     refusal_pause_end: BootTime,
 }
 
 struct LastCredentials<C> {
     credentials: Arc<C>,
-    /// `None` if they never expire.
+    /// `None` if the credentials never expire.
     valid_until: Option<BootTime>,
 }
 
@@ -284,7 +290,7 @@ impl<C: PartialEq> State<C> {
         self.last.as_ref().is_some_and(|last| last.valid_until.is_none_or(|end| now < end))
     }
 
-    /// Returns whether a fetch may begin now, in which case the caller has to begin it.
+    /// Returns whether a fetch may start now. If so, the caller must start it.
     fn try_begin_fetch(&mut self, refresh_reason: RefreshReason, now: BootTime) -> bool {
         match refresh_reason {
             RefreshReason::Due => now >= self.due_at,
@@ -300,13 +306,14 @@ impl<C: PartialEq> State<C> {
         let Fetched { credentials, expiry } = fetched;
         let (validity, pause) = match expiry {
             Expiry::At(end) => {
-                // An agent may return the same keys until shortly before their end. Within the
-                // margin, we therefore ask again only when half of the remaining time has passed.
+                // A credential agent may keep returning the same keys until just before they
+                // expire. So close to the expiry, wait for half of the remaining time between
+                // fetches.
                 let left = end.since(now.wall);
                 (Some(left), left.saturating_sub(EXPIRY_MARGIN).max(left / 2).max(PAUSE))
             }
             Expiry::Never => (None, REREAD_INTERVAL),
-            // Such credentials often come from an SDK that renews them 10 minutes before their end.
+            // These often come from an SDK that refreshes them 10 minutes before they expire.
             Expiry::Unknown => (Some(2 * EXPIRY_MARGIN), EXPIRY_MARGIN),
             Expiry::Hidden => (Some(ASSUMED_VALIDITY), PAUSE),
         };
@@ -321,11 +328,12 @@ impl<C: PartialEq> State<C> {
         self.due_at = now.boot.plus(pause);
     }
 
-    /// Notes a failure, and returns when the same fetch is to try again, if it is.
+    /// Records a failure. Returns when the current fetch should retry, or `None` if it should stop.
     fn on_failure(&mut self, error: Error, now: BootTime) -> Option<BootTime> {
         let is_outage = error.kind() == ErrorKind::Unavailable;
-        // Any other failure would only repeat. It has to last long enough for a request that has
-        // given up on this fetch to learn of it when it is repeated.
+        // Only outages get a short backoff, since any other failure would just recur. Such a
+        // failure also has to stay cached long enough that a request that stopped waiting for this
+        // fetch sees it on its retry.
         let factor = 2_u32.saturating_pow(self.failures_in_a_row);
         let pause = if is_outage { FIRST_RETRY_PAUSE.saturating_mul(factor) } else { PAUSE };
         self.due_at = now.plus(pause.min(PAUSE));
@@ -336,8 +344,8 @@ impl<C: PartialEq> State<C> {
     }
 }
 
-/// Wraps an error so that it can pass through `object_store`. Because it has a hint, the transport
-/// finds it again among the causes, and reports it with its own kind.
+/// Wraps one of our errors so that it can pass through `object_store`. The transport recognises it
+/// in the chain of causes by its hint, and reports it with its original kind.
 fn wrap(error: Error) -> object_store::Error {
     object_store::Error::Generic { store: "credentials", source: error.into() }
 }
@@ -350,7 +358,7 @@ mod tests {
     use crate::runtime::clock::WallTime;
     use proto::types::error::with_causes;
 
-    /// A clock, in seconds, and a source, both of which the test controls.
+    /// A fake clock (in whole seconds) and credential source, both controlled by the test.
     #[derive(Debug)]
     struct World {
         seconds: AtomicU64,
@@ -406,7 +414,7 @@ mod tests {
         (world, cache)
     }
 
-    /// The key for a request at this second, or `None` if the request has to wait.
+    /// Returns the key that a request at `second` would get, or `None` if it would have to wait.
     fn key_at(second: u64, world: &World, cache: &CachedCredentials<u32>) -> Option<u32> {
         world.seconds.store(second, SeqCst);
         cache.get_credential().now_or_never().map(|key| *key.unwrap())
@@ -476,7 +484,7 @@ mod tests {
         assert_eq!(key_at(2, &world, &cache), Some(1));
         assert!(cache.replace(refused).await.unwrap());
 
-        // Another request that was signed with the old key needs no fetch of its own.
+        // A second request that was signed with the old key doesn't trigger another fetch.
         assert_eq!(key_at(10, &world, &cache), Some(2));
         assert!(cache.replace(refused).await.unwrap());
         assert_eq!(world.fetches.load(SeqCst), 3);

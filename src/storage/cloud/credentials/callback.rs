@@ -1,4 +1,4 @@
-//! The program's own callback as a source, for whichever cloud the store is in.
+//! Adapts the application's credential callback into a source for any of the clouds.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ impl<C: FromSecret + Send + Sync + 'static> Source<C> for Callback {
     }
 }
 
-/// The credentials with which `object_store` signs the requests to one cloud.
+/// Converts the callback's secret into `object_store`'s credential type for one cloud.
 trait FromSecret: Sized {
-    /// The error says why the cloud cannot use `secret`, and does not quote it.
+    /// On failure, returns why this cloud can't use `secret`, without quoting the secret.
     fn from_secret(secret: Secret) -> Result<Self, String>;
 }
 
@@ -29,7 +29,7 @@ impl FromSecret for object_store::aws::AwsCredential {
         let Secret::AwsKeys { key_id, secret_key, session_token } = secret else {
             return Err(for_another_cloud("an access key ID and a secret key"));
         };
-        // An empty token means none, and must not be sent as a header.
+        // Treat an empty token as absent, so that we don't send an empty header.
         let token = session_token.filter(|token| !token.is_empty()).map(for_header).transpose()?;
         Ok(Self { key_id: for_header(key_id)?, secret_key, token })
     }
@@ -69,7 +69,8 @@ fn for_another_cloud(needed: &str) -> String {
     format!("the credential provider returned none for this kind of store, which needs {needed}")
 }
 
-/// Refuses a text that a header cannot hold, such as one with the line break of its file.
+/// Rejects text that can't be sent in a header, such as a token read from a file with its trailing
+/// newline.
 fn for_header(text: String) -> Result<String, String> {
     if text.chars().all(|letter| letter.is_ascii_graphic()) {
         Ok(text)

@@ -1,14 +1,17 @@
-//! The HTTP client for credential services, which also judges their failures.
+//! The HTTP client for credential services, which also classifies their failures.
 //!
-//! If a fetch fails, the caller needs to know whether to wait or to give up. The errors of
-//! `object_store` and `reqsign` do not say that reliably, but all their requests pass through here.
-//! So we note the [`Outcome`] of the last one, by the same rules for every cloud.
+//! When a fetch fails, the caller needs to know whether to retry or give up. The errors from
+//! `object_store` and `reqsign` don't reliably say which, but all of their requests pass through
+//! this client. So we record the [`Outcome`] of the last request, using the same rules for every
+//! cloud.
 //!
-//! Silence needs the most care. A service that the user or the platform has configured exists, so
-//! its silence is an outage. The *metadata service* of a virtual machine is different: we try its
-//! well-known address when nothing else is configured, and on a laptop nobody is there. Its silence
-//! is only an outage if a setting names its address, or once it has responded to us. Otherwise it gets
-//! a few seconds. So does an address that refuses connections, whether a setting names it or not.
+//! The hard case is a service that doesn't respond. If the user or the platform configured the
+//! service, we know that it exists, so this is an outage. A VM's *metadata service* is different:
+//! we try its well-known address when nothing else is configured, and on a laptop there's nothing
+//! there. So a lack of response only counts as an outage if a setting names the metadata service's
+//! address, or if it has responded before. Otherwise we *probe* it, and give up after a few
+//! seconds. We also give up after a few seconds if the address refuses connections, even if a
+//! setting names it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,50 +38,53 @@ use crate::storage::cloud::http::options::CONNECT_TIMEOUT;
 use crate::storage::cloud::http::quoted_secrets;
 use crate::storage::transport::hints;
 
-/// How long a service that exists may take before we send it a copy of the request. It leaves time
-/// for the copy within the 30 seconds for which an acquisition waits out an outage.
+/// How long to wait for a service that is known to exist before sending a copy of the request. This
+/// leaves time for the copy within the 30 seconds that an acquisition waits during an outage.
 const COPY_INTERVAL: Duration = Duration::from_secs(10);
-/// How long we wait for a connection to a metadata service that may not exist. It runs on the
-/// host, so this is ample. Where there is none, its address often swallows all packets.
+/// The connect timeout for a metadata service that may not exist. The service runs on the host, so
+/// this is ample. If there isn't one, packets to its address are often silently dropped.
 const PROBE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long we wait for its response. Some networks accept connections to any address, and the
-/// user should soon be told that there are no credentials.
+/// The response timeout for a metadata service that may not exist. Some networks accept connections
+/// to any address, and the user should find out quickly that there are no credentials.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
-/// How often we try again if its address refuses the connection, and the pause before each attempt.
-/// On Kubernetes, a pod may start before the agent that plays the metadata service for it.
+/// How many times to retry if the metadata service refuses the connection, and the pause before
+/// each retry. On Kubernetes, a pod may start before the agent that emulates its metadata service.
 const STARTUP_RETRIES: u32 = 8;
 const STARTUP_PAUSE: Duration = Duration::from_millis(500);
 
-/// The codes with which Amazon's token service reports a passing fault, although with status 400.
+/// AWS STS error codes that indicate a transient failure, even though their status is 400.
 const TRANSIENT_CODES: [&str; 4] =
     [">Throttling<", ">ThrottlingException<", ">RequestLimitExceeded<", ">IDPCommunicationError<"];
 
-/// The header that marks each request for a managed identity of Azure.
+/// The header that is present on every request for an Azure managed identity.
 const AZURE_METADATA: &str = "metadata";
-/// The header with the secret that Azure's App Service and Functions demand for a token.
+/// The header for the secret that Azure App Service and Functions require on token requests.
 const IDENTITY_SECRET: &str = "x-identity-header";
 
-/// What has become of a request to a credential service.
+/// The outcome of a request to a credential service.
 #[derive(Debug)]
 pub(super) enum Outcome {
     /// The service is slow, busy or not up yet, so a later request may succeed.
     Outage,
-    /// The service has said no, and why. Some sources leave that out of their errors.
+    /// The service rejected the request with an explanation, which some sources omit from their
+    /// errors.
     Refused { explanation: String },
-    /// It was not sent, because we cannot use its proxy or its address, or it would not be encrypted.
+    /// The request wasn't sent, because its proxy or address is unusable, or because it would have
+    /// been unencrypted.
     NotSent(Error),
-    /// A metadata service that may not exist has accepted the connection, but not responded in time.
+    /// A metadata service that may not exist accepted the connection, but didn't respond in time.
     Silent,
-    /// It has succeeded, was refused without a reason, or has found no connection to such a service.
+    /// The request succeeded, was rejected without an explanation, or couldn't connect to a
+    /// metadata service that may not exist.
     Final,
 }
 
-/// Makes the clients that fetch the credentials of one store. Clones share their observations.
+/// Creates the HTTP clients that fetch one store's credentials. Clones share their observations.
 #[derive(Clone, Debug)]
 pub(in crate::storage::cloud) struct CredentialConnector {
     clock: Arc<dyn Clock>,
     clients: HttpClients,
-    /// The store's setting `allow_http`.
+    /// The store's `allow_http` setting.
     allows_http: bool,
     observed: Arc<Mutex<Observations>>,
 }
@@ -88,12 +94,12 @@ struct Observations {
     last_outcome: Option<Outcome>,
     metadata_service_is_named: bool,
     metadata_service_has_responded: bool,
-    /// Counts for all requests together, so that a host without that service waits only once.
+    /// Shared by all requests, so that a host with no metadata service only waits once.
     startup_retries: u32,
 }
 
 impl Observations {
-    /// Returns whether we still wait for the metadata service to start, and counts the attempt.
+    /// Returns whether to keep waiting for the metadata service to start. If so, counts the retry.
     fn try_begin_startup_retry(&mut self) -> bool {
         if self.metadata_service_has_responded || self.startup_retries == STARTUP_RETRIES {
             return false;
@@ -116,17 +122,19 @@ impl CredentialConnector {
         &self.clients
     }
 
-    /// Takes in that a setting names the address of the metadata service, so that we wait for it.
+    /// Called when a setting names the metadata service's address. We then wait for the service
+    /// instead of probing it.
     pub(in crate::storage::cloud) fn on_metadata_service_named(&self) {
         self.observed.lock().metadata_service_is_named = true;
     }
 
-    /// A client with these options. Bad ones only show at the first request.
+    /// Creates a client. Invalid `options` aren't reported until the first request.
     pub(super) fn client(&self, options: ClientOptions) -> HttpClient {
         HttpClient::new(CredentialClient { options, connector: self.clone() })
     }
 
-    /// The outcome of the last request since the previous call, if there was one.
+    /// Takes the outcome of the most recent request. Returns `None` if there has been none since
+    /// the previous call.
     pub(super) fn take_last_outcome(&self) -> Option<Outcome> {
         self.observed.lock().last_outcome.take()
     }
@@ -164,7 +172,7 @@ impl HttpService for CredentialClient {
 }
 
 impl CredentialClient {
-    /// Sends the request, receives the whole response, and notes the outcome.
+    /// Sends the request, reads the whole response, and records the outcome.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let observed = &self.connector.observed;
         if let Err(error) = self.check_route(&request) {
@@ -194,15 +202,17 @@ impl CredentialClient {
         result.map(|response| response.map(Into::into))
     }
 
-    /// Refuses a request that would go past its proxy, or show a login to the network or a log.
+    /// Rejects a request that would bypass its proxy, or expose credentials on the network or in a
+    /// log.
     fn check_route(&self, request: &HttpRequest) -> Result<(), Error> {
-        // The HTTP client sends neither to the service, but writes both to its trace log.
+        // The HTTP client doesn't send a URL's username and password to the service, but does write
+        // them to its trace log.
         if request.uri().authority().is_some_and(|server| server.as_str().contains('@')) {
             let message = "the endpoint of the credential service has a user or a password";
             let hint = "remove them, because they are never sent";
             return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
         }
-        // Metadata services and the agents of containers speak only plain HTTP.
+        // Metadata services and container credential agents only support plain HTTP.
         if is_direct(request) {
             return Ok(());
         }
@@ -215,15 +225,17 @@ impl CredentialClient {
         self.connector.clients.proxy_for(&self.options, request.uri()).map(drop)
     }
 
-    /// These requests are rare, so each can have a new client. It then cannot meet a connection that
-    /// a NAT has forgotten, or outdated certificates (hazards H50, H51).
+    /// Creates a new client for one request, which is affordable because these requests are rare. A
+    /// new client can't hit a connection that a NAT has dropped, or use outdated certificates
+    /// (hazards H50, H51).
     fn client_for(&self, request: &HttpRequest, is_probe: bool) -> Result<HttpClient, HttpError> {
-        // `check_route` has decided that, by one rule for all logins.
+        // `check_route` has already checked for plain HTTP, with one rule for all sources.
         let mut options = self.options.clone().with_allow_http(true);
         if is_probe {
             options = options.with_connect_timeout(PROBE_CONNECT_TIMEOUT);
         } else if request.headers().contains_key(AZURE_METADATA) {
-            // `object_store` gives Azure's managed identities one second, even if they surely exist.
+            // `object_store` uses a one-second connect timeout for Azure managed identities, even
+            // when the service is known to exist.
             options = options.with_connect_timeout(CONNECT_TIMEOUT);
         }
         let is_https = request.uri().scheme_str() == Some("https");
@@ -233,14 +245,15 @@ impl CredentialClient {
         client.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))
     }
 
-    /// Asks a metadata service that may not exist, and soon gives up.
+    /// Sends a request to a metadata service that may not exist, with a short timeout.
     async fn probe(
         &self,
         client: &HttpClient,
         request: HttpRequest,
     ) -> Result<Response<Bytes>, HttpError> {
-        // Google's service is tried by its name and then by its address. If it was silent, it has had
-        // its time. If only the look-up of its name was too slow, it has not been asked yet.
+        // Google's service is tried by name, then by IP address. If it already failed to respond,
+        // don't give it the full timeout again. If only the DNS lookup was too slow, we haven't
+        // reached the service yet, so it gets the full timeout.
         let limit = match self.connector.observed.lock().last_outcome {
             Some(Outcome::Silent) => PROBE_CONNECT_TIMEOUT,
             _ => PROBE_TIMEOUT,
@@ -251,10 +264,12 @@ impl CredentialClient {
         }
     }
 
-    /// Asks a service that exists, until there is a result or the cache gives up on the whole fetch.
+    /// Sends a request to a service that is known to exist. Waits until there's a result, or until
+    /// the cache times out the whole fetch.
     ///
-    /// We cannot tell a lost request from a slow one. So we send copies, but keep waiting for the
-    /// earlier ones too. If we began again instead, a service that is always slow would never succeed.
+    /// We can't tell a lost request from a slow one, so we periodically send a copy while still
+    /// waiting for the earlier ones. If we cancelled and retried instead, a consistently slow
+    /// service would never succeed.
     async fn wait_for_response(
         &self,
         client: &HttpClient,
@@ -275,7 +290,7 @@ impl CredentialClient {
                 continue;
             };
 
-            // A service may turn the copy away just because it is still busy with the original.
+            // The service may reject a copy just because it's still busy with the original.
             let is_clear = result.as_ref().is_ok_and(|response| {
                 !matches!(outcome_of(response.status(), response.body()), Outcome::Outage)
             });
@@ -286,7 +301,8 @@ impl CredentialClient {
     }
 }
 
-/// Sends a request once, and receives the whole response. That of a failure may end up in an error.
+/// Sends a request once and reads the whole response. Redacts secrets from an error response,
+/// because its body may end up in an error message.
 async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
     let (head, body) = client.execute(request.clone()).await?.into_parts();
     let mut body = body.bytes().await?;
@@ -297,25 +313,26 @@ async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<
     Ok(Response::from_parts(head, body))
 }
 
-/// Whether our time for the response to a probe has run out. Where there is no service at all, the
-/// attempt to connect fails before that, with another error.
+/// Whether a probe timed out waiting for a response. If there's no service at all, connecting fails
+/// before that, with a different error.
 pub(in crate::storage::cloud) fn is_silence(error: &(dyn std::error::Error + 'static)) -> bool {
     chain(error).any(|cause| cause.is::<TimedOut>())
 }
 
-/// Whether nobody is at the address. People name such an address to turn the metadata service off.
+/// Whether the error shows that nothing is listening at the address. Users configure such an
+/// address on purpose to disable the metadata service.
 fn shows_absence(error: &HttpError) -> bool {
     let text = with_causes(error);
     text.contains(CONNECTION_REFUSED) || UNKNOWN_HOST.iter().any(|phrase| text.contains(phrase))
 }
 
-/// Whether the request must avoid every proxy.
+/// Whether the request must bypass all proxies.
 fn is_direct(request: &HttpRequest) -> bool {
     is_for_metadata_service(request) || is_local(request.uri().host().unwrap_or_default())
 }
 
-/// Gives a request for a managed identity of Azure the secret in the store's `variables`.
-/// `object_store` has given it the one in the variables of the process.
+/// Sets the secret on an Azure managed identity request from the store's `variables`. This replaces
+/// the one that `object_store` took from the process's environment.
 fn set_identity_secret(request: &mut HttpRequest, variables: &Variables) {
     let headers = request.headers_mut();
     headers.remove(IDENTITY_SECRET);
@@ -334,7 +351,7 @@ fn outcome_of(status: StatusCode, body: &[u8]) -> Outcome {
         let explanation = "the service redirects, and no secret is forwarded to another address";
         return Outcome::Refused { explanation: explanation.to_owned() };
     }
-    // Azure's metadata service says 410 while it is being updated.
+    // Azure's metadata service returns 410 while it's being updated.
     let text = String::from_utf8_lossy(body);
     if matches!(status.as_u16(), 408 | 410 | 429 | 500..)
         || TRANSIENT_CODES.iter().any(|code| text.contains(code))
@@ -342,7 +359,7 @@ fn outcome_of(status: StatusCode, body: &[u8]) -> Outcome {
         return Outcome::Outage;
     }
 
-    // The first is the field of OAuth, and the second that of Google's other services.
+    // OAuth uses `error_description`, and Google's other services use `error.message`.
     let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     match json["error_description"].as_str().or(json["error"]["message"].as_str()) {
         Some(explanation) => Outcome::Refused { explanation: explanation.to_owned() },
@@ -350,22 +367,23 @@ fn outcome_of(status: StatusCode, body: &[u8]) -> Outcome {
     }
 }
 
-/// Whether the request is for the metadata service of a virtual machine. We go by its protocol,
-/// since variables can give that service any address.
+/// Whether the request is for a VM's metadata service. We go by its path and headers, because
+/// environment variables can point that service at any address.
 fn is_for_metadata_service(request: &HttpRequest) -> bool {
     let has = |header| request.headers().contains_key(header);
     let path = request.uri().path();
 
     let is_amazon = path.contains("/latest/api/token") || path.contains("/latest/meta-data/");
     let is_google = has("metadata-flavor");
-    // App Service and Functions use the same protocol. But they configure their service, and add
-    // a secret for it.
+    // App Service and Functions use the same protocol, but they configure the service explicitly
+    // and add a secret.
     let is_azure = has(AZURE_METADATA) && !has(IDENTITY_SECRET);
     is_amazon || is_google || is_azure
 }
 
-/// Whether this host exists only on this machine or its own link, like the agents of ECS and EKS.
-/// A proxy cannot reach it, or would get its own credentials there, or would see ours.
+/// Whether `host` is only reachable from this machine or its local link, like the ECS and EKS
+/// credential agents. A proxy would fail to reach such a host, fetch its own credentials instead of
+/// ours, or get to see ours.
 fn is_local(host: &str) -> bool {
     match host.trim_matches(['[', ']']).parse() {
         Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_link_local(),
@@ -386,7 +404,8 @@ mod tests {
     use super::*;
     use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 
-    /// A clock that stands still. Its pauses end at once and are counted, and no timeout ever ends.
+    /// A clock that never advances. Startup pauses are counted and end immediately, and timeouts
+    /// never fire.
     #[derive(Debug, Default)]
     struct PauseCounter {
         pauses: Mutex<u32>,

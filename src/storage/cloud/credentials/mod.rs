@@ -1,15 +1,21 @@
-//! The credentials with which requests are signed, from their source to the store's answer.
+//! Fetches, caches and refreshes the credentials that sign requests to the store.
 //!
-//! A [`Source`] fetches credentials. Ours are in the `credentials.rs` of `aws/`, `azure/` and `gcp/`.
-//! They read what `object_store` does not: the files of the AWS tools and Google's federated logins, both with
-//! the library `reqsign`. They also replace those providers of `object_store` that would use the variables of the
-//! process and not of the store: Google's metadata service, and the command `az`.
-//! The program may have a [`callback`] of its own. All others are providers of `object_store`, behind
-//! a [`ProviderSource`]. The rest is the same for every cloud:
+//! Credentials come from a [`Source`], of which there are three kinds:
 //!
-//! - [`client`] sends a source's requests, and tells an outage from a service that is not there.
-//! - [`cache`] decides when the source is asked, so that no request waits for it without need.
-//! - [`reauthenticate`] asks it again if the store refuses the credentials, and repeats the request.
+//! - Our own sources, in `credentials.rs` under `aws/`, `azure/` and `gcp/`. Some use `reqsign` to
+//!   support what `object_store` doesn't: the AWS config files and Google's federated logins. The
+//!   rest (Google's metadata service and the `az` command) replace `object_store` providers that
+//!   would read the process's environment variables instead of the store's.
+//! - The application's own [`callback`].
+//! - For everything else, an `object_store` provider wrapped in a [`ProviderSource`].
+//!
+//! The remaining parts are the same for every cloud:
+//!
+//! - [`client`] sends a source's requests, and distinguishes an outage from a service that doesn't
+//!   exist.
+//! - [`cache`] decides when to call the source, so that requests don't wait for it unnecessarily.
+//! - [`reauthenticate`] fetches new credentials if the store rejects the current ones, and retries
+//!   the request.
 
 pub(super) mod cache;
 mod callback;
@@ -29,52 +35,54 @@ use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::config::credentials::RefreshReason;
 
-/// What to tell a person if a source has disappeared that this process has used.
+/// The advice shown when a source that this process has used disappears.
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) const RESTART_ADVICE: &str =
     "to move to another source of credentials, such as a role, restart the process";
 
-/// Where credentials of the type `C` come from. The cache never makes two calls at once.
+/// A source of credentials of type `C`. The cache never calls it concurrently.
 #[async_trait]
 pub(super) trait Source<C>: Send + Sync {
-    /// Gets credentials. The error is the reason why there are none, as text for a person.
+    /// Fetches credentials. On failure, returns a human-readable reason.
     async fn fetch(&self, refresh_reason: RefreshReason) -> Result<Fetched<C>, String>;
 }
 
-/// What a source has returned.
+/// The result of a successful fetch.
 pub(super) struct Fetched<C> {
     pub(super) credentials: Arc<C>,
     pub(super) expiry: Expiry,
 }
 
-/// When credentials stop working.
+/// When credentials expire.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(any(feature = "aws-base", feature = "gcp-base")), allow(dead_code))]
 pub(super) enum Expiry {
     At(WallTime),
-    /// They have no end, like keys in a file. A login tool may still replace them.
+    /// The credentials don't expire, like static keys in a file. A login tool may still replace
+    /// them.
     Never,
-    /// The source has not said, and each call of it may be costly.
+    /// The source didn't report an expiry, and calling it may be expensive.
     Unknown,
-    /// Only the source knows. It keeps them in memory, and renews them some minutes before the end.
+    /// Only the source knows the expiry. It caches the credentials itself, and refreshes them a few
+    /// minutes before they expire.
     Hidden,
 }
 
 type Provider<C> = Arc<dyn CredentialProvider<Credential = C>>;
 
-/// A provider of `object_store`, as a source.
+/// Adapts an `object_store` credential provider into a source.
 pub(super) struct ProviderSource<C> {
     provider: Mutex<Provider<C>>,
-    /// Returns a provider that remembers no credentials. The trait has no method to make it forget.
+    /// Creates a provider with an empty cache. The trait has no way to clear an existing one.
     renew: Box<dyn Fn() -> object_store::Result<Provider<C>> + Send + Sync>,
 }
 
 impl<C: 'static> ProviderSource<C> {
-    /// The provider that `make` returns. It is made anew when the store refuses its credentials,
-    /// and then also reads its key file again.
+    /// Wraps the provider that `make` returns. When the store rejects its credentials, `make` is
+    /// called again, which also rereads the provider's key file.
     ///
     /// # Errors
-    /// The first call of `make` has failed.
+    /// Fails if the first call to `make` fails.
     pub(super) fn built_in(
         make: impl Fn() -> object_store::Result<Provider<C>> + Send + Sync + 'static,
     ) -> object_store::Result<Self> {
@@ -95,7 +103,7 @@ impl<C: Send + Sync + 'static> Source<C> for ProviderSource<C> {
     }
 }
 
-/// Returns the bearer token if a header can hold it.
+/// Checks that a bearer token can be sent in a header, and returns it.
 #[cfg(any(feature = "azure-base", feature = "gcp-base"))]
 pub(super) fn checked_token(token: String) -> Result<String, String> {
     if token.is_empty() || !token.chars().all(|letter| letter.is_ascii_graphic()) {
@@ -104,7 +112,7 @@ pub(super) fn checked_token(token: String) -> Result<String, String> {
     Ok(token)
 }
 
-/// The text of a provider's error, without the "Generic … error" that `object_store` puts before it.
+/// Formats a provider's error without the "Generic … error" prefix that `object_store` adds.
 fn describe(error: &object_store::Error) -> String {
     match error {
         object_store::Error::Generic { source, .. } => with_causes(&**source),
@@ -112,10 +120,11 @@ fn describe(error: &object_store::Error) -> String {
     }
 }
 
-/// Takes the input out of a JSON parser's message, which quotes any string that it has not expected.
+/// Removes the quoted input from a JSON parser's error message.
 ///
-/// That string can be all of the secrets. `aws secretsmanager get-secret-value`, for example, prints
-/// a stored JSON document as one JSON string unless it is told otherwise.
+/// The parser quotes any string that it didn't expect, and that string can contain all the secrets.
+/// For example, `aws secretsmanager get-secret-value` by default prints a stored JSON document as a
+/// single JSON string.
 pub(super) fn without_quoted_input(message: &str) -> String {
     let Some((before, quoted)) = message.split_once(": string \"") else {
         return message.to_owned();

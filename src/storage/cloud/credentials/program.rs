@@ -1,4 +1,4 @@
-//! Runs a program that prints credentials.
+//! Runs an external program that prints credentials.
 
 use std::io::{self, Read};
 use std::process::{Command, Stdio};
@@ -12,24 +12,24 @@ pub(in crate::storage::cloud) struct Output {
     pub(in crate::storage::cloud) stderr: Vec<u8>,
 }
 
-/// Runs the program to its end. A failing exit code is no error here. If this future is dropped,
-/// the program runs on.
+/// Runs the program to completion. A non-zero exit code isn't treated as an error. If this future
+/// is dropped, the program keeps running.
 pub(in crate::storage::cloud) async fn run(mut command: Command) -> io::Result<Output> {
-    // The program may take long, and must not block the thread that renews leases.
+    // The program may be slow, and must not block the thread that renews leases.
     let ended = tokio::task::spawn_blocking(move || output_of(&mut command)).await;
-    // The task fails if it has panicked, or if the runtime is shutting down.
+    // Joining fails if the task panicked or the runtime is shutting down.
     ended.map_err(io::Error::other)?
 }
 
-/// As [`Command::output`], but it also works in a program that reaps all its children or ignores
+/// Like [`Command::output`], but also works in a process that reaps all its children or ignores
 /// SIGCHLD, as many servers do.
 ///
-/// The exit code is lost there. Like Python's `subprocess` we then assume a success, which is safe
-/// because the output must still be a valid set of credentials.
+/// In such a process the exit code is lost, so we assume success, like Python's `subprocess`.
+/// That's safe because the output still has to be a valid set of credentials.
 fn output_of(command: &mut Command) -> io::Result<Output> {
     fn read_all(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        // Both pipes are requested below, so there always is one.
+        // Always `Some`, because both streams are piped below.
         if let Some(mut pipe) = pipe {
             pipe.read_to_end(&mut bytes)?;
         }
@@ -39,21 +39,21 @@ fn output_of(command: &mut Command) -> io::Result<Output> {
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
 
-    // Both pipes are read at once, or the child could block on the one that we are not reading.
+    // Read both pipes concurrently, or the child could block on the one that we aren't reading.
     let stderr_pipe = child.stderr.take();
     let stderr_reader = thread::Builder::new().spawn(move || read_all(stderr_pipe));
     let stdout = read_all(child.stdout.take());
 
-    // We report errors of the pipes only after the wait, so that no zombie is left behind.
+    // Wait for the child before reporting any pipe errors, so that we don't leave a zombie.
     let status = match child.wait() {
-        // A child that a signal has ended has no code. Any but zero counts as a failure, so that
-        // nobody reads output that may be cut short.
+        // A child killed by a signal has no exit code. Report a non-zero one, so that callers don't
+        // use output that may be truncated.
         Ok(status) => status.code().unwrap_or(-1),
-        // Its exit code is lost.
+        // The exit code is lost, so assume success.
         Err(error) if platform::is_already_reaped(&error) => 0,
         Err(error) => return Err(error),
     };
-    // The join fails only if the reader has panicked. The credentials are in the other pipe.
+    // Joining only fails if the reader panicked. We can ignore that: the credentials are on stdout.
     let stderr = stderr_reader?.join().unwrap_or_else(|_| Ok(Vec::new()))?;
     Ok(Output { status, stdout: stdout?, stderr })
 }

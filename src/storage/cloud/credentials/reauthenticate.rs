@@ -1,11 +1,13 @@
-//! Repeats a request with new credentials if the store has refused the old ones.
+//! Retries a request with new credentials if the store rejects the old ones.
 //!
-//! Credentials can end before we expect it: a person logs in again, a key is rotated, or a function
-//! was frozen for an hour. The store's answer is then the first sign of it. It has to reach the
-//! cache, or we would go on signing with those credentials while their source has better ones.
+//! Credentials can stop working earlier than expected: a user logs in again, a key is rotated, or a
+//! serverless function is frozen for an hour. The first sign is a rejection from the store. We have
+//! to report that to the cache, or we'd keep signing with the old credentials even though the
+//! source has new ones.
 //!
-//! To repeat a write is safe, because it keeps its condition, and because the connector counts both
-//! sends in the same exchange. The transport then treats it like any other duplicate (hazard H1).
+//! Retrying a write is safe, because the retry has the same precondition, and the connector counts
+//! both sends in the request's `Exchange`. The transport then treats it like any other duplicate
+//! (hazard H1).
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,8 +27,8 @@ use proto::types::error::{Error, chain, with_causes};
 use crate::storage::backend::Bucket;
 use crate::storage::cloud::credentials::cache::CachedCredentials;
 
-/// How stores say that the credentials themselves are no good. A missing permission is not among
-/// them: it is common, as for deletions, and new credentials would lack it too.
+/// Error texts that mean the credentials themselves are invalid. Missing permissions are left out:
+/// they're common (for deletes, for example), and new credentials wouldn't fix them.
 const REFUSALS: [&str; 8] = [
     // Google and Azure, for a bearer token.
     "401 Unauthorized",
@@ -41,10 +43,10 @@ const REFUSALS: [&str; 8] = [
     ">TokenRefreshRequired<",
 ];
 
-/// A store that tells the cache of its credentials when they are refused.
+/// A store wrapper that tells the credential cache when the store rejects its credentials.
 pub(in crate::storage::cloud) struct Reauthenticating<C> {
     store: Arc<dyn Bucket>,
-    /// Takes the writes. It is `store`, unless they need headers of their own.
+    /// The store used for writes. Same as `store`, unless writes need extra headers.
     writer: Arc<dyn Bucket>,
     credentials: Arc<CachedCredentials<C>>,
 }
@@ -59,7 +61,7 @@ impl<C: PartialEq + Send + Sync + 'static> Reauthenticating<C> {
         Self { writer: Arc::clone(&store), store, credentials }
     }
 
-    /// Sends all writes through the store that `build` makes for our credentials.
+    /// Routes all writes through a second store, which `build` creates from our credential cache.
     #[cfg(feature = "aws-base")]
     pub(in crate::storage::cloud) fn write_through<S: Bucket>(
         &mut self,
@@ -69,12 +71,12 @@ impl<C: PartialEq + Send + Sync + 'static> Reauthenticating<C> {
         Ok(())
     }
 
-    /// The credentials with which to sign a request now.
+    /// Returns the current credentials, for signing a request.
     pub(in crate::storage::cloud) async fn credential(&self) -> Result<Arc<C>> {
         self.credentials.get_credential().await
     }
 
-    /// Sends the request, and once more if it was refused and there are other credentials.
+    /// Sends the request. Retries once if the credentials were rejected and new ones are available.
     pub(in crate::storage::cloud) async fn send<T, F: Future<Output = Result<T>>>(
         &self,
         request: impl Fn() -> F,
@@ -87,8 +89,8 @@ impl<C: PartialEq + Send + Sync + 'static> Reauthenticating<C> {
         if self.credentials.replace(generation).await? { request().await } else { Err(refusal) }
     }
 
-    /// Begins a listing, and begins it again if its first page is refused. A later page cannot be
-    /// repeated alone, so the listing fails then.
+    /// Starts a listing, and restarts it if the credentials are rejected on the first page. A
+    /// rejection on a later page fails the listing, because that page can't be retried on its own.
     fn send_listing(
         &self,
         list: impl Fn(&dyn ObjectStore) -> Listing + Send + Sync + 'static,
@@ -134,7 +136,7 @@ impl<C: PartialEq + Send + Sync + 'static> ObjectStore for Reauthenticating<C> {
         self.send(|| self.store.get_opts(key, options.clone())).await
     }
 
-    /// Deletes the objects one by one, which is how the transport passes them anyway.
+    /// Deletes the objects one at a time. The transport never passes more than one anyway.
     fn delete_stream(
         &self,
         keys: BoxStream<'static, Result<Path>>,
@@ -175,7 +177,7 @@ impl<C: PartialEq + Send + Sync + 'static> PaginatedListStore for Reauthenticati
     }
 }
 
-// The derived forms of these would demand the same traits of `C`.
+// Deriving these traits would require `C` to implement them too.
 impl<C> Clone for Reauthenticating<C> {
     fn clone(&self) -> Self {
         Self {
@@ -201,12 +203,13 @@ impl<C> fmt::Display for Reauthenticating<C> {
 fn is_refusal(error: &object_store::Error) -> bool {
     use object_store::Error::{Generic, PermissionDenied, Unauthenticated};
 
-    // The other variants are everyday answers, such as a lost race, whose text we need not make.
+    // The other variants are routine, such as a write conflict, so avoid formatting them.
     if !matches!(error, Generic { .. } | PermissionDenied { .. } | Unauthenticated { .. }) {
         return false;
     }
-    // One of our own errors comes from the source of credentials. If a token service has refused a
-    // secret, to send it again at once would only count as another failed login.
+    // If one of our own errors is in the chain, it came from the credential source, not the store.
+    // Immediately resending a secret that a token service rejected would only count as another
+    // failed login.
     if chain(error).any(|cause| cause.is::<Error>()) {
         return false;
     }

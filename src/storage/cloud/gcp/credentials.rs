@@ -1,10 +1,11 @@
-//! Google's logins without a long-lived key.
+//! Google credential sources that don't need a long-lived key.
 //!
-//! With *workload identity federation*, a job exchanges a token of its own platform, such as GitHub
-//! Actions, for one of Google's. With *impersonation*, a person's login is exchanged for that of a
-//! service account. A JSON file describes the exchange, and takes the place of a key file.
+//! With *workload identity federation*, a job exchanges a token from its own platform, such as
+//! GitHub Actions, for a Google token. With *impersonation*, a user's credentials are exchanged for
+//! a service account's. In both cases, a JSON file that describes the exchange takes the place of a
+//! key file.
 //!
-//! On Google's own hosts, the *metadata service* hands out tokens of the host's service account.
+//! On Google Cloud hosts, the *metadata service* issues tokens for the host's service account.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,27 +24,28 @@ use crate::storage::cloud::credentials::{Expiry, Fetched, Source, checked_token}
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
 
-/// The values of `type` in the files that we read here.
+/// The credential file types (the `type` field) that this module handles.
 const TYPES: [&str; 2] = ["external_account", "impersonated_service_account"];
 
-/// The metadata service's name, and then its address, for hosts whose resolver does not know the name.
+/// The metadata service's host name, then its IP address as a fallback if the name doesn't resolve.
 const USUAL_METADATA_HOSTS: [&str; 2] = ["metadata.google.internal", "169.254.169.254"];
 
-/// The server that a service account's key names. The builder reports a key that is not valid.
+/// Returns the server named in a service account key, if any. An invalid key is left for the
+/// builder to report.
 pub(super) fn base_url_in(key: &str) -> Option<String> {
     let key: serde_json::Value = serde_json::from_str(key).ok()?;
     key.get("gcs_base_url")?.as_str().map(str::to_owned)
 }
 
-/// The exchange that a file describes.
+/// A token exchange described by a credential file.
 pub(super) struct TokenExchange {
     path: String,
     context: Context,
 }
 
 impl TokenExchange {
-    /// Returns `None` if the file at `path` is of another type, or cannot be read. `object_store`
-    /// then uses it, or reports what is wrong with it.
+    /// Returns `None` if the file at `path` has a different type or can't be read. `object_store`
+    /// then either uses the file or reports what's wrong with it.
     pub(super) fn of_file(
         path: &str,
         settings: &Settings<GoogleConfigKey>,
@@ -70,7 +72,7 @@ impl Source<GcpCredential> for TokenExchange {
         let found = FileCredentialProvider::new(path).provide_credential(&self.context).await;
         let found = found.map_err(|error| format!("{path}: {}", with_context(&error)))?;
 
-        // The file is read for each fetch, and a key file may have taken its place.
+        // The file is reread on every fetch, so it may have been replaced by a key file.
         let Some(token) = found.and_then(|found| found.token) else {
             return Err(format!("{path} has changed its type: open the store again"));
         };
@@ -81,9 +83,9 @@ impl Source<GcpCredential> for TokenExchange {
     }
 }
 
-/// The service account of this host.
+/// Fetches tokens for this host's service account.
 pub(super) struct MetadataService {
-    /// The hosts that variables name, or else [`USUAL_METADATA_HOSTS`].
+    /// The hosts from the environment variables, or [`USUAL_METADATA_HOSTS`] if none are set.
     hosts: Vec<String>,
     http: Http,
     clock: Arc<dyn Clock>,
@@ -92,7 +94,7 @@ pub(super) struct MetadataService {
 #[derive(Deserialize)]
 struct IssuedToken {
     access_token: String,
-    /// Seconds from now.
+    /// The token's remaining lifetime in seconds.
     expires_in: u32,
 }
 
@@ -125,7 +127,7 @@ impl MetadataService {
         if !response.status().is_success() {
             return Err(format!("the metadata service {host} says {}", response.status()));
         }
-        // The parser's message could quote the token.
+        // Discard the parser's error, which could quote the token.
         serde_json::from_slice(response.body())
             .map_err(|_| format!("the response from the metadata service {host} has no token"))
     }

@@ -1,7 +1,7 @@
-//! Locates a bucket of Google Cloud Storage.
+//! Resolves the location of a Google Cloud Storage bucket.
 //!
-//! The URL is always `gs://BUCKET/PREFIX`. The server is Google's, unless a setting or the key of
-//! the service account names another one, such as an emulator.
+//! The URL is always `gs://BUCKET/PREFIX`. Requests go to Google, unless a setting or the service
+//! account key names another server, such as an emulator.
 
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use proto::types::error::Result;
@@ -15,14 +15,14 @@ use crate::storage::cloud::settings::Settings;
 
 const GOOGLE: &str = "storage.googleapis.com";
 
-/// Gives the builder its bucket and its endpoint. The builder already has the settings.
+/// Sets the bucket and endpoint on `builder`, which must already have `settings` applied.
 ///
-/// The address that we return is hashed into the store's identity. Its `server` does not direct any
-/// request, but tells a quorum whether two of its members are the same store. We also return the
-/// endpoint, for the requests that we send ourselves.
+/// Returns the builder, the store's address, and the endpoint for requests that we send ourselves.
+/// The address is hashed into the store's identity. Its `server` isn't used to route requests, but
+/// lets a quorum detect that two of its members are the same store.
 ///
 /// # Errors
-/// The URL and the endpoint could mean two places.
+/// Fails if the URL and the endpoint are ambiguous about the location.
 pub(super) fn locate(
     url: &Url,
     builder: GoogleCloudStorageBuilder,
@@ -36,40 +36,42 @@ pub(super) fn locate(
         let endpoint = parse_endpoint(url, endpoint)?;
         address.server = server_of(&endpoint);
 
-        // The builder adds the bucket to each path. If the endpoint names it too, in its host or at
-        // the end of its path, the records would end up in a folder of that name, where other
-        // processes do not look.
+        // The builder adds the bucket to every path. If the endpoint already includes it, in its
+        // host or at the end of its path, the records would end up in a folder of that name, where
+        // other processes don't look.
         let host_is_bucket = address.server == format!("{}.{GOOGLE}", address.bucket);
         if host_is_bucket || ends_with_bucket(&endpoint, &address.bucket) {
             return Err(bucket_twice(url));
         }
-        // The builder adds a slash of its own. With two, this spelling of the endpoint would
-        // request other paths, and not find the records that other processes use.
+        // The builder adds its own slash. A double slash would change the request paths, and we
+        // wouldn't find the records that other processes use.
         base_url = without_last_slash(&endpoint);
     } else if let Some(key) = service_account_key(settings)
         && let Some(server) = base_url_in(&key)
     {
         parse_endpoint(url, &server)?;
 
-        // The key for an emulator names its server, which applies unless the setting above
-        // names one. We let the whole key stand for that server. Otherwise two emulators with the
-        // same bucket would both count as Google's, and a quorum would refuse them as one store
-        // listed twice. The key is secret, but `server` is only hashed and never printed. A key
-        // without that field leads to Google, where two keys must not make two stores.
+        // An emulator's key names its server, which applies unless `google_base_url` is set. We use
+        // the whole key to identify that server. Otherwise two emulators with the same bucket name
+        // would both count as Google, and a quorum would reject them as one store listed twice. The
+        // key is secret, but `server` is only hashed, never printed.
+        //
+        // A key that names no server isn't used this way. It leads to Google, where a bucket must
+        // count as one store whichever key is used.
         address.server = key;
         base_url = server;
     }
-    // The builder is always told the endpoint, so that its requests and ours cannot go to two places.
+    // Always set the endpoint, so that the store's requests and our own go to the same server.
     let builder = builder.with_base_url(&base_url).with_bucket_name(&address.bucket);
     Ok((builder, address, base_url))
 }
 
-/// The JSON of the service account's key, from its file or else from the setting that holds it. It
-/// is `None` if neither is set, as with the credentials of `gcloud` or of the host, and the server
-/// is then Google's.
+/// Returns the service account key as JSON, from the key file or else from the inline setting.
+/// Returns `None` if neither is set, as with `gcloud` or host credentials. The server is then
+/// Google's.
 ///
-/// A file that cannot be read is no error here: `Settings::load` has refused one that does not
-/// open, and the builder reports any other fault when it reads the file itself.
+/// An unreadable file isn't an error here. `Settings::load` has already rejected a file that can't
+/// be opened, and the builder reports any other problem when it reads the file itself.
 fn service_account_key(settings: &Settings<GoogleConfigKey>) -> Option<String> {
     if let Some(file) = settings.get("google_service_account")
         && let Ok(key) = std::fs::read_to_string(file)

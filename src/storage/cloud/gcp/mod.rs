@@ -1,7 +1,8 @@
-//! Opens a bucket of Google Cloud Storage.
+//! Opens a Google Cloud Storage bucket.
 //!
-//! Begin with [`open`], which also chooses the kind of credential. [`credentials`] has those that we do not leave to
-//! `object_store`, and [`location`] finds the server and the bucket.
+//! The entry point is [`open`], which also selects the credential source. [`credentials`]
+//! implements the sources that we don't leave to `object_store`, and [`location`] resolves the
+//! server and the bucket.
 
 mod credentials;
 mod location;
@@ -39,39 +40,41 @@ const VARIABLES: ProviderVariables = ProviderVariables {
     ],
 };
 
-/// The hint for a person without credentials.
+/// The hint shown when no credentials are found.
 const CREDENTIAL_HELP: &str = "run `gcloud auth application-default login`, or set \
      GOOGLE_APPLICATION_CREDENTIALS to a file for workload identity federation or to a service \
      account key; leaselock also reads GOOGLE_BEARER_TOKEN and the host's service account";
 
-/// The settings that override Google's *application default credentials*, which are those in a file
-/// or of the host.
+/// The settings that override Google's *application default credentials*, which come from a file or
+/// from the host.
 const EXPLICIT_CREDENTIALS: [&str; 3] =
     ["google_bearer_token", "google_service_account", "google_service_account_key"];
 
-/// The files of `gcloud` that stores of this process have found.
+/// The `gcloud` credential files that stores in this process have found so far.
 static FOUND_FILES: ProcessLocal<Mutex<BTreeSet<PathBuf>>> = ProcessLocal::new();
 
-/// Makes the client for `url`, without sending a request.
+/// Creates the client for `url`. Doesn't send any requests.
 ///
 /// # Errors
-/// The URL or a setting is invalid, or they could mean two places.
+/// Fails if the URL or a setting is invalid, or if they're ambiguous about the location.
 pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
-    // The settings are the environment's variables, overridden by the options.
+    // Settings come from environment variables and options. Options take precedence.
     let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     let is_emulator = add_emulator(&mut settings)?;
     let builder = configured_builder!(GoogleCloudStorageBuilder, settings);
     let (mut builder, address, base_url) = location::locate(url, builder, &settings)?;
 
-    // Credentials are only fetched for the first request, so missing ones are usually no error here.
+    // Credentials aren't fetched until the first request, so missing credentials usually don't
+    // cause an error here.
     let clients = HttpClients::new(options)?;
     let connector =
         CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
     let mut source: Option<Box<dyn Source<GcpCredential>>> = None;
     if !EXPLICIT_CREDENTIALS.iter().any(|login| settings.contains(login)) {
         if is_emulator || settings.is_on("google_skip_signature") {
-            // Like Google's libraries, we send no real token to an emulator. It takes an empty one,
-            // because `object_store` fetches a token for each write even if it skips signatures.
+            // Like Google's libraries, don't send a real token to an emulator. We have to set an
+            // empty one, because `object_store` fetches a token for every write even when signing
+            // is disabled.
             builder = builder.with_bearer_token("");
         } else if let Some(file) = default_credentials_file(&settings)? {
             if let Some(exchange) = TokenExchange::of_file(&file, &settings, &connector) {
@@ -90,20 +93,20 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
         objects: bucket.clone(),
         listing: Some(BucketListing { bucket, needs_whole_folders: false, takes_offset: false }),
         deleter: Some(deleter(provider, built, settings.is_on("google_skip_signature"))),
-        // Conditions compare the generation number, which is new for each write.
+        // Preconditions compare the generation number, which changes on every write.
         backend: Backend::Cloud { has_digest_etags: false },
-        // The identity tells whether two opened stores are the same. Only AWS has profiles.
+        // The identity is used to compare opened stores. There's no profile outside AWS.
         identity: Some(address.identity(&settings, None)),
         prefix: address.prefix,
         limiter: Some(options.new_limiter()),
     })
 }
 
-/// Directs the store to the emulator in `STORAGE_EMULATOR_HOST`, as Google's libraries do, and
-/// returns whether it has. A setting that names the server wins.
+/// Points the store at the emulator in `STORAGE_EMULATOR_HOST`, as Google's libraries do. A setting
+/// that names the server takes precedence. Returns whether the emulator is used.
 fn add_emulator(settings: &mut Settings<GoogleConfigKey>) -> Result<bool> {
     let Some(host) = settings.variables().get("STORAGE_EMULATOR_HOST") else { return Ok(false) };
-    // People write it with or without a scheme, and with or without the path of Google's JSON API.
+    // Both the scheme and the path of Google's JSON API are optional in this variable.
     let host = host.trim_end_matches('/').trim_end_matches("/storage/v1");
     let address = if host.contains("://") { host.to_owned() } else { format!("http://{host}") };
 
@@ -116,12 +119,12 @@ fn add_emulator(settings: &mut Settings<GoogleConfigKey>) -> Result<bool> {
     Ok(true)
 }
 
-/// The file with the application default credentials: the one that the settings name, or else the
-/// one that `gcloud auth application-default login` has written.
+/// Returns the application default credentials file: the one named in the settings, or else the one
+/// written by `gcloud auth application-default login`.
 ///
 /// # Errors
-/// An earlier store has found the latter, but it is gone. A tool may be replacing it, and we would act
-/// as the host's service account instead.
+/// Fails if an earlier store found the `gcloud` file but it's now missing. A tool may be in the
+/// middle of replacing it, and carrying on would switch us to the host's service account.
 fn default_credentials_file(settings: &Settings<GoogleConfigKey>) -> Result<Option<String>> {
     if let Some(file) = settings.get("google_application_credentials") {
         return Ok(Some(file.to_owned()));

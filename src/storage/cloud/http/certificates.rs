@@ -1,8 +1,9 @@
-//! The root certificates that a store trusts: those of the system, and those of the caller.
+//! Loads the root certificates that a store trusts, from the system and from the caller.
 //!
-//! macOS, Windows and Android verify a server's certificate themselves. On other systems the roots
-//! are files. The HTTP client could read those, but it would look for them by the variables of the
-//! process and not of the store, and would always read all of them.
+//! On macOS, Windows and Android, the operating system verifies server certificates. Elsewhere, the
+//! roots are stored in files. The HTTP client could load those itself, but it would locate them
+//! through the process's environment variables instead of the store's, and would always read all of
+//! them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,11 +16,11 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::runtime::variables::Variables;
 
-/// Whether the system's roots are files, which we have to read.
+/// Whether the system's roots are stored in files that we have to read.
 pub(super) const ROOTS_ARE_FILES: bool =
     cfg!(all(unix, not(any(target_vendor = "apple", target_os = "android"))));
 
-/// Where systems keep their *bundle*, which is one file with all their roots.
+/// Known locations of the system's *bundle*, a single file that contains all its roots.
 const BUNDLES: [&str; 10] = [
     "/etc/ssl/certs/ca-certificates.crt",                // Debian
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", // Red Hat, Amazon Linux
@@ -33,25 +34,26 @@ const BUNDLES: [&str; 10] = [
     "/etc/ssl/cacert.pem",                               // OmniOS
 ];
 
-/// Which of the system's root certificates a client gets. Reading them takes longer than all the rest
-/// of making a client, so it gets no more than it needs.
+/// Which of the system's root certificates to load for a client. Loading them takes most of the
+/// time needed to create a client, so we load only what's necessary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage::cloud) enum SystemRoots {
     /// For plain HTTP.
     None,
-    /// Only the bundle, if there is one. The system's folders usually repeat it in hundreds of files.
+    /// Only the bundle, if there is one. The certificate directories usually duplicate it across
+    /// hundreds of files.
     Usual,
     All,
 }
 
-/// The places of the system's roots.
+/// The locations of the system's root certificates.
 pub(in crate::storage) struct RootFiles {
     bundle: Option<PathBuf>,
     folders: Vec<PathBuf>,
 }
 
 impl RootFiles {
-    /// The places that `SSL_CERT_FILE` and `SSL_CERT_DIR` name, or without both the usual ones.
+    /// Uses `SSL_CERT_FILE` and `SSL_CERT_DIR`, or the default locations if neither is set.
     fn find(variables: &Variables) -> Self {
         let bundle = variables.path("SSL_CERT_FILE");
         let folders = variables.path("SSL_CERT_DIR");
@@ -65,7 +67,8 @@ impl RootFiles {
         }
     }
 
-    /// Whether the system needs such files and has none. This reads no file, so it is quick.
+    /// Whether this system needs root certificate files but has none. This is fast, because it
+    /// doesn't read any of the files.
     pub(in crate::storage) fn are_missing(variables: &Variables) -> bool {
         if !ROOTS_ARE_FILES {
             return false;
@@ -76,7 +79,7 @@ impl RootFiles {
         !bundle.into_iter().chain(in_folders).any(|path| has_content(&path))
     }
 
-    /// Reads the `wanted` roots. A file or a certificate that is unusable is left out.
+    /// Loads the `wanted` roots, skipping unusable files and certificates.
     pub(super) fn read(variables: &Variables, wanted: SystemRoots) -> Vec<Certificate> {
         if wanted == SystemRoots::None {
             return Vec::new();
@@ -92,10 +95,10 @@ impl RootFiles {
     }
 }
 
-/// The roots in the caller's `texts`, each of which is in the PEM format.
+/// Parses the caller's root certificates. Each of `texts` is in PEM format.
 ///
 /// # Errors
-/// One of the texts has no usable certificate.
+/// Fails if any of the texts contains no usable certificate.
 pub(super) fn parse(texts: &[Vec<u8>]) -> Result<Vec<Certificate>> {
     let mut roots = Vec::new();
     for text in texts {
@@ -118,7 +121,8 @@ fn read_roots(file: Option<&Path>, folder: Option<&Path>) -> Vec<Certificate> {
     usable(loaded.certs)
 }
 
-/// Leaves out what rustls cannot parse. The HTTP client would refuse all roots because of one.
+/// Filters out certificates that rustls can't parse. A single bad one would make the HTTP client
+/// reject all the roots.
 fn usable(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> Vec<Certificate> {
     let is_valid = |der: &CertificateDer<'_>| RootCertStore::empty().add(der[..].into()).is_ok();
     let valid = certificates.into_iter().filter(is_valid);

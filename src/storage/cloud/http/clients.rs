@@ -1,9 +1,11 @@
-//! Makes the plain HTTP clients of one store, with its proxy and its root certificates.
+//! Creates a store's underlying HTTP clients, configured with its proxy and root certificates.
 //!
-//! We do not leave that to `object_store`, whose client follows redirects. It would take a session
-//! token, or the secret in the body of a login, to whichever host an answer names. That client also
-//! finds its proxy and its roots by the variables of the process, whereas a store may have
-//! [variables](Variables) of its own.
+//! We don't use `object_store`'s client, for two reasons:
+//!
+//! - It follows redirects, so it would forward a session token, or the secret in a login request's
+//!   body, to whichever host a response names.
+//! - It takes its proxy and root certificates from the process's environment, but a store may have
+//!   its own [variables](Variables).
 
 use std::sync::Arc;
 
@@ -20,32 +22,33 @@ use crate::storage::cloud::http::options::{self, is_on};
 use crate::storage::cloud::http::proxy::{self, ProxyVariable};
 use crate::storage::config::options::OpenOptions;
 
-/// Why no client can be made for HTTPS.
+/// The error message for when an HTTPS client can't be created for lack of root certificates.
 pub(in crate::storage::cloud) const NO_ROOTS: &str =
     "this host has no root certificates, which HTTPS needs";
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::storage::cloud) struct HttpClients {
     variables: Variables,
-    /// The caller's, which are trusted beside the system's.
+    /// The caller's root certificates, which are trusted in addition to the system's.
     own_roots: Arc<[Certificate]>,
-    /// `None` for the clients of credential services, whose requests wait long enough by themselves.
+    /// `None` for credential service clients, whose requests already wait long enough for a
+    /// connection.
     late_connections: Option<LateConnections>,
 }
 
-/// What the requests of a client need.
+/// How a client has to reach its server.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage::cloud) struct Route {
-    /// Decides which of the variables names the proxy.
+    /// Determines which environment variable the proxy is read from.
     pub(in crate::storage::cloud) is_https: bool,
-    /// Whether they must avoid every proxy, also one in the options.
+    /// Whether requests must bypass all proxies, including one set in the options.
     pub(in crate::storage::cloud) is_direct: bool,
     pub(in crate::storage::cloud) roots: SystemRoots,
 }
 
 impl HttpClients {
     /// # Errors
-    /// The caller's root certificates are invalid.
+    /// Fails if the caller's root certificates are invalid.
     pub(in crate::storage::cloud) fn new(options: &OpenOptions) -> Result<Self> {
         let own_roots = certificates::parse(&options.root_certificates)?.into();
         Ok(Self { variables: options.variables.clone(), own_roots, late_connections: None })
@@ -59,17 +62,18 @@ impl HttpClients {
         &self.variables
     }
 
-    /// Makes a client, which has no connections yet.
+    /// Creates a client with an empty connection pool.
     ///
     /// # Errors
-    /// The options are invalid, or the route needs root certificates and there are none.
+    /// Fails if the options are invalid, or if the route needs root certificates and there are
+    /// none.
     pub(in crate::storage::cloud) fn make(
         &self,
         options: &ClientOptions,
         route: Route,
     ) -> object_store::Result<HttpClient> {
-        // rustls needs a provider of cryptography for the process. This fails if the program has
-        // chosen one already, which then stays.
+        // rustls needs a process-wide crypto provider. Installing fails if the application has
+        // already chosen one, in which case we keep that one.
         #[cfg(feature = "ring")]
         #[allow(
             deprecated,
@@ -87,11 +91,12 @@ impl HttpClients {
         Ok(HttpClient::new(builder.build().map_err(client_error)?))
     }
 
-    /// The proxy for `uri` of a client with these `options`, or `None` for a direct connection.
+    /// Returns the proxy that a client with these `options` uses for `uri`, or `None` if it
+    /// connects directly.
     ///
     /// # Errors
-    /// A variable demands a proxy that we cannot use. The caller must then not send the request,
-    /// because the client would connect directly.
+    /// Fails if an environment variable specifies a proxy that we can't use. The caller must not
+    /// send the request in that case, because the client would connect directly.
     pub(in crate::storage::cloud) fn proxy_for(
         &self,
         options: &ClientOptions,
@@ -109,7 +114,7 @@ impl HttpClients {
         options: &ClientOptions,
         route: Route,
     ) -> object_store::Result<ClientBuilder> {
-        // This only turns off the proxy in the variables of the process.
+        // This only disables the proxy from the process's environment. We can still add one below.
         let builder = builder.no_proxy();
         if route.is_direct {
             return Ok(builder);

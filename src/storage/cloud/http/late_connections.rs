@@ -1,15 +1,17 @@
-//! Lets an attempt to connect outlive its request, and gives the connection to a later request.
+//! Lets a connection attempt outlive its request, and hands the connection to a later request.
 //!
-//! A request of a lock gets a sixth of the TTL. If each attempt to connect ended with its request, a
-//! host with a slow resolver or gateway would never get a connection (hazard H79). Longer timeouts
-//! are no remedy, because a holder would then be slow to replace a connection that has died.
+//! A lock's requests time out after a sixth of the TTL. If each connection attempt were cancelled
+//! along with its request, a host with a slow DNS resolver or gateway would never manage to connect
+//! (hazard H79). Longer timeouts aren't the answer, because a holder would then be slow to replace
+//! a dead connection.
 //!
-//! A *late* connection is one whose request has gone. It goes to the newest request that is waiting
-//! for the same server. If there is none, it becomes the *spare* for the next few seconds.
+//! A connection is *late* if its request has already ended. It goes to the newest request that is
+//! waiting for the same server. If there isn't one, it's kept for a few seconds as the *spare*.
 //!
-//! This layer lies below HTTP and never sees a request, so it cannot send a write that has timed out.
-//! Nor does it remember addresses. A holder would then return to the former store after the store's
-//! name has moved, while newcomers take the same lock at the new one.
+//! This layer sits below HTTP and never sees a request, so it can't send a write that has timed
+//! out. It doesn't cache addresses either. If it did, a holder could reconnect to the old store
+//! after the store's DNS name had moved, while other processes acquired the same lock at the new
+//! one.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -28,32 +30,33 @@ use crate::runtime::clock::{self, BootTime, Clock};
 use crate::runtime::mutex::Mutex;
 use crate::storage::backend::BoxError;
 
-/// How many attempts may go on without a request. Each can hold a file descriptor.
+/// The maximum number of attempts that may outlive their requests. Each can hold a file descriptor.
 const MAX_LATE_ATTEMPTS: usize = 16;
-/// For how long they may go on. A waiter reports an outage after about as long.
+/// How long an attempt may outlive its request. A waiter reports an outage after about this long.
 const LATE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// For how long the spare can be taken. That covers the pause before a retry. Nothing watches the
-/// spare, so we would not notice if the server closed an older one.
+/// How long the spare stays usable. This covers the pause before a retry. It's kept short because
+/// nothing polls the spare, so we wouldn't notice if the server closed it.
 const SPARE_LIFETIME: Duration = Duration::from_secs(3);
 
 tokio::task_local! {
-    /// Is dropped when the current request ends, which closes the channel.
+    /// Dropped when the current request ends, which closes the channel.
     static REQUEST: watch::Sender<()>;
 }
 
-/// Runs `request`, and makes its attempt to connect a late one as soon as it ends.
+/// Runs `request`, and marks its connection attempt as late as soon as the request ends.
 ///
-/// A request takes an older connection if that comes free first. The HTTP client then goes on waiting
-/// for the attempt in a task of its own, so a burst would leave any number of attempts behind.
+/// If an existing connection becomes free first, the request uses that, and the HTTP client keeps
+/// waiting for the attempt in a background task. Without this tracking, a burst of requests could
+/// leave an unbounded number of attempts running.
 pub(super) fn track_request<F: Future>(request: F) -> impl Future<Output = F::Output> {
     REQUEST.scope(watch::Sender::new(()), request)
 }
 
-/// A connection of `reqwest`, which does not export that type.
+/// A `reqwest` connection. The type is erased because `reqwest` doesn't export it.
 type Connection = Box<dyn Any + Send>;
 
-/// A layer around the connectors of all pools of one store. They have to share it, because a timeout
-/// replaces the pool. Cheap to clone.
+/// A layer that wraps the connector of each of a store's pools. It has to be shared between pools,
+/// because a timeout replaces the pool. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct LateConnections {
     clock: Arc<dyn Clock>,
@@ -63,7 +66,7 @@ pub(super) struct LateConnections {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The newest comes last.
+    /// Ordered from oldest to newest.
     waiting: Vec<WaitingRequest>,
     spare: Option<Spare>,
 }
@@ -87,12 +90,12 @@ impl LateConnections {
         Self { clock, late_attempts, state: Arc::default() }
     }
 
-    /// Closes the spare, which may have died together with other connections (hazard H50).
+    /// Closes the spare, which may have died along with the other connections (hazard H50).
     pub(super) fn close_spare(&self) {
         self.state.lock().spare = None;
     }
 
-    /// Asks for a late connection to `server`. If the spare fits, the receiver has it at once.
+    /// Requests a late connection to `server`. If the spare is usable, it's delivered immediately.
     fn ask_for(&self, server: &str) -> oneshot::Receiver<Connection> {
         let (deliver_to, receiver) = oneshot::channel();
         let now = self.clock.now().boot;
@@ -109,7 +112,7 @@ impl LateConnections {
         receiver
     }
 
-    /// Runs an `attempt` to connect, and passes its connection on if its own request has gone.
+    /// Drives a connection `attempt`. If its request ends first, passes the connection on.
     async fn run_attempt<C: Any + Send>(
         self,
         server: String,
@@ -122,8 +125,8 @@ impl LateConnections {
         tokio::select! {
             biased;
             () = reply_to.closed() => {}
-            // We keep `reply_to`. Dropping it would end the HTTP client's wait for a late connection,
-            // and its pool could not grow.
+            // Keep `reply_to` alive. Dropping it would stop the HTTP client from waiting for a late
+            // connection, so its pool couldn't grow.
             Some(_) = request_ended => {}
             result = &mut attempt => {
                 let _ = reply_to.send(result);
@@ -132,7 +135,7 @@ impl LateConnections {
         }
 
         let Ok(_permit) = self.late_attempts.try_acquire() else { return };
-        // A late error is dropped, because it could fail a request whose own attempt would succeed.
+        // Discard a late error. Passing it on could fail a request whose own attempt would succeed.
         if let Ok(Ok(connection)) =
             clock::timeout(&*self.clock, LATE_ATTEMPT_TIMEOUT, attempt).await
         {
@@ -143,7 +146,7 @@ impl LateConnections {
     fn pass_on(&self, server: String, mut connection: Connection) {
         let valid_until = self.clock.now().boot.plus(SPARE_LIFETIME);
         let mut state = self.state.lock();
-        // The newest request has the most time left, and its pool is the one that stays.
+        // Prefer the newest request: it has the most time left, and its pool is the one we'll keep.
         while let Some(newest) = state.waiting.iter().rposition(|request| request.server == server)
         {
             match state.waiting.remove(newest).deliver_to.send(connection) {
@@ -185,8 +188,9 @@ where
     }
 
     fn call(&mut self, destination: D) -> Self::Future {
-        // `reqwest` shows the scheme, host and port only in this way. If a later version hides them,
-        // we must pass nothing on, or a request could be sent to another host than its own.
+        // `Debug` is the only way to get the scheme, host and port from `reqwest`. If a later
+        // version hides them, we must not share connections, or a request could go to the wrong
+        // host.
         let server = format!("{destination:?}");
         if !server.contains("://") {
             return self.inner.call(destination).boxed();
@@ -197,7 +201,7 @@ where
             return std::future::ready(Ok(unbox(spare))).boxed();
         }
 
-        // Each request still makes an attempt of its own, because an earlier one may hang for good.
+        // Every request still makes its own attempt, because an earlier one may hang forever.
         let attempt = self.inner.call(destination);
         let (reply_to, own) = oneshot::channel();
         let request = REQUEST.try_with(watch::Sender::subscribe).ok();
@@ -223,8 +227,8 @@ mod tests {
 
     const STORE: &str = "https://store.example";
 
-    /// A clock that the test moves, and a connector whose attempts the test completes. A connection
-    /// is the number of its attempt.
+    /// A fake clock and connector. The test advances the clock and completes the attempts. Each
+    /// connection is represented by the index of its attempt.
     #[derive(Clone, Debug, Default)]
     struct Network {
         time: Arc<Mutex<Duration>>,
@@ -258,7 +262,7 @@ mod tests {
     }
 
     impl Network {
-        /// Completes an attempt, and returns whether it was still going on.
+        /// Completes an attempt, and returns whether it was still running.
         async fn complete(&self, number: usize) -> bool {
             tokio::task::yield_now().await;
             let was_going_on = self.attempts.lock()[number].take().unwrap().send(number).is_ok();
@@ -267,7 +271,7 @@ mod tests {
         }
     }
 
-    /// A connector whose first request, for `server`, has timed out.
+    /// Returns a connector whose first request, to `server`, has timed out.
     fn after_timeout(server: &str) -> (Network, Connector<Network>) {
         let network = Network::default();
         let mut connector = LateConnections::new(Arc::new(network.clone())).layer(network.clone());
@@ -318,8 +322,8 @@ mod tests {
         assert!(connector.call(STORE).now_or_never().is_none());
     }
 
-    /// Begins an attempt for a request that then takes an older connection. Returns what the HTTP
-    /// client goes on waiting for.
+    /// Starts an attempt for a request that then uses an existing connection instead. Returns the
+    /// future that the HTTP client would keep waiting on.
     async fn leave_attempt_behind(
         connector: &mut Connector<Network>,
     ) -> BoxFuture<'static, Result<usize, BoxError>> {

@@ -1,10 +1,13 @@
-//! The HTTP client that all clouds share. That of `object_store` hides whether a request was sent, and the store's date.
+//! The HTTP client shared by all clouds. It replaces `object_store`'s client, which doesn't expose
+//! the store's date or whether a request was sent.
 //!
-//! Begin with [`connector`], which sends and observes each request to the store.
+//! Start with [`connector`], which sends each request to the store and records what happened.
 //!
-//! - [`pool`] replaces connections that seem dead, and [`late_connections`] keeps those that were slow to open.
-//! - [`clients`] makes the plain clients below it, with the store's [`options`], [`proxy`] and [`certificates`].
-//! - [`quoted_secrets`] hides what a refusal quotes of its request.
+//! - [`pool`] replaces connections that seem dead.
+//! - [`late_connections`] keeps connections that were slow to open, for use by later requests.
+//! - [`clients`] creates the underlying HTTP clients, with the store's [`options`], [`proxy`] and
+//!   [`certificates`].
+//! - [`quoted_secrets`] redacts a request's secrets from an error response that quotes them.
 
 pub(in crate::storage) mod certificates;
 pub(super) mod clients;

@@ -1,7 +1,7 @@
-//! Gives an HTTP client the options that `object_store` defines, such as `connect_timeout`.
+//! Applies `object_store`'s client options, such as `connect_timeout`, to our HTTP clients.
 //!
-//! `object_store` applies them only to clients that it makes itself, and those follow redirects. The
-//! options for the proxy and the root certificates are left to `clients.rs`.
+//! `object_store` only applies them to clients that it creates itself, which we can't use because
+//! they follow redirects. The proxy and root certificate options are handled in `clients.rs`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,21 +19,23 @@ use crate::storage::cloud::settings::means_on;
 
 const USER_AGENT: &str = concat!("leaselock/", env!("CARGO_PKG_VERSION"));
 
-/// This is long, because a connection over a slow link takes several round trips, and each silent
-/// name server adds five seconds. boto3 waits as long.
+/// The default connect timeout, which matches boto3's. It's long because connecting over a slow
+/// link takes several round trips, and each unresponsive DNS server adds five seconds.
 pub(in crate::storage::cloud) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Our defaults for the HTTP client, which the user's settings may override. It has no timeout for
-/// requests, because the transport gives each its own, which follows the TTL and the store's
-/// latency. The fixed 30 seconds of `object_store` would cut off a request that may take longer.
+/// Returns our default HTTP client options, which the user's settings may override.
+///
+/// There's no request timeout, because the transport sets one per request, based on the TTL and the
+/// store's latency. `object_store`'s fixed 30 seconds would cut off requests that are allowed to
+/// take longer.
 pub(in crate::storage::cloud) fn client_options() -> ClientOptions {
     ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIMEOUT)
 }
 
-/// Returns `builder` with the `options`.
+/// Applies `options` to `builder`.
 ///
 /// # Errors
-/// An option has a value that does not fit its type.
+/// Fails if an option's value can't be parsed.
 pub(super) fn apply(mut builder: ClientBuilder, options: &ClientOptions) -> Result<ClientBuilder> {
     if let Some(time) = duration(options, Key::Timeout)? {
         builder = builder.timeout(time);
@@ -70,7 +72,7 @@ pub(super) fn apply(mut builder: ClientBuilder, options: &ClientOptions) -> Resu
         .http2_keep_alive_while_idle(is_on(options, Key::Http2KeepAliveWhileIdle)?)
         .http2_max_frame_size(frame_size);
 
-    // Any crate of the program can turn compression on, which would hide the length of an object.
+    // Any crate in the application can enable compression, which would hide an object's length.
     builder = builder.no_gzip().no_brotli().no_zstd().no_deflate();
 
     let user_agent = options.get_config_value(&Key::UserAgent);
@@ -80,10 +82,10 @@ pub(super) fn apply(mut builder: ClientBuilder, options: &ClientOptions) -> Resu
         .danger_accept_invalid_certs(is_on(options, Key::AllowInvalidCertificates)?))
 }
 
-/// Whether a switch is on.
+/// Whether a boolean option is enabled.
 ///
 /// # Errors
-/// Its value is no word for on or off.
+/// Fails if the value isn't a recognised boolean.
 pub(super) fn is_on(options: &ClientOptions, key: Key) -> Result<bool> {
     let parse_switch = |text: &str| {
         let means_off = ["0", "false", "off", "no", "n"].contains(&&*text.to_ascii_lowercase());
@@ -96,7 +98,7 @@ fn duration(options: &ClientOptions, key: Key) -> Result<Option<Duration>> {
     parse(options, key, |text| humantime::parse_duration(text).ok())
 }
 
-/// The value of an option, or `None` if it is not set.
+/// Parses an option's value, or returns `None` if it isn't set.
 fn parse<T>(
     options: &ClientOptions,
     key: Key,
@@ -112,15 +114,15 @@ fn parse<T>(
     }
 }
 
-/// Spreads the connections over all addresses of a host. The system sorts them, so that every
-/// connection would go to the same server.
+/// A DNS resolver that shuffles a host's addresses, to spread connections across them. The system
+/// resolver sorts them, which would send every connection to the same server.
 struct RandomOrder;
 
 impl Resolve for RandomOrder {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
-            // Unlike tokio's lookup, this one leaves the queue for a thread when it is dropped. A
-            // renewal would otherwise wait behind lookups that nobody needs any more (hazard H79).
+            // Unlike tokio's lookup, this one is cancelled if it's dropped while queued for a
+            // thread. Otherwise a renewal could wait behind abandoned lookups (hazard H79).
             let lookup = GaiResolver::new().call(name.as_str().parse()?);
             let mut addresses: Vec<SocketAddr> = lookup.await?.collect();
             addresses.sort_by_cached_key(|_| SystemRandomness.bits());

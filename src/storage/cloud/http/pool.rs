@@ -1,12 +1,12 @@
-//! The pool of connections to one server, which we replace as a whole when one of them seems dead.
+//! The connection pool for one server. We replace the whole pool when a connection seems dead.
 //!
-//! A NAT, a VPN or a load balancer may forget all connections at once, without telling us. The HTTP
-//! client would go on using one idle connection after the other, each would cost a whole timeout,
-//! and a few of them would cost the lease (hazard H50). The client has no way to drop its idle
-//! connections, so we make a new client.
+//! A NAT, VPN or load balancer may silently drop all connections at once. The HTTP client would
+//! then try its idle connections one by one. Each would cost a full timeout, and a few timeouts
+//! would cost us the lease (hazard H50). The client has no way to drop its idle connections, so we
+//! create a new client.
 //!
-//! A new client also reads the trusted certificates again. That saves a long-running holder when
-//! the store gets a certificate from a new authority (hazard H51).
+//! A new client also reloads the root certificates, which lets a long-running holder keep working
+//! when the store switches to a new certificate authority (hazard H51).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,15 +30,17 @@ use crate::storage::cloud::http::late_connections::{LateConnections, track_reque
 use crate::storage::transport::hedge::HedgedAttempt;
 use crate::storage::transport::transfers::{LARGE_DOWNLOAD, StreamLargeBody};
 
-/// After this long without a response, we suspect the connection. It is just below the shortest
-/// timeout, which is a sixth of the shortest TTL of one second, so a request that is dropped sooner
-/// was merely cancelled. With a higher value, the timeouts of short leases would leave a dead pool
-/// in use. A needless replacement costs only new handshakes.
+/// A connection is suspect if a request on it gets no response for this long.
+///
+/// This is just below the shortest request timeout (a sixth of the minimum TTL of one second), so a
+/// request that is dropped sooner was cancelled, not timed out. With a higher value, timeouts on
+/// short leases would leave a dead pool in use. An unnecessary replacement only costs new
+/// handshakes.
 const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(150);
-/// The largest body in bytes that we receive together with its head. Records and listings are
-/// smaller. The limit bounds the memory that one response can take.
+/// The largest response body that we buffer, in bytes. This bounds the memory used by one response.
+/// Records and listings are smaller.
 const MAX_BUFFERED_BODY: usize = 8 << 20;
-/// The header in which Google names the `Content-Encoding` with which an object was written.
+/// The header in which Google reports the `Content-Encoding` that an object was stored with.
 pub(super) const STORED_ENCODING: &str = "x-goog-stored-content-encoding";
 
 #[derive(Debug)]
@@ -46,21 +48,21 @@ pub(super) struct Connections {
     clients: HttpClients,
     options: ClientOptions,
     clock: Arc<dyn Clock>,
-    /// False as long as all requests may be plain HTTP. It never becomes false again.
+    /// Set once we know that some requests use HTTPS. Never cleared.
     is_https: AtomicBool,
-    /// Whether a handshake has failed over a certificate. It never becomes false again.
+    /// Set once a handshake has failed with a certificate error. Never cleared.
     needs_all_roots: AtomicBool,
     current: Mutex<Pool>,
 }
 
-/// One HTTP client with its connections.
+/// An HTTP client and its connections.
 #[derive(Clone, Debug)]
 struct Pool {
     client: HttpClient,
-    /// Whether the next request should make a new pool. Each pool has its own flag, so that the
-    /// late failures of an old one do not condemn its successor.
+    /// Whether the next request should replace this pool. Each pool has its own flag, so that a
+    /// late failure on an old pool doesn't invalidate its successor.
     is_stale: Arc<AtomicBool>,
-    /// Each pool inherits these from the one that it replaces.
+    /// Inherited from the pool that this one replaced.
     late_connections: LateConnections,
 }
 
@@ -69,8 +71,8 @@ impl Pool {
         Self { client, is_stale: Arc::default(), late_connections }
     }
 
-    /// Makes the next request replace this pool. All clones share the flag. Requests in flight keep
-    /// their clone, and are not interrupted.
+    /// Makes the next request replace this pool. All clones share the flag. In-flight requests keep
+    /// their clone, and aren't interrupted.
     fn mark_stale(&self) {
         self.is_stale.store(true, Ordering::Relaxed);
         self.late_connections.close_spare();
@@ -78,26 +80,26 @@ impl Pool {
 }
 
 impl Connections {
-    /// Makes the first pool, which connects only when a request is sent.
+    /// Creates the first pool. No connection is opened until a request is sent.
     ///
     /// # Errors
-    /// The options make no HTTP client, or the certificates cannot be loaded.
+    /// Fails if no HTTP client can be built from the options, or if the certificates can't be
+    /// loaded.
     pub(super) fn new(
         clients: HttpClients,
         options: ClientOptions,
         max_in_flight: usize,
         clock: Arc<dyn Clock>,
     ) -> object_store::Result<Self> {
-        // The client would keep any number of idle connections, each with its file descriptor. We
-        // never need more than we have requests in flight.
+        // By default, the client keeps an unlimited number of idle connections, each with a file
+        // descriptor. We never need more than `max_in_flight`.
         let options = match options.get_config_value(&ClientConfigKey::PoolMaxIdlePerHost) {
             Some(_) => options,
             None => options.with_pool_max_idle_per_host(max_in_flight),
         };
 
-        // Unless plain HTTP is allowed, every request needs the certificates, so we load them at
-        // once. A wrong guess only costs time: `send` loads them when it meets the first HTTPS
-        // request.
+        // Unless plain HTTP is allowed, every request needs the root certificates, so load them
+        // now. A wrong guess only costs time, because `send` loads them on the first HTTPS request.
         let allow_http = options.get_config_value(&ClientConfigKey::AllowHttp);
         let is_https = allow_http.is_none_or(|allowed| allowed == "false");
         let late_connections = LateConnections::new(Arc::clone(&clock));
@@ -114,21 +116,22 @@ impl Connections {
         })
     }
 
-    /// Sends the request, so that it reaches the server at most once. The connector counts each
-    /// call as one send. After a duplicate that it had not counted, a rejection would be taken as
-    /// proof that a write was not applied.
+    /// Sends the request, which reaches the server at most once.
+    ///
+    /// The connector relies on that, and counts each call as one send. After an uncounted
+    /// duplicate, a rejection would wrongly be taken as proof that a write wasn't applied.
     pub(super) async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
-        // To allow plain HTTP does not mean to use it. A pool without certificates would fail this
-        // request's handshake.
+        // Requests may use HTTPS even if plain HTTP is allowed, and the handshake would fail on a
+        // pool without root certificates.
         if request.uri().scheme_str() == Some("https") {
             self.raise(&self.is_https);
         }
 
         match self.attempt(request.clone()).await {
-            // The handshake has failed, so the request has not been sent, and we may try again.
-            // `attempt` has marked the pool as stale, so the second attempt has a new one with
-            // fresh certificates. The first has had only the usual ones, or even none, although a
-            // proxy can lead from plain HTTP to TLS.
+            // The handshake failed, so the request wasn't sent and is safe to retry. `attempt` has
+            // marked the pool as stale, so the retry uses a new pool with all the roots freshly
+            // loaded. The first pool had only the usual roots, or none for plain HTTP (which can
+            // still need TLS because of a proxy).
             Err(error) if is_untrusted_certificate(&error) => {
                 self.raise(&self.needs_all_roots);
                 self.attempt(request.clone()).await
@@ -142,14 +145,14 @@ impl Connections {
         self.clients.proxy_for(&self.options, uri)
     }
 
-    /// Makes the next request use a new pool, and so a new connection. Requests in flight finish on
-    /// the old one.
+    /// Makes the next request use a new pool, and therefore a new connection. In-flight requests
+    /// finish on the old pool.
     pub(super) fn replace(&self) {
         self.current.lock().mark_stale();
     }
 
-    /// Sets one of the flags by which later pools are made. Only the first call replaces the pool.
-    /// Otherwise every HTTPS request would throw away all connections.
+    /// Sets one of the flags that configure new pools. Only replaces the pool if the flag wasn't
+    /// already set, or every HTTPS request would discard all connections.
     fn raise(&self, flag: &AtomicBool) {
         let was_raised = flag.swap(true, Ordering::Relaxed);
         if !was_raised {
@@ -157,7 +160,8 @@ impl Connections {
         }
     }
 
-    /// Sends the request through the current pool, and marks the pool if it seems to be at fault.
+    /// Sends the request on the current pool, and marks the pool as stale if it seems to be at
+    /// fault.
     async fn attempt(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let pool = self.usable_pool();
         let sent = self.clock.now().boot;
@@ -179,28 +183,28 @@ impl Connections {
         result
     }
 
-    /// Whether a new pool may help after this `error` of a request that was `sent` then.
+    /// Whether replacing the pool might fix `error`. `sent` is when the failed request was sent.
     fn implicates_pool(&self, error: &HttpError, sent: BootTime) -> bool {
-        // That was a new connection already, so all that a new pool can change is the certificates.
-        // To replace it for a refused connection or an unknown host would only make a new client
-        // for each request of an outage.
+        // This was already a new connection, so a new pool can only help by reloading the
+        // certificates. Replacing the pool after a refused connection or an unknown host would just
+        // create a new client for every request during an outage.
         if error.kind() == HttpErrorKind::Connect {
             return is_untrusted_certificate(error);
         }
-        // Servers close single connections all the time, and we notice at once. To replace the pool
-        // for that would cost many handshakes. A close after a silence suggests a dead path.
+        // Servers close individual connections all the time, and we notice that immediately.
+        // Replacing the pool each time would cost many handshakes. But a close that follows a long
+        // wait suggests a dead network path.
         if was_closed(error) {
             return self.clock.now().boot.since(sent) >= SUSPICIOUS_SILENCE;
         }
-        // What remains is a timeout of the client itself or of the system, a response that cannot
-        // be decoded, and errors of no known kind, such as those of TLS or HTTP/2 on an open
-        // connection. Any of them may mean a dead path. A needless new pool costs handshakes, while
-        // a dead one that we keep can cost the lease. A status such as 500 is a response, and never
-        // gets here.
+        // The remaining errors are client or system timeouts, undecodable responses, and errors of
+        // unknown kind, such as TLS or HTTP/2 errors on an open connection. Any of them may mean a
+        // dead path. Replacing a good pool only costs handshakes, but keeping a dead one can cost
+        // the lease. A status such as 500 is a response, so it never gets here.
         true
     }
 
-    /// Returns the current pool, after replacing it if it is stale.
+    /// Returns the current pool, replacing it first if it's stale.
     fn usable_pool(&self) -> Pool {
         let mut current = self.current.lock();
         if current.is_stale.load(Ordering::Relaxed) {
@@ -208,8 +212,8 @@ impl Connections {
             let needs_all_roots = self.needs_all_roots.load(Ordering::Relaxed);
             match self.clients.make(&self.options, route(is_https, needs_all_roots)) {
                 Ok(client) => *current = Pool::new(client, current.late_connections.clone()),
-                // The file of certificates may be half written. The old pool is better than none,
-                // and since it stays stale, the next request tries again.
+                // The certificate file may be half written. Keep using the old pool for now. It
+                // stays stale, so the next request tries to replace it again.
                 Err(error) => tracing::debug!(%error, "keeping the old connections"),
             }
         }
@@ -217,10 +221,10 @@ impl Connections {
     }
 }
 
-/// Marks a pool as stale if a request times out.
+/// A drop guard that marks a pool as stale if a request times out.
 ///
-/// Timeouts are applied further up, by dropping the request's future. No error passes through here
-/// then, so only a destructor can notice.
+/// Higher layers enforce timeouts by dropping the request's future. We never see an error in that
+/// case, so only a destructor can notice.
 struct TimeoutWatch<'a> {
     clock: &'a dyn Clock,
     pool: &'a Pool,
@@ -231,8 +235,8 @@ struct TimeoutWatch<'a> {
 }
 
 impl TimeoutWatch<'_> {
-    /// Notes that the request has a result. Otherwise dropping the watch would take every slow
-    /// response for a timeout, and throw away healthy connections.
+    /// Called when the request has a result. Without this, dropping the watch would treat every
+    /// slow response as a timeout, and discard healthy connections.
     fn disarm(&mut self) {
         self.in_flight_since = None;
     }
@@ -240,13 +244,14 @@ impl TimeoutWatch<'_> {
 
 impl Drop for TimeoutWatch<'_> {
     fn drop(&mut self) {
-        // The slower of two hedged requests has not timed out, and takes its own connection with it.
-        // On a dead path neither is answered, and the original runs into its timeout as usual.
+        // The loser of two hedged requests was cancelled, not timed out, and its connection is
+        // closed along with it. On a dead path, neither gets a response, and the original times out
+        // as usual.
         if self.hedged_attempt.as_ref().is_some_and(HedgedAttempt::is_needless) {
             return;
         }
-        // A request with a result is judged by `implicates_pool`. One that is dropped early was
-        // cancelled, which says nothing about its connection.
+        // A request that has a result is handled by `implicates_pool`. One that is dropped early
+        // was cancelled, which says nothing about its connection.
         if let Some(sent) = self.in_flight_since
             && self.clock.now().boot.since(sent) >= SUSPICIOUS_SILENCE
         {
@@ -255,10 +260,10 @@ impl Drop for TimeoutWatch<'_> {
     }
 }
 
-/// Sends a request, and usually receives the whole body before it returns.
+/// Sends a request and, in most cases, buffers the whole response body before returning.
 ///
-/// A connection can also die in the middle of a body. If we left that to the caller, the dead pool
-/// would stay in use, and the connector could not repeat the request.
+/// A connection can also die partway through a body. If the caller read the body, we wouldn't
+/// notice: the dead pool would stay in use, and the connector couldn't resend the request.
 async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let is_write = request.method() == Method::PUT;
     let largest_buffered = match request.extensions().get() {
@@ -267,19 +272,22 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
     };
     let response = client.execute(request).await?;
 
-    // A body that is announced as large is left as a stream, because it could exceed the limit below
-    // or the timeout of its request. We accept that we then miss a connection that dies in it. And
-    // the head alone acknowledges a write, which a body that breaks off must not turn into an error.
-    // The body of a rejected write is received, since it tells the reason.
+    // Don't buffer a body that is declared as large, because it could exceed the limit below or the
+    // request's timeout. We accept that we won't notice if its connection dies partway.
+    //
+    // Don't buffer the response to a successful write either. The status and headers acknowledge
+    // the write, and a truncated body must not turn that into an error. We do read the body of a
+    // rejected write, since it gives the reason.
     let is_large = response.body().size_hint().lower() > largest_buffered;
     let is_acknowledgement = is_write && response.status().is_success();
-    // The connector discards an unpacked body, which announces no length and may have any.
+    // A body that Google has decompressed has no declared length and may be any size. The connector
+    // discards it anyway.
     if is_large || is_acknowledgement || was_unpacked(&response) {
         return Ok(response);
     }
 
-    // `Interrupted` makes `was_closed` true, so that the connector may repeat the request. A body
-    // that exceeds the limit without having announced its length fails in the same way.
+    // `Interrupted` makes `was_closed` return true, so the connector may resend the request. A body
+    // that exceeds the limit without declaring its length fails the same way.
     let (head, body) = response.into_parts();
     let interrupted =
         |error| HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(error));
@@ -287,7 +295,8 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
     Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
 }
 
-/// A pool gets no more root certificates than it is known to need, because they are slow to load.
+/// Returns the route for a pool, with only the root certificates that it's known to need, because
+/// they're slow to load.
 fn route(is_https: bool, needs_all_roots: bool) -> Route {
     let roots = if needs_all_roots {
         SystemRoots::All
@@ -299,30 +308,31 @@ fn route(is_https: bool, needs_all_roots: bool) -> Route {
     Route { is_https, is_direct: false, roots }
 }
 
-/// Whether the connection was closed before the whole response had come. The connector repeats such
-/// a request at once, since another connection is likely to work.
+/// Whether the connection was closed before the whole response arrived. The server may have
+/// received the request. The connector resends it immediately, since another connection is likely
+/// to work.
 ///
-/// `object_store` says `Request` if the HTTP library has found the connection closed, and
-/// `Interrupted` for a reset, a broken pipe or an early end. The server may have got the request.
+/// `object_store` reports `Request` if the HTTP library found the connection closed, and
+/// `Interrupted` for a reset, a broken pipe or an unexpected EOF.
 pub(super) fn was_closed(error: &HttpError) -> bool {
     matches!(error.kind(), HttpErrorKind::Request | HttpErrorKind::Interrupted)
 }
 
-/// Whether Google has unpacked an object that is stored with `Content-Encoding: gzip`. It does so for
-/// readers that do not ask for gzip, and then leaves out the ETag and the length. See
+/// Whether Google has decompressed an object stored with `Content-Encoding: gzip`. It does that for
+/// clients that don't accept gzip, and then omits the ETag and the length. See
 /// <https://cloud.google.com/storage/docs/transcoding>.
 pub(super) fn was_unpacked(response: &HttpResponse) -> bool {
     let headers = response.headers();
     let is_stored_packed = headers.get(STORED_ENCODING).is_some_and(|stored| stored == "gzip");
-    // A proxy may drop the header above, but the version shows that the object is Google's.
+    // A proxy may strip the header above, but the generation still shows that this is from Google.
     let lacks_e_tag = headers.contains_key("x-goog-generation") && !headers.contains_key(ETAG);
     let is_packed = headers.contains_key(CONTENT_ENCODING);
     response.status() == StatusCode::OK && !is_packed && (is_stored_packed || lacks_e_tag)
 }
 
-/// Whether the handshake has failed over the server's certificate. The error has no kind for that,
-/// so we search its text. Only `Connect` proves that nothing was sent, without which `send` could
-/// deliver a request twice.
+/// Whether the TLS handshake failed because of the server's certificate. There's no error kind for
+/// that, so we search the message. The kind must also be `Connect`, because only that proves that
+/// nothing was sent. Otherwise `send` could deliver a request twice.
 fn is_untrusted_certificate(error: &HttpError) -> bool {
     error.kind() == HttpErrorKind::Connect && with_causes(error).contains("certificate")
 }
