@@ -1,14 +1,20 @@
-//! Decides what this process does next with one record.
+//! The state machine that decides what this process does next with one record.
 //!
-//! A [`RecordMachine`] holds all that the process knows of the record, holds in it and wants from
-//! it. It performs no I/O and reads no clock. The driver gives it inputs, such as
-//! [`acquire`](RecordMachine::acquire) or [`handle_response`](RecordMachine::handle_response), and
-//! then calls [`poll_action`](RecordMachine::poll_action) and
-//! [`take_events`](RecordMachine::take_events) until there is nothing left to do. The model checker
-//! does the same, and so explores the code that ships.
+//! A [`RecordMachine`] tracks the last known version of the record, the leases that this process
+//! holds in it, and the pending operations. It performs no I/O and reads no clock. The driver feeds
+//! it inputs, such as [`acquire`](RecordMachine::acquire) or
+//! [`handle_response`](RecordMachine::handle_response), and then calls
+//! [`poll_action`](RecordMachine::poll_action) and [`take_events`](RecordMachine::take_events)
+//! until there is nothing left to do. The model checker drives it the same way, so it explores the
+//! production code.
 //!
-//! The machine consists of parts, each with private state in a file or folder of its own. A part
-//! may look at another one, but only this file moves things between them:
+//! An *entry* is one holder's part of the record, and a *cleanup* removes an entry whose caller has
+//! gone. A *ticket* is a waiter's place in the lock's queue. To *admit* a waiter is to write an
+//! entry for it that lasts as long as its ticket. A *hand-off* passes a lease to the next waiter in
+//! this process without a request. See "Vocabulary" in `ARCHITECTURE.md` for the other terms.
+//!
+//! The machine is made of parts, each with private state in its own module. One part may inspect
+//! another, but only this file moves things between them:
 //!
 //! ```text
 //!  acquire ─┬─► HandoffQueues ── the lease of a guard that has ended ──┐
@@ -19,17 +25,18 @@
 //!                    └────────────────► Cleanups ◄─────────────────────┘
 //! ```
 //!
-//! These rules hold throughout:
+//! # Invariants
 //!
-//! - One write is in flight at a time, and it is a compare-and-swap on the version from which it
-//!   was decided (hazard H12).
-//! - We never reply to a caller on the basis of a write that we are still preparing, because that
-//!   write may fail. What a reply says about the record comes from a version that the store has
-//!   returned or acknowledged.
+//! - At most one write is in flight. It is a compare-and-swap on the version that it was computed
+//!   from (hazard H12).
+//! - Replies are never based on a write that is still being prepared, because that write may fail.
+//!   Whatever a reply says about the record comes from a version that the store has returned or
+//!   acknowledged.
 //! - A lease is measured from before its write was sent, and a lost lease is never renewed.
 //! - An id that may have left the record is never written again (hazard H2).
-//! - A check that the store passes uses up no caller's wait. A failed one does, like any outage, or
-//!   a store that never passes could keep a caller far beyond its deadline.
+//! - Time spent on a successful store check doesn't count against a caller's timeout. A failed
+//!   check does count, like any outage. Otherwise a store that never passes could keep a caller
+//!   waiting far beyond its deadline.
 
 mod acquire;
 mod batch;
@@ -91,32 +98,33 @@ use crate::types::error::{Error, Result};
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::BootTime;
 
-/// How often the driver sends the write of an update while it gets no clear answer. More attempts
-/// outlast a longer fault of the store, but its caller hears of the failure later.
+/// How many times the driver sends an update's write if it gets no definite response. More attempts
+/// would ride out a longer outage, but delay reporting the failure to the caller.
 const UPDATE_ATTEMPTS: u32 = 5;
 
-/// For how long acquisitions wait for a release of their process whose write fails. That is enough for a
-/// few retries on S3. The release itself goes on for up to a TTL, which would break their timeouts.
+/// How long acquisitions wait for one of our own releases once its writes start failing. This
+/// allows a few retries on S3. The release itself retries for up to a TTL, and waiting that long
+/// would overrun the acquisitions' timeouts.
 const RELEASE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The state machine of one record in one process.
 #[derive(Clone, Debug, Default)]
 pub struct RecordMachine {
-    /// The lock's name, for errors.
+    /// The lock's name, used in error messages.
     name: Arc<str>,
     snapshot: Snapshot,
     in_flight: InFlight,
     handoff: HandoffQueues,
     acquirers: Acquirers,
-    /// What we know of the lock's queue. Acquisitions wait by it, and releases admit waiters from
-    /// it.
+    /// Our view of the lock's queue. Acquisitions use it to find their place, and releases to admit
+    /// waiters.
     queue: Queue,
-    /// The tickets that acquisitions, leases and `priority` use.
+    /// Our own tickets, used by `acquirers`, `leases` and `priority`.
     tickets: OwnTickets,
     priority: Priority,
     leases: Leases,
     cleanups: Cleanups,
-    /// The backoff of leases and cleanups, which share their writes.
+    /// Backoff state for both leases and cleanups, since they share their writes.
     lease_retry: RetryState,
     updates: Updates,
     others_turn: OthersTurn,
@@ -124,28 +132,28 @@ pub struct RecordMachine {
     outbox: Outbox,
 }
 
-// What callers and guards ask for. None of these sends anything: `poll_action` does that
-// afterwards.
+// Inputs from callers and guards. These only change state. Any resulting request comes from the
+// next `poll_action`.
 impl RecordMachine {
-    /// The machine for a record about which nothing is known. Errors call it `name`.
+    /// Creates a machine that knows nothing about its record yet. `name` is used in error messages.
     pub fn new(name: Arc<str>) -> Self {
         Self { name, ..Self::default() }
     }
 
-    /// Begins an acquisition. An [`Event::Reply`] with the returned id ends it.
+    /// Starts an acquisition. Its result arrives as an [`Event::Reply`] with the returned id.
     pub fn acquire(&mut self, request: AcquireRequest, cx: &Context<'_>) -> OpId {
         let op = self.outbox.next_op();
 
-        // A ticket's name is a fresh random id, so we know that its record does not exist.
+        // A ticket's name contains a fresh random id, so its record can't exist yet.
         if request.kind == Kind::Ticket {
             self.snapshot.skip_first_read();
         }
 
-        // A request that cannot hand off, such as a fair lock or a quorum's vote, must get its
-        // token from the store. A caller that does not wait needs the store's answer now. Any other
-        // waits in memory if a predecessor will pass the lease to it, which saves its requests. It
-        // also goes behind those who already wait while they have no predecessor for a moment, or
-        // it would overtake them.
+        // Waiting in memory for a hand-off saves requests, but not every acquisition can do it. A
+        // fair lock or a quorum vote must get its token from the store, and `Wait::Try` needs the
+        // store's answer now. Any other acquisition joins the hand-off queue if a predecessor will
+        // pass the lease on. It also joins if the queue has waiters that are briefly without a
+        // predecessor, so as not to overtake them.
         let waits_for_handoff = request.can_hand_off()
             && request.wait != Wait::Try
             && (self.handoff.has_waiters(&request.config) || self.has_predecessor(&request.config));
@@ -157,31 +165,31 @@ impl RecordMachine {
         op
     }
 
-    /// Ends an acquisition whose caller has gone, without a reply. What it has written is undone.
+    /// Cancels an acquisition whose caller has gone, and undoes its writes. No reply is sent.
     pub fn cancel(&mut self, op: OpId, cx: &Context<'_>) {
         match self.acquirers.index_of(op) {
             Some(index) => {
                 self.withdraw(index, cx);
             }
-            // It waits in a hand-off queue and has written nothing, or has been answered already.
+            // `op` is in a hand-off queue and has written nothing, or already has its reply.
             None => self.handoff.cancel(op),
         }
     }
 
-    /// Begins an operation of `guard`, and returns its id. `None` if the guard has no lease any
-    /// more.
+    /// Starts an operation on the lease of `guard`. Returns the operation's id, or `None` if the
+    /// guard no longer has a lease.
     pub fn submit(&mut self, guard: OpId, op: LeaseOp) -> Option<OpId> {
         let id = self.leases.submit(guard, op, &mut self.outbox)?;
-        // Somebody is waiting for this, and should not have to because an earlier write has failed.
+        // A caller is waiting, so don't make it sit out the backoff from an earlier write.
         self.lease_retry.cancel_backoff();
         Some(id)
     }
 
-    /// Begins the release of `guard`, and returns its id. `None` if the guard has no lease any
-    /// more.
+    /// Starts releasing the lease of `guard`. Returns the release's id, or `None` if the guard no
+    /// longer has a lease.
     ///
-    /// The guard must have stopped trusting its lease, since the next holder may start at any
-    /// moment.
+    /// The guard must already have stopped trusting its lease, since the next holder may start at
+    /// any moment.
     pub fn release(&mut self, guard: OpId, kind: ReleaseKind) -> Option<OpId> {
         let id = self.leases.begin_release(guard, kind, &mut self.outbox)?;
         // As in `submit`.
@@ -189,72 +197,82 @@ impl RecordMachine {
         Some(id)
     }
 
-    /// Forgets the lease of `guard` and leaves its entry in the record, for another process to
-    /// resume.
+    /// Forgets the lease of `guard` but leaves its entry in the record, so that another process can
+    /// resume it.
     pub fn detach(&mut self, guard: OpId) {
         self.leases.detach(guard, &mut self.outbox);
     }
 
-    /// Grants `request` a lease that some process has detached. The caller has just renewed its
-    /// `entry` by an update, which was sent after `request.since`.
+    /// Grants `request` a lease that some process has detached.
+    ///
+    /// The caller must have just renewed `entry` with an update that was sent after
+    /// `request.since`.
     pub fn resume(&mut self, request: AcquireRequest, entry: &HolderEntry) -> OpId {
         let op = self.outbox.next_op();
         let lease = HeldLease::new(op, Arc::clone(&request.config), entry, request.since);
 
-        // A guard reports the renewals that it has made itself, not those of earlier processes.
+        // A guard reports only its own renewals, not those made by earlier processes.
         let grant = Grant { renewals: 0, ..lease.grant(request, entry.token, None) };
         self.outbox.reply(op, Ok(Reply::Granted(grant)));
         self.leases.insert(lease);
 
-        // Since that update, another task may have resumed or released the same lease. The snapshot
-        // would show it, and the new guard must then be lost from the start. An unknown snapshot
-        // has no record, and the lease would take that for a deletion.
+        // Another task may have resumed or released the same lease since that update. If the
+        // snapshot shows that, the new guard must start out lost. Skip an unknown snapshot: it has
+        // no record, which the lease would mistake for a deletion.
         if !self.snapshot.is_unknown() {
             self.leases.on_snapshot(&self.snapshot, &mut self.outbox);
         }
         op
     }
 
-    /// Begins a change of the record that needs no lease. [`Environment::apply_update`] is asked
-    /// for the change itself, and an [`Event::Reply`] with the returned id ends it.
+    /// Starts an update, which changes the record without needing a lease.
+    ///
+    /// [`Environment::apply_update`] computes the change. The result arrives as an [`Event::Reply`]
+    /// with the returned id.
     pub fn update(&mut self, update: Update) -> OpId {
         let op = self.outbox.next_op();
         self.updates.push(op, update);
         op
     }
 
-    /// Ends the pause before the next poll, as its timer would. The model checker calls this to try
-    /// a poll at every moment, because its clocks only advance in a few large steps.
+    /// Makes the next poll due now, as if its timer had fired.
+    ///
+    /// The model checker's clocks advance in only a few large steps, so it calls this to explore a
+    /// poll at every point.
     pub fn poll_now(&mut self, now: BootTime) {
         self.acquirers.poll_by(now);
     }
 }
 
-// What comes out, and the choice of the next request.
+// Outputs, and choosing the next request.
 impl RecordMachine {
-    /// Takes the events for callers and guards. Deliver them before the next call of `poll_action`,
-    /// because that asks the guards whether they still trust their leases.
+    /// Takes the pending events for callers and guards.
+    ///
+    /// Deliver them before calling `poll_action` again, because it asks the guards whether they
+    /// still trust their leases.
     pub fn take_events(&mut self) -> Vec<Event> {
         self.outbox.take_events()
     }
 
-    /// The next I/O to perform. Call this after every input, and at [`Context::poll_timeout`],
-    /// until it returns `None`.
+    /// Returns the next I/O to perform.
+    ///
+    /// After every input, and at [`Context::poll_timeout`], call this until it returns `None`.
     pub fn poll_action(&mut self, cx: &mut Context<'_>) -> Option<Action> {
         cx.clear_timeout();
         self.advance(cx);
 
-        // The outcome of the write in flight replaces the snapshot, so nothing can be decided
-        // before. A release that waits for its listing holds back all other requests too, for at
-        // most a second. Background actions, such as that listing, do not touch the record
-        // and still go out.
+        // Nothing can be decided while a write is in flight, because its outcome will replace the
+        // snapshot. A release that is waiting for a queue listing also blocks other requests, for
+        // at most a second. Background actions, such as that listing, don't touch the record and
+        // are still sent.
         if self.in_flight.is_writing() || self.poll_release_awaits_listing(cx) {
             return self.outbox.pop_background_action();
         }
 
-        // Updates and acquisitions cannot use their turn while a read is in flight, and keep it until
-        // then. A renewal that is due still goes first, because their write may stall for longer than
-        // the lease can wait.
+        // Let updates and acquisitions go first if the leases have yielded to them. They can't send
+        // anything during a read, so `others_turn` stays set until the read finishes. A due renewal
+        // still takes precedence, because their write could stall for longer than the lease can
+        // wait.
         if self.others_turn != OthersTurn::Over
             && !self.in_flight.is_reading()
             && !self.leases.poll_renewal_is_due(cx)
@@ -265,12 +283,12 @@ impl RecordMachine {
             }
         }
 
-        // A renewal or a release does not wait for a read or a query, which may hang for longer
-        // than the lease lasts.
+        // Renewals and releases don't wait for an in-flight read or query, which could hang for
+        // longer than the lease lasts.
         if let Some(action) = self.poll_leases(cx) {
-            // A guard may repeat its operation at once, so the others get a turn even if this request
-            // fails. A renewal or a release that conflicts has to be retried first, so after those they
-            // get one only from `on_leases_write_finished`.
+            // A guard may repeat its operation immediately, so yield after this request even if it
+            // fails. A conflicting renewal or release has to be retried first, so after those only
+            // `on_leases_write_finished` yields.
             self.others_turn =
                 if self.leases.has_ops() { OthersTurn::FirstRound } else { OthersTurn::Over };
             return Some(action);
@@ -282,14 +300,14 @@ impl RecordMachine {
         self.outbox.pop_background_action()
     }
 
-    /// Makes all transitions that need no request.
+    /// Makes all state transitions that need no request.
     ///
-    /// Leases come first, so that one which is lost is never handed off. The queues come last,
-    /// because the first two steps may have removed their predecessors.
+    /// Leases go first, so that a lost lease is never handed off. The hand-off queues come after
+    /// leases and acquisitions, because either step may remove a waiter's predecessor.
     fn advance(&mut self, cx: &mut Context<'_>) {
-        // Backwards, because a lease may be removed. Each cleanup is stored at once: asking the
-        // next guard about a loss runs the user's clock, and a panic there must not lose it (hazard
-        // H31).
+        // Iterate backwards because leases may be removed. Store each cleanup immediately: asking
+        // the next guard about a loss calls the user's clock, and a panic there must not drop the
+        // cleanup (hazard H31).
         for index in (0..self.leases.len()).rev() {
             let outbox = &mut self.outbox;
             let cleanup = self.leases.advance(index, &self.snapshot, &self.in_flight, outbox, cx);
@@ -311,10 +329,10 @@ impl RecordMachine {
         self.advance_tickets();
     }
 
-    /// Closes the tickets that nothing uses any more, and removes those of the dead.
+    /// Closes our unused tickets, and removes the tickets of dead waiters and holders.
     fn advance_tickets(&mut self) {
         if !self.tickets.is_empty() {
-            // A lease that was lost may forbid the deletion of a ticket, so its news goes first.
+            // Do this first, because a lost lease may forbid deleting its ticket.
             self.pass_on_ticket_ends();
             self.leases.release_by_deletion(
                 &self.snapshot,
@@ -324,7 +342,7 @@ impl RecordMachine {
                 &mut self.outbox,
             );
             self.pass_on_ticket_ends();
-            // A renewal that was in flight when its lease was lost may move the entry off its ticket.
+            // A renewal still in flight for a lost lease may yet move the entry off its ticket.
             let expects_news = !self.leases.is_empty() || self.in_flight.is_writing();
             self.tickets.delete_expiring(self.snapshot.record(), expects_news);
 
@@ -346,13 +364,13 @@ impl RecordMachine {
         }
     }
 
-    /// Whether this process holds the lock, contends for it, or has yet to remove an entry.
+    /// Whether this process holds the lock, contends for it, or still has an entry to remove.
     fn has_participants(&self) -> bool {
         !(self.acquirers.is_empty() && self.leases.is_empty() && self.cleanups.is_empty())
     }
 
-    /// Returns whether an entry of ours has to be renewed, changed, activated or removed, which no other
-    /// process can do for us. Otherwise this sets the timer for the next renewal.
+    /// Returns whether one of our entries has to be renewed, changed, activated or removed. No
+    /// other process can do that for us. If not, sets the timer for the next renewal.
     fn poll_has_entry_to_write(&self, cx: &mut Context<'_>) -> bool {
         let has_other_entry = |record| {
             self.cleanups.has_any_entry_in(record) || self.acquirers.has_any_entry_in(record)
@@ -366,20 +384,20 @@ impl RecordMachine {
         }
     }
 
-    /// Returns whether a release is held back for a listing of the queue, and then sets the timer.
+    /// Returns whether a release has to wait for a queue listing. If so, sets the timer.
     ///
-    /// With a listing, the release also admits the next waiter. Otherwise the lock would be free
-    /// until that waiter polls, and a newcomer could take it first. The first waiter lists for the
-    /// same reason when it gives up: without `wanted_since`, newcomers would pass those who came
-    /// after it.
+    /// With a listing, the release can admit the next waiter in the same write. Otherwise the lock
+    /// would stay free until that waiter polls, and a newcomer could take it first. When the first
+    /// waiter gives up, its cleanup waits for a listing too: if it just cleared `wanted_since`,
+    /// newcomers would overtake the remaining waiters.
     fn poll_release_awaits_listing(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(record) = self.snapshot.record() else { return false };
-        // Waiters do not set `wanted_since` at once if the holder has come from the queue itself.
+        // Waiters delay setting `wanted_since` if the holder itself came from the queue.
         let is_wanted = record.wanted_since.is_some() || self.queue.has_seen_waiters();
         let expects_waiters = |lease: &HeldLease| is_wanted || lease.is_leaving_ticket();
 
-        // A release whose write has failed has lost enough time already. So has one that keeps
-        // conflicting, but its first conflict is usually with a waiter that sets `wanted_since`.
+        // Don't add more delay to a release that has failed or keeps conflicting. Allow one
+        // conflict, since the first is usually with a waiter setting `wanted_since`.
         let may_list = record.kind.has_queue()
             && self.queue.is_usable(cx.now.boot)
             && self.lease_retry.failures() == 0
@@ -393,17 +411,16 @@ impl RecordMachine {
         self.queue.poll_release_waits(&self.snapshot, self.request_timeout(), &mut self.outbox, cx)
     }
 
-    /// One write with all that is due for leases and cleanups, or else what they need to know
-    /// first.
+    /// Returns a single write with everything that is due for leases and cleanups, or else the read
+    /// or query that they need first.
     fn poll_leases(&mut self, cx: &mut Context<'_>) -> Option<Action> {
         self.cleanups.advance(&self.snapshot, &self.in_flight, &self.lease_retry, cx);
         if self.leases.is_empty() && self.cleanups.is_empty() {
-            // The next lease should not inherit the failures of one that is gone.
+            // Don't let the next lease inherit the failures of an earlier one.
             self.lease_retry.reset();
             return None;
         }
-        // We are backing off after a failure. Without that we would hammer a store that is in
-        // trouble.
+        // Back off after a failure, to avoid hammering a struggling store.
         if !self.lease_retry.poll_ready(cx) {
             return None;
         }
@@ -411,13 +428,13 @@ impl RecordMachine {
         let mut batch = WriteBatch::default();
         let lease_read =
             self.leases.add_to_batch(&mut batch, &self.snapshot, &self.lease_retry, cx);
-        // A write is due, but we have no record from which to compute it.
+        // A write is due, but there is no record to compute it from.
         if lease_read == Some(ReadMode::Full) {
             return self.send_read(ReadMode::Full, cx);
         }
         let cleanups_need_read = self.cleanups.add_to_batch(&mut batch, &self.snapshot, cx);
 
-        // A write also brings a new snapshot, so those who wanted a read are served by it too.
+        // A write also produces a new snapshot, so it stands in for any read that was wanted.
         if let Some(write) = self.send_write(WriteSource::Leases, batch, cx) {
             return Some(write);
         }
@@ -425,9 +442,9 @@ impl RecordMachine {
         if lease_read.is_some() || cleanups_need_read {
             return self.send_read(ReadMode::IfChanged, cx);
         }
-        // A creation of ours has timed out and may still arrive, with an entry that nobody wants.
-        // The cleanup forestalls it by creating a free record, which needs an initial token. Only
-        // one query may be in flight, and the response to the current one brings us back here.
+        // One of our creations timed out and may still be applied, leaving an unwanted entry. The
+        // cleanup prevents that by creating a free record first, which needs an initial token. Only
+        // one query may be in flight, so if there is one, we try again after its response.
         if self.cleanups.need_initial_token(&self.snapshot, &self.in_flight)
             && !self.in_flight.is_querying()
         {
@@ -436,16 +453,16 @@ impl RecordMachine {
         None
     }
 
-    /// The next request of an update, or else of the acquisitions. They only decide once no update is
-    /// left, since an update always has a read or a write to send until it is answered.
+    /// Returns the next request for an update or, once no update is left, for the acquisitions. A
+    /// pending update always has a read or a write to send, so acquisitions don't decide until
+    /// then.
     fn poll_updates_and_acquirers(
         &mut self,
         turn: OthersTurn,
         cx: &mut Context<'_>,
     ) -> Option<Action> {
-        // A write would make us discard the response to the read in flight, and a second read is
-        // not allowed. Unlike a renewal, updates and acquisitions can afford to wait for that
-        // response.
+        // Only one read may be in flight, and a write would make us discard its response. Unlike
+        // renewals, updates and acquisitions can afford to wait for it.
         if self.in_flight.is_reading() {
             return None;
         }
@@ -457,11 +474,12 @@ impl RecordMachine {
         }
     }
 
-    /// Lets the acquisitions decide in their order of arrival. The result is one write for all that
-    /// can acquire, or else the read or query that the first of them needs, or else a
-    /// poll.
+    /// Runs one round, in which each acquisition decides its next step in order of arrival.
+    ///
+    /// Returns one write for all that can acquire, or else the first read or query that one of them
+    /// needs, or else a poll if that is due.
     fn poll_acquirers(&mut self, turn: OthersTurn, cx: &mut Context<'_>) -> Option<Action> {
-        // Nobody decides if there is no acquisition, or while they wait for a query or back off.
+        // There is no round without acquisitions, during a query, or during a backoff.
         if !self.acquirers.begin_round(&self.snapshot, &self.in_flight, cx) {
             return None;
         }
@@ -471,8 +489,8 @@ impl RecordMachine {
         let mut first_blocked = None;
         let mut earlier = Earlier::Nobody;
         let mut index = 0;
-        // The batch is only ever full if batching is off. After a write that may have been refused
-        // for one acquisition's fault, each writes alone, so that only the culprit fails.
+        // The batch is full only if batching is off. That happens after a failed write that may
+        // have been one acquisition's fault: each then writes alone, so only the culprit fails.
         while index < self.acquirers.len() && self.acquirers.has_room_in(&batch) {
             let view = View {
                 name: &self.name,
@@ -488,10 +506,10 @@ impl RecordMachine {
                 outbox: &mut self.outbox,
             };
             match self.acquirers.decide(index, earlier, round, &view, cx) {
-                // It has changed its own state, and decides again at the same index.
+                // The acquisition changed its own state, so ask it again.
                 Next::Retry => {}
                 Next::Batched => index += 1,
-                // It waits for a response or for a timer of its own. Neither needs a poll.
+                // The acquisition is waiting for a response or its own timer, and needs no poll.
                 Next::Sleep => {
                     if self.acquirers.keeps_its_place(index) {
                         earlier = earlier.max(Earlier::Undecided);
@@ -499,8 +517,8 @@ impl RecordMachine {
                     index += 1;
                 }
                 Next::Blocked(until) => {
-                    // The lock is busy, so it needs the polls below. If the holder has died, we can
-                    // take over at `until` without waiting for one.
+                    // The lock is busy, so schedule polls below. Also wake at `until`, so that we
+                    // can take over from a dead holder without waiting for a poll.
                     cx.wake_at(until);
                     first_blocked.get_or_insert(index);
                     if self.acquirers.keeps_its_place(index) {
@@ -509,8 +527,8 @@ impl RecordMachine {
                     index += 1;
                 }
 
-                // This acquisition has decided on the batch, which the store may yet refuse. It
-                // must not be answered from that, so we write what we have and it decides again
+                // This decision was based on the batch, which the store may still reject, so it
+                // must not lead to a reply. Write the batch, and let the acquisition decide again
                 // afterwards.
                 Next::Read(_) | Next::Query(..) | Next::Finish(_) if !batch.is_empty() => {
                     self.others_turn = turn.after_unfinished_round();
@@ -523,8 +541,8 @@ impl RecordMachine {
                 }
                 Next::Finish(reply) => {
                     self.finish_acquisition(index, reply, cx);
-                    // Its cleanup, or a local waiter that was behind it, may need a request now,
-                    // and this call has already passed them.
+                    // Its cleanup, or a hand-off waiter behind it, may now need a request. This
+                    // `poll_action` is already past both, so ask for another.
                     cx.wake_at(cx.now.boot);
                 }
             }
@@ -533,15 +551,15 @@ impl RecordMachine {
         if let Some(write) = self.send_write(WriteSource::Acquirers, batch, cx) {
             return Some(write);
         }
-        // There is nothing to write. If no poll is due yet, this sets the timer for the next.
+        // Nothing to write. Poll if that is due, and otherwise set the timer.
         if self.acquirers.poll_next_read(first_blocked, cx) {
             return self.send_poll(ReadMode::IfChanged, cx);
         }
         None
     }
 
-    /// Returns whether an entry of ours is about to leave the record. If its write is failing, this sets
-    /// the timer for when we stop counting on it.
+    /// Returns whether one of our entries is about to leave the record. If its write is failing,
+    /// sets the timer for when we stop expecting that.
     fn poll_expects_release(&self, cx: &mut Context<'_>) -> bool {
         if !self.leases.is_releasing() && self.cleanups.is_empty() {
             return false;
@@ -550,22 +568,25 @@ impl RecordMachine {
         failing_since.is_none_or(|since| !cx.poll_deadline(since.plus(RELEASE_PATIENCE)))
     }
 
-    /// Begins a read for the acquisitions. They then look at the holders' tickets again too.
+    /// Starts a read for the acquisitions, after which they also recheck the holders' tickets.
     fn send_poll(&mut self, mode: ReadMode, cx: &Context<'_>) -> Option<Action> {
         self.queue.on_poll();
         self.acquirers.on_poll(&self.snapshot, cx.now.boot);
         self.send_read(mode, cx)
     }
 
-    /// Begins a read, unless one is in flight. That one's response will make us decide again.
+    /// Starts a read. Returns `None` if one is already in flight, since its response will trigger a
+    /// new decision anyway.
     fn send_read(&mut self, mode: ReadMode, cx: &Context<'_>) -> Option<Action> {
         if self.in_flight.is_reading() {
             return None;
         }
         self.in_flight.on_read_sent(self.request_start(cx));
 
-        // In this time the record may have been pruned, and a late copy of its creation may have brought
-        // our version back. Only a full read shows that its counter is then too low (hazard H65).
+        // After `MAX_DELAY`, the record may have been pruned and then recreated with the version
+        // that we remember, by a late duplicate of its creation. Only a full read shows that its
+        // counter is then too low (hazard H65). This doesn't protect a write that is sent without a
+        // read, and the boot clock may not count time that the host spent asleep.
         let may_have_returned = cx.now.boot.since(self.snapshot.last_seen()) >= MAX_DELAY;
         let if_none_match = match mode {
             ReadMode::Full => None,
@@ -573,12 +594,11 @@ impl RecordMachine {
             ReadMode::IfChanged => self.snapshot.version_for_conditional_read().cloned(),
         };
 
-        // A proxy or a captive portal can answer 404 in place of the store. If we believed it, we
-        // would drop a valid lease or skip the cleanup of an entry. So when we have something in a
-        // record that we know to have existed, we accept only a 404 that looks like the store's
-        // (hazard H30). A lease implies that the record has existed. The write of an acquisition
-        // does not, since it may have been a creation that never arrived, so there we also ask for
-        // a version in the snapshot.
+        // A proxy or captive portal can return a 404 in place of the store. Believing it would drop
+        // a valid lease or skip a cleanup. So if we may have something in a record that is known to
+        // have existed, accept only a 404 that looks like the store's (hazard H30). A lease proves
+        // that the record existed. An acquisition's write doesn't, since it may be a creation that
+        // never arrived, so that case also requires a version in the snapshot.
         let may_have_written = !self.cleanups.is_empty() || self.acquirers.may_be_in_record();
         let doubts_bare_404 = !self.leases.is_empty()
             || self.updates.doubt_bare_404()
@@ -587,7 +607,7 @@ impl RecordMachine {
         Some(Action::Read { if_none_match, doubts_bare_404, timeout: self.read_timeout(cx) })
     }
 
-    /// Begins the compare-and-swap of `batch`, unless it is empty.
+    /// Starts the compare-and-swap for `batch`. Returns `None` if the batch is empty.
     fn send_write(
         &mut self,
         source: WriteSource,
@@ -605,9 +625,9 @@ impl RecordMachine {
         self.queue.end_release_wait();
         note_crowd(&mut batch.record);
 
-        // On S3, equal bytes have equal ETags. Without a new nonce, a record could return to an
-        // earlier version, and a stale compare-and-swap would succeed (hazard H3). The nonce is
-        // also how we recognise our write when its response is lost (hazard H1).
+        // On S3, identical bodies have identical ETags. Without a fresh nonce, a record could
+        // return to an earlier version, and a stale compare-and-swap would succeed (hazard H3). The
+        // nonce also lets us recognise our write if its response is lost (hazard H1).
         batch.record.nonce = Nonce::from_random(cx.env.rng().bits());
 
         let record: Arc<Record> = batch.record.into();
@@ -619,17 +639,18 @@ impl RecordMachine {
             takeover: batch.takeover,
         };
         let write = Write {
-            // The driver then deletes the record. That of a lock must stay, or its tokens would
-            // restart.
+            // This makes the driver delete the record. A lock's record must stay, or its tokens
+            // would restart.
             closes_ticket: record.kind == Kind::Ticket && pending.contains(Mutation::Release),
             record,
             expected: self.snapshot.version().cloned(),
             policy: self.retry_policy(source, batch.deadline),
         };
 
-        // We ask for a pause only when we write again, because the last conflict may have ended the need.
+        // Open a priority ticket here rather than on the conflict, which may have made another
+        // write unnecessary.
         if self.writer_of(&pending).is_some() && self.queue.is_usable(cx.now.boot) {
-            // A request gets a sixth of the TTL, so this is the shortest TTL of those who are here.
+            // The request timeout is a sixth of the TTL, so this recovers the shortest TTL in use.
             let ttl = self.request_timeout() * 6;
             self.priority.open_if_due(ttl, &self.snapshot, &mut self.tickets, &mut self.outbox, cx);
         }
@@ -638,8 +659,8 @@ impl RecordMachine {
         Some(Action::Write(write))
     }
 
-    /// Begins a query, whose answer or failure goes to `requester`. The caller has made sure that
-    /// no other query is in flight.
+    /// Starts a query whose result or error goes to `requester`. The caller must ensure that no
+    /// other query is in flight.
     fn send_query(&mut self, requester: Requester, query: Query, cx: &Context<'_>) -> Action {
         let start = self.request_start(cx);
         self.in_flight.on_query_sent(PendingQuery { start, requester, query: query.clone() });
@@ -647,30 +668,31 @@ impl RecordMachine {
         Action::Query(query, self.read_timeout(cx))
     }
 
-    /// Dates a request that is sent now: by the clocks, from which a lease is measured, and by the
-    /// newest operation, so that its response answers no caller who has come later.
+    /// Timestamps a request that is about to be sent. Leases are measured from `at`, and `last_op`
+    /// keeps the response from answering operations that start later.
     fn request_start(&self, cx: &Context<'_>) -> RequestStart {
         RequestStart { at: cx.now, last_op: self.outbox.last_op() }
     }
 
-    /// How the driver should send a write of `source`, which is of no use after `deadline`.
+    /// Returns the timeouts and retries for a write from `source` that is useless after `deadline`.
     fn retry_policy(&self, source: WriteSource, deadline: BootTime) -> RetryPolicy {
-        // A renewal gets the time that its lease allows. Otherwise a waiter with a short TTL could
-        // make the renewals of a holder with a long one time out on a slow store. Cleanups without
-        // any lease fall back on the common timeout.
+        // Lease writes use only the leases' own timeouts. Otherwise, on a slow store, a waiter with
+        // a short TTL could cause timeouts in the renewals of a holder with a long one. If there
+        // are cleanups but no leases, fall back on the shared timeout.
         let timeout_of_leases = match source {
             WriteSource::Leases => self.leases.request_timeouts().min(),
             WriteSource::Acquirers | WriteSource::Update => None,
         };
         let request = timeout_of_leases.unwrap_or_else(|| self.request_timeout());
 
-        // Leases and acquisitions retry through the machine, which lets them decide again in
-        // between. An update has only this one chance, so the driver repeats it. But the machine is
-        // blocked all that time, which we cannot afford if a renewal or an acquisition may need it.
+        // Leases and acquisitions retry through the machine, so they can decide again between
+        // attempts. An update doesn't, so the driver retries its write. That blocks the machine
+        // throughout, which is acceptable only if no lease or acquisition might need it.
         let is_alone = self.leases.is_empty() && self.acquirers.is_empty();
         let attempts = if source == WriteSource::Update && is_alone { UPDATE_ATTEMPTS } else { 1 };
 
-        // Throttling is worth a short wait even then: no longer than one request may take anyway.
+        // An update that isn't alone still waits out throttling, but for no longer than one request
+        // may take anyway.
         let throttling_retry_timeout = match source {
             WriteSource::Update if is_alone => THROTTLING_RETRY_TIMEOUT,
             WriteSource::Update => THROTTLING_RETRY_TIMEOUT.min(request),
@@ -680,7 +702,8 @@ impl RecordMachine {
         RetryPolicy { request, until: deadline, attempts, throttling_retry_timeout }
     }
 
-    /// The timeout of a request. Everybody may have to wait behind it, so the shortest one applies.
+    /// Returns the shortest request timeout of all leases, acquisitions, cleanups and updates,
+    /// since any of them may have to wait behind a request.
     fn request_timeout(&self) -> Duration {
         let timeouts = self
             .leases
@@ -691,8 +714,8 @@ impl RecordMachine {
         timeouts.min().unwrap_or(DEFAULT_REQUEST_TIMEOUT)
     }
 
-    /// The timeout of a read or a query. It is cut short if every acquisition will have given up
-    /// before, so that a read which hangs does not keep their callers past their deadlines.
+    /// Returns the timeout for a read or a query. It is shortened if every acquisition will give up
+    /// sooner, so that a hung read doesn't keep callers past their deadlines.
     fn read_timeout(&self, cx: &Context<'_>) -> Duration {
         self.acquirers.shorten_timeout(self.request_timeout(), cx)
     }
@@ -700,7 +723,7 @@ impl RecordMachine {
 
 // Responses.
 impl RecordMachine {
-    /// Takes the result of an [`Action`].
+    /// Handles the result of an [`Action`].
     pub fn handle_response(&mut self, response: Response, cx: &mut Context<'_>) {
         match response {
             Response::Read(read) => self.on_read_finished(read, cx),
@@ -717,8 +740,8 @@ impl RecordMachine {
             }
             Response::Tickets(Err(error)) => {
                 let listing = self.queue.on_listing_failed(&error, cx);
-                // The queue retries by itself, until the listing is overdue. If the whole store is down,
-                // the acquisitions find that out by their own requests.
+                // `Queue` retries a transient failure itself until the listing is overdue. If the
+                // whole store is down, the acquisitions find out from their own requests.
                 if !error.is_transient() {
                     self.on_queue_failed(&error, listing, cx);
                 }
@@ -729,8 +752,8 @@ impl RecordMachine {
     fn on_ticket_opened(&mut self, id: HolderId, result: Result<()>, cx: &Context<'_>) {
         self.tickets.on_opened(id, result.is_ok());
         match result {
-            // Waiters that started with us were not in the queue yet when we listed it last. If we
-            // all went by such listings, we would all believe that we are first.
+            // Our last listing may predate the tickets of waiters that started at the same time. If
+            // they all relied on such listings, each would believe that it is first.
             Ok(()) => self.queue.discard_listing(),
             Err(error) => {
                 let owner = self.acquirers.on_ticket_failed(id);
@@ -740,8 +763,9 @@ impl RecordMachine {
         }
     }
 
-    /// Backs off after a listing or the creation of a ticket has failed, if anybody waited for it.
-    /// It was sent for the acquisitions up to `last_op`, and later ones get a request of their own.
+    /// Backs off after a failed listing or ticket creation, if an acquisition was waiting for it.
+    ///
+    /// The request was sent for acquisitions up to `last_op`. Later ones get their own attempt.
     fn on_queue_failed(&mut self, error: &Error, last_op: Option<OpId>, cx: &Context<'_>) {
         if self.acquirers.awaits_queue() {
             let sent_for = SentFor::QueueUpTo(last_op.unwrap_or_default());
@@ -749,14 +773,14 @@ impl RecordMachine {
         }
     }
 
-    /// Takes what a read has shown of the ticket of a holder or a waiter.
+    /// Handles the result of reading a holder's or a waiter's ticket.
     fn on_ticket_checked(&mut self, ticket: Ticket, state: TicketState) {
         self.acquirers.on_ticket_checked(ticket.id, state);
         if matches!(state, TicketState::Open(_)) {
             return;
         }
 
-        // If a waiter ahead of us has gone, others may have too, and one listing shows them all.
+        // If one waiter ahead of us has gone, more may have, and a new listing shows them all.
         let waiting = self.queue.listing().map(|listing| listing.waiting()).unwrap_or_default();
         if waiting.iter().any(|listed| listed.ticket.id == ticket.id) {
             self.queue.discard_listing();
@@ -767,10 +791,11 @@ impl RecordMachine {
         }
     }
 
-    /// Makes the record that was read the new snapshot, or lets each part fail those who needed it.
+    /// Updates the snapshot from a read. On an error, lets each part fail the operations that
+    /// depended on the read.
     fn on_read_finished(&mut self, read: Result<Box<Read>>, cx: &Context<'_>) {
-        // We discard a read that a write has overtaken. It may show an older record, without our
-        // entry, and a holder would conclude that it had lost its lease.
+        // Discard the read if a write has overtaken it. It may show an older record without our
+        // entry, and a holder would conclude that its lease was lost.
         let Some(start) = self.in_flight.on_read_finished() else { return };
         let error = match read {
             Ok(read) => return self.update_snapshot(start, cx, |old| old.after_read(*read)),
@@ -779,8 +804,8 @@ impl RecordMachine {
 
         self.updates.on_read_failed(start, &error, &self.snapshot, &mut self.outbox);
 
-        // Without a snapshot, and for a cleanup, the same read is due again at once, so we back
-        // off. Otherwise the read was a poll or a confirmation, whose failure must not delay
+        // With no snapshot, or with a cleanup pending, the same read is due again immediately, so
+        // back off. Any other read was a poll or a confirmation, and its failure must not delay
         // renewals.
         if self.snapshot.is_unknown() || !self.cleanups.is_empty() {
             self.lease_retry.on_failure(cx);
@@ -790,21 +815,22 @@ impl RecordMachine {
         self.on_acquirers_request_failed(&error, SentFor::AllUpTo(start.last_op), cx);
     }
 
-    /// Passes the outcome of the write in flight to the part that has made it. An applied write
-    /// becomes the snapshot, and so does the record that was read back after a conflict.
+    /// Passes the outcome of the in-flight write to the part that sent it. The new snapshot is the
+    /// written record if the write was applied, or the record that was read back after a conflict.
     fn on_write_finished(&mut self, outcome: WriteOutcome, cx: &Context<'_>) {
-        // Merely defensive: the driver answers each write once.
+        // Defensive: the driver responds to each write exactly once.
         let Some(write) = self.in_flight.on_write_finished() else { return };
 
-        // The store may still apply this write. Unless we remember that, a read without our entry
-        // would end its cleanup too early, and the late write would block the lock for nobody. The
-        // snapshot cannot change while a write is in flight, so it has the expected version.
+        // Remember that the store may still apply this write. Otherwise a read without our entry
+        // would end the cleanup too early, and the late write would block the lock with an orphaned
+        // entry. The snapshot can't change during a write, so it still has the version that the
+        // write expected.
         if let WriteOutcome::Unknown(_) = outcome {
             self.in_flight.on_write_ambiguous(self.snapshot.version());
         }
         let may_be_late = self.snapshot.may_have_created_late(&write.record, cx.now);
-        // The write may have used the initial token, and a second creation with it could repeat
-        // tokens.
+        // The write may have used the initial token. Reusing it for a second creation could issue
+        // duplicate tokens.
         self.snapshot.discard_initial_token();
 
         self.turn_pace.on_write_finished(write.source, &outcome, cx.now.boot);
@@ -816,16 +842,16 @@ impl RecordMachine {
             self.acquirers.on_lost_race(&self.snapshot, winner, cx.now.boot);
         }
 
-        // Leases and acquisitions learn the outcome before they see the new snapshot. Otherwise a
-        // lease would not recognise its own renewal in it, or would take its own release for a
-        // loss.
+        // Leases and acquisitions get the outcome before the new snapshot. Otherwise a lease
+        // wouldn't recognise its own renewal in the snapshot, or would mistake its own release for
+        // a loss.
         match write.source {
             WriteSource::Leases => self.on_leases_write_finished(&write, &outcome, cx),
             WriteSource::Acquirers => self.on_acquirers_write_finished(&write, &outcome, cx),
             WriteSource::Update => {}
         }
 
-        // An update learns it afterwards, because its reply contains the new snapshot.
+        // An update gets the outcome after the new snapshot, which is part of its reply.
         let PendingWrite { start, source, record, .. } = *write;
         let is_update = source == WriteSource::Update;
         match outcome {
@@ -837,18 +863,19 @@ impl RecordMachine {
                     self.updates.finish_first(Ok(Some(start.at)), &self.snapshot, &mut self.outbox);
                 }
                 self.priority.on_write_applied(&mut self.outbox);
-                // Another record of this name may have come and gone meanwhile, with larger tokens.
-                // Only a read tells when ours was created, so we must not grant its entries or
-                // write over it before that (hazard H65).
+                // Another record with this name and larger tokens may have been created and deleted
+                // in the meantime. Only a read tells when ours was created, so don't grant its
+                // entries or write over it until we have read it (hazard H65).
                 if may_be_late {
                     self.snapshot.forget();
                 }
             }
-            // The update stays first in its queue, and is decided again on the record that has won.
+            // An update stays at the front of its queue, and is recomputed from the winning record.
             WriteOutcome::Conflict(read) => {
                 self.update_snapshot(start, cx, |old| old.after_read(*read));
-                // Nobody can pause for a priority ticket before it exists. Its creation may have to
-                // wait for the check of the store, and the update must not use up its attempts on that.
+                // Don't count the conflict while our priority ticket is being created: no process
+                // can pause for it yet, and waiting for the store check could use up all of the
+                // update's attempts.
                 if is_update && !self.priority.is_opening(&self.tickets) {
                     self.updates.on_conflict(&self.name, &self.snapshot, &mut self.outbox);
                 }
@@ -856,8 +883,8 @@ impl RecordMachine {
                     self.priority.on_conflict(writer, start.at.boot, cx);
                 }
             }
-            // Leases and acquisitions retry, but an update ends here. If it was applied after all,
-            // deciding it again could make its change twice.
+            // Leases and acquisitions retry, but an update fails here. If its write was applied
+            // after all, a retry could make the change twice.
             WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => {
                 if is_update {
                     self.updates.finish_first(Err(error), &self.snapshot, &mut self.outbox);
@@ -866,8 +893,11 @@ impl RecordMachine {
         }
     }
 
-    /// Who has to win the race for `write`, because no other process can make it for them. `None` for
-    /// a contender, which can wait to be admitted, and for a record without a queue.
+    /// Returns the kind of writer if `write` qualifies for a priority ticket, because no other
+    /// process can make the write for us.
+    ///
+    /// Returns `None` for a contender, which can wait to be admitted instead, and for a record
+    /// without a queue.
     fn writer_of(&self, write: &PendingWrite) -> Option<Writer> {
         let record = self.snapshot.record().filter(|record| record.kind.has_queue())?;
         let has_entry = |&(id, _): &(HolderId, Mutation)| {
@@ -876,16 +906,16 @@ impl RecordMachine {
         match write.source {
             WriteSource::Update if self.updates.may_take_priority() => Some(Writer::Operator),
             WriteSource::Update => None,
-            // That leaves out a cleanup which only clears `wanted_since`. That is not worth a
-            // pause of all.
+            // A cleanup that only clears `wanted_since` has no entry, and so doesn't qualify. It
+            // isn't worth pausing every other process for.
             WriteSource::Leases | WriteSource::Acquirers => {
                 write.mutations.iter().any(has_entry).then_some(Writer::Holder)
             }
         }
     }
 
-    /// Replaces the snapshot by what `next` makes of it, given the response to the request at
-    /// `start`, and lets the parts draw their conclusions.
+    /// Replaces the snapshot with `next(old)`, and notifies the parts. `start` identifies the
+    /// request whose response caused the change.
     fn update_snapshot(
         &mut self,
         start: RequestStart,
@@ -896,15 +926,17 @@ impl RecordMachine {
         self.snapshot.set_position(start.last_op, self.outbox.last_op());
         self.snapshot.set_requested_at(start.at);
 
-        // This comes first, because acquisitions ask whether a write is still ambiguous.
+        // `in_flight` goes first, because acquisitions ask it whether a write is still ambiguous.
         self.in_flight.on_snapshot(&self.snapshot);
         self.leases.on_snapshot(&self.snapshot, &mut self.outbox);
         self.acquirers.on_snapshot(&self.snapshot, start.at, &self.in_flight, cx);
         self.queue.on_snapshot(&self.snapshot, cx.now.boot);
     }
 
-    /// Takes the outcome of a write of renewals, releases and cleanups. Cleanups need not hear of
-    /// a failure, because they see in the next snapshot whether their ids have gone.
+    /// Handles the outcome of a write of renewals, releases and cleanups.
+    ///
+    /// Cleanups aren't told about failures, because the next snapshot shows whether their ids are
+    /// gone.
     fn on_leases_write_finished(
         &mut self,
         write: &PendingWrite,
@@ -925,17 +957,17 @@ impl RecordMachine {
                 return;
             }
 
-            // Waiters and other holders write the record too, so a conflict is normal and is tried
-            // again at once. Only a run of them counts as a failure, and backs off.
+            // Waiters and other holders also write the record, so conflicts are normal and are
+            // retried immediately. Only a run of `MAX_CONFLICTS` counts as a failure and backs off.
             WriteOutcome::Conflict(_) => {
                 let conflicts = self.lease_retry.on_conflict();
                 conflicts.is_multiple_of(MAX_CONFLICTS).then(|| too_many_conflicts(&self.name))
             }
 
             // One lease's change, such as a large payload, may have made the whole record invalid.
-            // We then report nothing, and retry with one lease in each write to find the culprit.
-            // That is done only once: cleanups are batched even when leases are not, so we could
-            // otherwise try the same write for ever without a backoff.
+            // In that case, report nothing and retry with one lease per write to find the culprit.
+            // Do this only once: cleanups are batched even when leases aren't, so the same write
+            // could otherwise be retried forever without backoff.
             WriteOutcome::Failed(error) => {
                 if !self.lease_retry.is_unbatched()
                     && self.lease_retry.disable_batching_after(write, error)
@@ -947,7 +979,7 @@ impl RecordMachine {
             WriteOutcome::Unknown(error) => Some(error.clone()),
         };
 
-        // Every outcome that gets here has an error, except for a conflict that is retried at once.
+        // `error` is `None` only for a conflict that is retried immediately.
         if error.is_some() {
             self.lease_retry.on_write_failed(write, cx);
         }
@@ -962,16 +994,18 @@ impl RecordMachine {
         self.cleanups.extend(cleanups);
     }
 
-    /// Takes the outcome of a write for acquisitions. Even an applied write grants
-    /// nothing here: `resolve_acquisitions` does that, when it finds the entry in the new snapshot.
+    /// Handles the outcome of a write for acquisitions.
+    ///
+    /// Nothing is granted here, even if the write was applied. `resolve_acquisitions` grants the
+    /// lease when it finds the entry in the new snapshot.
     fn on_acquirers_write_finished(
         &mut self,
         write: &PendingWrite,
         outcome: &WriteOutcome,
         cx: &Context<'_>,
     ) {
-        // A waiter must not fail just because it could not set `wanted_since`. No backoff is
-        // needed either, because it does not try that again before its next poll.
+        // A waiter must not fail just because it couldn't set `wanted_since`. It needs no backoff
+        // either, because it won't try again before its next poll.
         if write.mutations.iter().all(|(_, mutation)| *mutation == Mutation::SetWantedSince) {
             return;
         }
@@ -983,8 +1017,8 @@ impl RecordMachine {
                 self.acquirers.on_write_conflict(write, &mut self.outbox, cx);
             }
             WriteOutcome::Failed(error) => {
-                // If one acquisition of several may be at fault, each now tries alone and nobody
-                // fails yet. Otherwise one caller's oversized payload would fail them all.
+                // If just one of several acquisitions may be at fault, retry each alone before
+                // failing any. Otherwise one caller's oversized payload would fail them all.
                 if !self.acquirers.disable_batching_after(write, error) {
                     self.acquirers.join_queue_after(write);
                     self.on_acquirers_request_failed(error, SentFor::Write(write), cx);
@@ -997,10 +1031,10 @@ impl RecordMachine {
         }
     }
 
-    /// Stores the answer to a query where the next decision will find it. Whoever has asked is not
-    /// resumed from here, but decides again in the next `poll_action`.
+    /// Stores the result of a query. The requester isn't resumed here: it finds the result when it
+    /// decides again in the next `poll_action`.
     fn on_query_finished(&mut self, result: Result<QueryResult>, cx: &mut Context<'_>) {
-        // Merely defensive: the driver answers each query once.
+        // Defensive: the driver responds to each query exactly once.
         let Some(query) = self.in_flight.on_query_finished() else { return };
         match result {
             Ok(QueryResult::StoreChecked) => {
@@ -1020,12 +1054,11 @@ impl RecordMachine {
         }
     }
 
-    /// Backs off after a failed query, and fails the acquisitions that cannot go on without it.
+    /// Backs off after a failed query, and fails the acquisitions that can't continue without it.
     fn on_query_failed(&mut self, failed: PendingQuery, error: &Error, cx: &mut Context<'_>) {
         let op = match failed.requester {
             Requester::Acquire(op) => op,
-            // A cleanup has no caller to tell. It asks again, and would do so at once without a
-            // backoff.
+            // A cleanup has no caller to notify. It just repeats the query, so it needs a backoff.
             Requester::Cleanup => {
                 self.lease_retry.on_failure(cx);
                 return;
@@ -1033,15 +1066,15 @@ impl RecordMachine {
         };
 
         match failed.query {
-            // A store that fails its check fails it for all who were waiting.
+            // A failed store check affects every acquisition that was waiting for it.
             Query::CheckStore => {
-                // We promote those whose deadline has passed meanwhile, so that the next line fails them
-                // too. Otherwise they would begin another check.
+                // Promote hand-off waiters whose deadline passed during the check, so that they
+                // fail too. Otherwise they would start another check.
                 self.promote_local_waiters(cx);
                 self.on_acquirers_request_failed(error, SentFor::AllUpTo(failed.start.last_op), cx);
             }
-            // An error that no retry will cure fails only the acquisition that has asked. The
-            // others may not need this answer.
+            // A permanent error fails only the acquisition that sent the query. The rest may not
+            // need its result.
             Query::StoreTime
             | Query::InitialToken(_)
             | Query::ExtendTicket(_)
@@ -1058,17 +1091,17 @@ impl RecordMachine {
         sent_for: SentFor<'_>,
         cx: &Context<'_>,
     ) {
-        // The request was for a lease or an update, or its callers have gone. A backoff would then
-        // only be inherited by the next caller.
+        // The request was for a lease or an update, or its callers have gone. A backoff would only
+        // delay the next caller.
         if self.acquirers.is_empty() {
             return;
         }
 
         for failed in self.acquirers.on_request_failed(error, sent_for, &mut self.outbox, cx) {
-            // Those who wait behind it for a hand-off have sat through the same outage, and fail
-            // too if it has exhausted their own patience. Otherwise each in turn would begin to
-            // count anew. An error that is not transient may be this acquisition's own fault, so
-            // then the next one tries for itself.
+            // Hand-off waiters behind this acquisition have waited through the same outage, so fail
+            // those for which it has also lasted too long. Otherwise each would start counting from
+            // zero when it reached the front. A permanent error may be this acquisition's own
+            // fault, so in that case the next waiter makes its own attempt.
             let gives_up = |request: &AcquireRequest| {
                 error.is_transient()
                     && failed.streak.is_too_long_for(request, failed.retry_at, cx.now.boot)
@@ -1079,40 +1112,40 @@ impl RecordMachine {
             self.finish_acquisition(failed.index, Err(error.clone()), cx);
         }
 
-        // This is true once in each outage, so that waiting callers leave a warning but no flood.
+        // True once per outage, so that waiting callers log a warning without flooding the log.
         if self.acquirers.take_outage_report(error) {
             self.outbox.emit(Event::Outage(error.clone()));
         }
     }
 }
 
-// Moves between the parts.
+// Moving acquisitions and leases between the parts.
 impl RecordMachine {
-    /// Grants, restarts or fails every acquisition whose fate is clear without another request.
+    /// Grants, restarts or fails every acquisition whose outcome is known without another request.
     fn resolve_acquisitions(&mut self, cx: &mut Context<'_>) {
         let record = self.snapshot.shared_record().cloned();
 
-        // Every arm but the first takes the acquisition at `index` out of the list. A restart puts
-        // it back in the same place with fresh state, so the next iteration looks at it again.
+        // Every arm but the first removes the acquisition at `index`. A restart reinserts it in the
+        // same place with fresh state, so the next iteration sees it again.
         let mut index = 0;
         while let Some(acquire) = self.acquirers.get(index) {
             let Self { name, in_flight, tickets, queue, .. } = &*self;
             match acquire.resolve(name, record.as_deref(), in_flight, tickets, queue, cx) {
-                // It needs another request or more time, which `poll_acquirers` sees to.
+                // `poll_acquirers` takes care of the request or the wait that is still needed.
                 Resolution::Undecided => index += 1,
-                // Its entry is in the snapshot and fit for use. `grant` also answers the caller.
+                // The entry is in the snapshot and usable. `grant` also replies to the caller.
                 Resolution::Granted(own) => {
                     let lease = self.acquirers.grant(index, own, &mut self.outbox, cx);
                     self.leases.insert(lease);
                 }
-                // Its id is of no more use: it has lost or given up its ticket, or its entry
-                // was broken or outdated before it had a guard.
+                // The id can't be used any more: the acquisition lost or gave up its ticket, or its
+                // entry was broken or outdated before it had a guard.
                 Resolution::Restart => self.restart_with_new_id(index, cx),
                 Resolution::Beaten => {
                     let busy = Reply::Busy(self.snapshot.clone().into(), Some(cx.now.boot));
                     self.finish_acquisition(index, Ok(busy), cx);
                 }
-                // A request hangs for too long.
+                // A request has hung for too long.
                 Resolution::Failed(error) => self.finish_acquisition(index, Err(error), cx),
             }
         }
@@ -1120,8 +1153,8 @@ impl RecordMachine {
         self.acquirers.reset_if_empty();
     }
 
-    /// Takes an acquisition out of the contest, and arranges for whatever it has written to be
-    /// undone. Returns its id and its request.
+    /// Removes an acquisition, and schedules a cleanup for anything that it has written. Returns
+    /// its id and its request.
     fn withdraw(&mut self, index: usize, cx: &Context<'_>) -> (OpId, AcquireRequest) {
         let Withdrawn { op, request, cleanup } =
             self.acquirers.withdraw(index, &self.queue, cx.now.boot);
@@ -1129,33 +1162,36 @@ impl RecordMachine {
         (op, request)
     }
 
-    /// Ends an acquisition without a guard.
+    /// Ends an acquisition with a `reply` other than a grant.
     fn finish_acquisition(&mut self, index: usize, reply: Result<Reply>, cx: &Context<'_>) {
         let (op, _) = self.withdraw(index, cx);
         self.outbox.reply(op, reply);
     }
 
-    /// Withdraws an acquisition from the record and starts it again under a new id.
+    /// Withdraws an acquisition from the record and restarts it under a new id.
     ///
-    /// We cannot keep the old id, because its cleanup would remove the new entry as well. The
-    /// protocol also relies on an entry never returning to a record: that is how a renewal proves
+    /// The old id can't be reused, because its cleanup would remove the new entry as well. The
+    /// protocol also requires that an entry never returns to a record: that is how a renewal proves
     /// that nobody else held the lock in between (hazards H2, H41).
     fn restart_with_new_id(&mut self, index: usize, cx: &Context<'_>) {
         let cleanup = self.acquirers.restart(index, &self.queue, &mut self.outbox, cx);
         self.cleanups.extend(cleanup);
     }
 
-    /// Whether a lease of ours, or one that we are contending for, will be handed off to waiters
-    /// with this config. A lease whose release is failing does not count, since its waiters could
-    /// be stuck behind its retries for a whole TTL.
+    /// Whether a lease that we hold or contend for will be handed off to waiters with this config.
+    ///
+    /// A lease whose release is failing doesn't count, since waiters could be stuck behind its
+    /// retries for a whole TTL.
     fn has_predecessor(&self, config: &Arc<LeaseConfig>) -> bool {
         self.leases.will_hand_off_to(config, &self.lease_retry)
             || self.acquirers.will_hand_off_to(config)
     }
 
-    /// Sends those waiters to the store that can no longer expect a hand-off in time.
+    /// Moves waiters that can no longer expect a hand-off in time to `acquirers`, where they
+    /// contend at the store.
     fn promote_local_waiters(&mut self, cx: &mut Context<'_>) {
-        // During the check of the store they could send nothing, and a pass will move their deadlines.
+        // They couldn't send anything during the store check, and if it passes, their deadlines are
+        // extended.
         if !self.in_flight.is_checking_store() {
             for index in 0..self.handoff.len() {
                 let has_predecessor = self.has_predecessor(self.handoff.config(index));
@@ -1167,36 +1203,39 @@ impl RecordMachine {
         self.handoff.remove_empty_queues();
     }
 
-    /// Decides what becomes of the lease at `index`, whose guard has ended. If something has to be
-    /// written first, the lease stays where it is, and `advance` comes back here after that write.
+    /// Hands off or releases the lease at `index`, whose guard has ended.
+    ///
+    /// If something has to be written first, the lease stays in place, and `advance` calls this
+    /// again after that write.
     fn hand_off_or_release(&mut self, index: usize, cx: &Context<'_>) {
         let lease = self.leases.get_mut(index);
-        // There is none if nobody waits, if the lease is at risk or otherwise unfit to pass on, or
-        // if we have handed it off for so long that other processes must get their turn.
+        // There is no successor if no task is waiting, if the lease is at risk or otherwise unfit
+        // to pass on, or if we have been handing it off for so long that other processes must get
+        // their turn.
         let Some(successor) = self.handoff.choose_successor(lease, cx) else {
             lease.release_at_store();
             return;
         };
 
-        // Our own waiters will use the lease or release it, so the old guard's caller can go on now.
+        // Our own waiters will use or release the lease, so the old guard's release can return now.
         if let Some(op) = lease.take_release_op() {
             self.outbox.reply(op, Ok(Reply::Released(ReleaseOutcome::Released)));
         }
 
-        // The next guard begins only after the last write of this one, or the old guard's payload
-        // could overwrite the new one's.
+        // Wait for the old guard's last write. Otherwise its payload could overwrite the new
+        // guard's.
         if lease.has_unwritten_ops() {
             return;
         }
 
-        // The next guard needs a token that an acknowledged write has reserved. Any other would be
-        // issued again by the next acquisition at the store (hazard H28).
+        // The new guard needs a token reserved by an acknowledged write. An unreserved token would
+        // be issued again to the next acquisition at the store (hazard H28).
         if successor.needs_tokens {
             lease.reserve_tokens(self.handoff.tokens_needed());
             return;
         }
 
-        // There is only a successor if a task waits, so `pop_first` always finds it.
+        // A successor implies a waiting task, so `pop_first` always succeeds.
         if let Some(waiter) = self.handoff.pop_first(lease.config()) {
             self.outbox.emit(Event::Ended(lease.guard()));
             lease.hand_off(waiter.op, waiter.request, successor.batch, &mut self.outbox);
@@ -1204,14 +1243,14 @@ impl RecordMachine {
     }
 }
 
-// Questions of the driver.
+// State that the driver inspects.
 impl RecordMachine {
     /// The latest version of the record that this machine has seen.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// Whether a caller contends for a lease at the store, and will give up at a deadline.
+    /// Whether an acquisition with a deadline is contending at the store.
     pub fn has_wait_with_deadline(&self) -> bool {
         self.acquirers.has_deadline()
     }
@@ -1221,49 +1260,49 @@ impl RecordMachine {
         !self.acquirers.is_empty() || !self.handoff.is_empty()
     }
 
-    /// Whether a shutdown has to wait for this machine: a write is in flight or due, without which
-    /// an update would be lost or the lock would stay taken.
+    /// Whether a write is in flight or due. A shutdown has to wait for it, or an update would be
+    /// lost or the lock would stay taken.
     pub fn has_unflushed_writes(&self) -> bool {
         self.in_flight.is_writing() || !self.updates.is_empty() || self.is_giving_back()
     }
 
-    /// Whether an entry or a ticket that nobody uses any more has yet to leave the store. A priority
-    /// ticket always counts, because it is only needed for a moment.
+    /// Whether an unused entry or ticket still has to be removed from the store. A priority ticket
+    /// always counts, because it is only needed briefly.
     pub fn is_giving_back(&self) -> bool {
         !self.cleanups.is_empty()
             || self.leases.is_releasing()
             || self.unused_tickets().next().is_some()
     }
 
-    /// Our tickets that no acquisition or lease uses, and that have yet to leave the store.
+    /// Returns our tickets that no acquisition or lease uses, but that may still be in the store.
     pub fn unused_tickets(&self) -> impl Iterator<Item = HolderId> {
         let is_used = |id| self.acquirers.uses_ticket(id) || self.leases.uses_ticket(id);
         self.tickets.ids().filter(move |&id| !is_used(id))
     }
 
-    /// Whether to find out that we may delete tickets before we create this one.
+    /// Whether to test for permission to delete tickets before creating `ticket`.
     ///
-    /// Readers and permits that have room are spared that request. They keep nobody waiting yet, and
-    /// a thousand of them at once would use up the writes that a bucket allows in a second.
+    /// Readers and permits skip the test if the lock has capacity for them. They aren't blocking
+    /// anyone yet, and a thousand of them at once would exhaust the bucket's write rate limit.
     pub fn should_test_deletion(&self, ticket: &Ticket) -> bool {
         let record = self.snapshot.record();
         let has_room = record.is_none_or(|record| record.has_room(ticket.mode, ticket.permits));
         ticket.mode == Mode::Exclusive || !has_room
     }
 
-    /// Whether this is one of our tickets, or one that a lease of ours is still under.
+    /// Whether `ticket` is one of ours, or one of our leases is still under it.
     pub fn uses_ticket(&self, ticket: HolderId) -> bool {
         self.tickets.contains(ticket) || self.leases.has_lease_under(ticket)
     }
 
-    /// Whether a lease may still need a renewal. Its requests then go before those of other
-    /// records.
+    /// Whether a lease may still need renewing. If so, this record's requests take precedence over
+    /// those of other records.
     pub fn has_lease_in_use(&self) -> bool {
         self.leases.is_any_in_use()
     }
 
-    /// Whether the newest acquisition, `op`, has joined a hand-off queue behind another waiter. It
-    /// then changes nothing about what the machine does next.
+    /// Whether the newest acquisition, `op`, has joined a hand-off queue behind another waiter. If
+    /// so, it doesn't affect what the machine does next.
     pub fn is_queued_behind_another(&self, op: OpId) -> bool {
         self.handoff.is_queued_behind_another(op)
     }

@@ -1,24 +1,28 @@
-//! Lets the leases of this process and its other callers take turns at the record.
+//! Keeps lease writes from starving the updates and acquisitions of the same process.
 //!
-//! Only one write is in flight at a time, and that for leases normally goes first. But in a busy service
-//! some guard ends during every write, and a guard may also call `renew` in a loop. Updates and
-//! acquisitions would then never get a request. So they get a turn after each operation of a guard. They
-//! also get one after any other applied write of leases, if the leases can spare the time and [`TurnPace`]
-//! allows it:
+//! Only one write is in flight at a time, and lease writes normally go first. But in a busy service
+//! some guard ends during every write, and a guard may also call `renew` in a loop, so updates and
+//! acquisitions would never get to send a request. To prevent that, the leases *yield* to them:
+//!
+//! - after each of a guard's operations;
+//! - after any other applied lease write, if the leases can spare the time and [`TurnPace`] allows
+//!   it.
 //!
 //! ```text
 //!  leases write ──► first round ──► acquisitions write ──► second round ──► leases write ──► …
 //! ```
 //!
-//! In a *round*, the acquisitions decide in their order, and those that have room join one write. Nobody is
-//! answered from a write that may yet fail, so the round stops at the first caller that is to be told "busy",
-//! or that needs a read or a query. If releases came next, that caller would take a freed permit after its
-//! deadline, the next round would stop at a later one, and an overloaded semaphore would never turn anybody
-//! away. So an unfinished round is repeated on the outcome of its write. That happens only once, or the
-//! releases would starve instead.
+//! In a *round*, the acquisitions decide in order of arrival, and those for which the lock has
+//! capacity join one write. A reply can't be based on a write that may still fail, so the round
+//! stops at the first caller that would be told "busy", or that needs a read or a query.
 //!
-//! A turn only changes the order of requests that are allowed anyway, so a mistake here cannot give the
-//! lock a second holder.
+//! Such an unfinished round is repeated once its write has finished. If releases came first, that
+//! caller would take a freed permit after its deadline, the next round would stop at a later
+//! caller, and an overloaded semaphore would never reject anyone. The round is repeated only once,
+//! or releases would starve instead.
+//!
+//! Yielding only reorders requests that are allowed anyway, so a bug here can't give the lock a
+//! second holder.
 
 use std::time::Duration;
 
@@ -26,16 +30,18 @@ use crate::machine::in_flight::WriteSource;
 use crate::storage::WriteOutcome;
 use crate::types::time::BootTime;
 
-/// While other processes write the record too, a turn comes only after this many writes of leases. With 4,
-/// two busy processes on the simulated S3 still turned more callers away than without any turns.
+/// While other processes also write the record, the leases yield only after this many writes. With
+/// 4, two busy processes on the simulated S3 still rejected more callers than if they never
+/// yielded.
 pub(super) const LEASE_WRITES_PER_TURN: u32 = 8;
 
-/// For how long after a lost race we assume that other processes still write the record. A process that wins
-/// every race sees nothing of them, and on the simulated S3 it can go on for about 3 s before their
-/// priority tickets stop it.
+/// How long after a conflict we assume that other processes are still writing the record.
+///
+/// A process that wins every race sees no sign of its competitors. On the simulated S3, that can
+/// last about 3 s before their priority tickets make it pause.
 pub(super) const CONTENTION_MEMORY: Duration = Duration::from_secs(5);
 
-/// Whether updates and acquisitions may go before the releases that are due.
+/// Whether updates and acquisitions may go ahead of releases that are due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum OthersTurn {
     #[default]
@@ -45,7 +51,7 @@ pub(super) enum OthersTurn {
 }
 
 impl OthersTurn {
-    /// What is left of the turn if its round has been cut short.
+    /// Returns the state that follows a round which was cut short.
     pub(super) fn after_unfinished_round(self) -> Self {
         match self {
             Self::FirstRound => Self::SecondRound,
@@ -54,14 +60,14 @@ impl OthersTurn {
     }
 }
 
-/// Makes turns rare while other processes race for the record.
+/// Limits how often the leases yield while other processes are competing for the record.
 ///
-/// Turns lead to more and smaller writes, with no pause between them. Another process would then lose race
-/// after race, and tell its callers "busy" although there is room.
+/// Yielding leads to more and smaller writes, sent back to back. Another process would then lose
+/// every race, and tell its callers "busy" even though the lock has capacity.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TurnPace {
     last_lost_race: Option<BootTime>,
-    /// The applied writes of leases since the last write of an update or an acquisition.
+    /// The number of lease writes applied since the last write for an update or an acquisition.
     lease_writes: u32,
 }
 

@@ -1,11 +1,11 @@
-//! The latest version of a record that this process has seen, and what it has learned around it.
+//! The latest version of a record that this process has seen, and what we know about that version.
 //!
-//! A snapshot is a cache, and may be stale at any time. That is harmless for writes, because each
-//! one is a compare-and-swap on the snapshot's version and fails if the record has moved on. It is
-//! not harmless for answers without a write, such as "the lock is busy". The snapshot therefore
-//! remembers where it stands among the operations: see [`Snapshot::was_requested_after`].
+//! A snapshot is a cache, and may be stale at any time. That is harmless for writes: each is a
+//! compare-and-swap on the snapshot's version, and fails if the record has changed. It does matter
+//! for replies that involve no write, such as "the lock is busy". So the snapshot records which
+//! operations preceded its request. See [`Snapshot::was_requested_after`].
 //!
-//! Forgetting a snapshot costs requests and waiting, but never safety.
+//! Discarding a snapshot costs requests and time, but never affects safety.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,64 +22,63 @@ use crate::types::error::Result;
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
-/// Stands in for a `Last-Modified` time that we do not know. It is later than every real time, so
-/// it can never prove that a record is old.
+/// Placeholder for an unknown `Last-Modified` time. It is later than any real time, so it can never
+/// prove that a record is old.
 pub(super) const NOT_PROVEN_OLD: WallTime = WallTime::from_micros(i64::MAX);
 
-/// One version of a record. The default is a record about which nothing is known.
+/// One version of a record. The default value means that nothing is known about the record.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     content: Content,
     /// `None` if there is no object.
     version: Option<Version>,
-    /// By the store's clock. The response to a write does not tell it, only a full read does.
+    /// By the store's clock. Only a full read provides this, not the response to a write.
     last_modified: Option<WallTime>,
     /// When we first received this version.
     first_seen: BootTime,
-    /// When the store last confirmed it.
+    /// When the store last confirmed this version.
     last_seen: BootTime,
-    /// Whether this version comes from our own write, and we have not read it in full since.
+    /// Whether we wrote this version and haven't read it in full since.
     written_by_us: bool,
 
     /// The newest operation that existed when the request for this snapshot was sent.
     requested_after: Option<OpId>,
-    /// The newest operation that existed when its response arrived.
+    /// The newest operation that existed when the response arrived.
     received_after: Option<OpId>,
 
-    /// Since when each entry has been unchanged. This carries over from version to version.
+    /// When each entry was first seen in its current state. Carried over between versions.
     observations: Observations,
-    /// The largest token in this version and in all that we have seen before it.
+    /// The largest token in this version or any earlier one that we have seen.
     max_token: Option<FencingToken>,
 
     /// The store's time, from the response or from a query.
     store_time: Option<StoreTimeBounds>,
-    /// Whether we have queried the store's time since the last response. The query may come back
-    /// empty, and must then not be repeated in a loop.
+    /// Whether we have queried the store's time since the last response. This keeps a query that
+    /// comes back empty from being repeated in a loop.
     has_queried_store_time: bool,
     /// Where the tokens start if we have to create the record.
     initial_token: Option<FencingToken>,
-    /// If there is no object: when the request that showed this was sent. It is boxed because most
-    /// snapshots have a record.
+    /// When the request that found no object was sent. Boxed because most snapshots have a record.
     found_absent: Option<Box<ClockReading>>,
 }
 
 #[derive(Clone, Debug, Default)]
 enum Content {
-    /// There is no object, or we have not looked yet.
+    /// There is no object, or we haven't read it yet.
     #[default]
     Absent,
     Valid(Arc<Record>),
-    /// There is an object, but it is not a record that this version of the library understands.
+    /// The object exists, but isn't a record that this version of the library understands.
     Corrupt(Box<(RecordError, SalvagedFields)>),
 }
 
 impl Snapshot {
-    /// The record. `None` if it is absent or corrupt, or if nothing is known yet.
+    /// Returns the record, or `None` if it is absent, corrupt or not yet known.
     pub fn record(&self) -> Option<&Record> {
         self.shared_record().map(Arc::as_ref)
     }
 
-    /// As [`record`](Self::record), for a caller that keeps it.
+    /// Like [`record`](Self::record), but returns the `Arc` so that the caller can keep it.
     pub fn shared_record(&self) -> Option<&Arc<Record>> {
         match &self.content {
             Content::Valid(record) => Some(record),
@@ -87,7 +86,8 @@ impl Snapshot {
         }
     }
 
-    /// Why the object is not a valid record, and what could be read of it all the same.
+    /// If the object isn't a valid record, returns the reason and the fields that could be
+    /// salvaged.
     pub fn corruption(&self) -> Option<&(RecordError, SalvagedFields)> {
         match &self.content {
             Content::Corrupt(corruption) => Some(corruption),
@@ -95,11 +95,11 @@ impl Snapshot {
         }
     }
 
-    /// The record, or `None` if it is absent. An error calls it `name`.
+    /// Returns the record, or `None` if it is absent. `name` is used in the error message.
     ///
     /// # Errors
-    /// The record is corrupt. It may describe a live holder, so nobody may treat it as absent and
-    /// overwrite it (hazard H10).
+    /// Fails if the record is corrupt. It may describe a live holder, so it must never be treated
+    /// as absent and overwritten (hazard H10).
     pub fn readable(&self, name: &str) -> Result<Option<&Record>> {
         match self.corruption() {
             Some((error, _)) => Err(unreadable(name, error.clone())),
@@ -107,12 +107,12 @@ impl Snapshot {
         }
     }
 
-    /// The oldest entry among the holders.
+    /// Returns the oldest holder's entry.
     pub fn holder(&self) -> Option<&HolderEntry> {
         self.record()?.holders.first()
     }
 
-    /// The record as it is shown to users. A corrupt one is shown as absent.
+    /// Returns the user-facing view of the record. A corrupt record is shown as absent.
     pub fn info(&self, name: &str) -> Box<LockInfo> {
         Box::new(match self.record() {
             Some(record) => {
@@ -122,13 +122,15 @@ impl Snapshot {
         })
     }
 
-    /// The version of the object, or `None` if there is no object.
+    /// Returns the object's version, or `None` if there is no object.
     pub fn version(&self) -> Option<&Version> {
         self.version.as_ref()
     }
 
-    /// The version for a conditional read. A corrupt object has none, because its bytes may have
-    /// been written again under the same ETag, and only a full read shows that.
+    /// Returns the version to use in a conditional read.
+    ///
+    /// Returns `None` for a corrupt object: the same bytes may have been rewritten under the same
+    /// ETag, and only a full read shows that.
     pub fn version_for_conditional_read(&self) -> Option<&Version> {
         match self.content {
             Content::Corrupt(_) => None,
@@ -136,7 +138,7 @@ impl Snapshot {
         }
     }
 
-    /// Whether the store would apply a write that expects `version` to this snapshot. `None`
+    /// Whether this snapshot satisfies the precondition of a write that expects `version`. `None`
     /// expects that there is no object.
     pub fn has_version(&self, version: Option<&Version>) -> bool {
         match (&self.version, version) {
@@ -147,13 +149,13 @@ impl Snapshot {
     }
 
     /// When the object was last written, by the store's clock. `None` if there is no object, or if
-    /// this version comes from our own write and has not been read in full since.
+    /// we wrote this version and haven't read it in full since.
     pub fn last_modified(&self) -> Option<WallTime> {
         self.last_modified
     }
 
-    /// What we last learned of the store's clock, from a read or a query. `None` if that told no
-    /// time, and the store's clock can then prove no expiry.
+    /// Our latest bounds on the store's clock, from a read or a query. `None` if that response had
+    /// no time, in which case the store's clock can't prove an expiry.
     pub fn store_time(&self) -> Option<StoreTimeBounds> {
         self.store_time
     }
@@ -168,35 +170,36 @@ impl Snapshot {
         self.last_seen
     }
 
-    /// Since when we have seen this entry unchanged. Our wait for its expiry counts from then.
-    /// `None` if we have not observed this entry.
+    /// Returns when we first saw `entry` in its current state, or `None` if we haven't observed it.
+    /// The wait for its expiry is measured from then.
     pub(crate) fn unchanged_since(&self, entry: &HolderEntry) -> Option<BootTime> {
         self.observations.since(entry)
     }
 
-    /// Whether this version comes from a write of ours, and has not been read in full since. We
-    /// then lack its `Last-Modified` time.
+    /// Whether we wrote this version and haven't read it in full since. If so, its `Last-Modified`
+    /// time is unknown.
     pub(super) fn is_written_by_us(&self) -> bool {
         self.written_by_us
     }
 
-    /// Whether the store has told the machine nothing about the record yet. That is also so after
-    /// `forget`. An unknown snapshot has no record, just like one of an absent object, so ask this
-    /// before you conclude that the record does not exist.
+    /// Whether the machine has had no response about the record yet, or none since `forget`.
+    ///
+    /// `record` returns `None` both for an unknown snapshot and for an absent object, so check this
+    /// before concluding that the record doesn't exist.
     pub fn is_unknown(&self) -> bool {
         self.received_after.is_none()
     }
 
-    /// Whether the request for this snapshot was sent after `op` had been submitted.
+    /// Whether the request for this snapshot was sent after `op` was submitted.
     ///
-    /// Only then may `op` be answered from it. An older snapshot could say "busy" about a lock that
-    /// had been released before the caller even asked.
+    /// Only then may `op` be answered from the snapshot. An older one could report "busy" for a
+    /// lock that was released before the caller even asked.
     pub(super) fn was_requested_after(&self, op: OpId) -> bool {
         self.requested_after.is_some_and(|newest| newest >= op)
     }
 
-    /// Whether this snapshot arrived after `op` had been submitted. It is then recent enough to try
-    /// a write on it, although it may be too old to answer `op`.
+    /// Whether this snapshot arrived after `op` was submitted. If so, it is recent enough to base a
+    /// write on, although it may be too old to answer `op`.
     pub(super) fn was_received_after(&self, op: OpId) -> bool {
         self.received_after.is_some_and(|newest| newest >= op)
     }
@@ -206,20 +209,20 @@ impl Snapshot {
         self.max_token
     }
 
-    /// Whether we know where the tokens of a new record start. Until then we must not create the
-    /// record of a lock, or it could repeat the tokens of one that was deleted (hazard H9).
+    /// Whether we know where a new record's tokens should start. Until we do, we must not create a
+    /// lock's record, or it could repeat the tokens of a deleted one (hazard H9).
     pub(super) fn has_initial_token(&self) -> bool {
         self.initial_token.is_some()
     }
 
-    /// A token that the next one must exceed, whatever the record says. If the record has been
-    /// deleted, its counter is gone, and tokens would otherwise start again too low (hazard H9).
+    /// Returns a value that the next token must exceed, whatever the record says. Deleting a record
+    /// loses its counter, so tokens would otherwise restart too low (hazard H9).
     pub fn token_floor(&self) -> FencingToken {
         self.max_token.max(self.initial_token).unwrap_or(FencingToken::ZERO)
     }
 
-    /// Whether `record`, which we have written over this snapshot, is a creation that may have been
-    /// applied late. Its acknowledgement has arrived at `now`.
+    /// Whether our write of `record` over this snapshot was a creation that may have been applied
+    /// late. `now` is when its acknowledgement arrived.
     pub(super) fn may_have_created_late(&self, record: &Record, now: ClockReading) -> bool {
         let (Some(initial_token), Some(found_absent)) = (self.initial_token, &self.found_absent)
         else {
@@ -228,10 +231,10 @@ impl Snapshot {
         late_creation::may_be_late(record, initial_token, now.since(**found_absent))
     }
 
-    /// The facts by which the protocol decides whether an entry has expired.
+    /// Returns the evidence from which the protocol decides whether an entry has expired.
     ///
-    /// `margin` is the inaccuracy of the store's `Last-Modified` times. With `None`, the store's
-    /// clock is not used, and only our own observation can prove an expiry.
+    /// `margin` is the inaccuracy of the store's `Last-Modified` times. If it is `None`, the
+    /// store's clock isn't used, and only our own observations can prove an expiry.
     pub fn evidence<'a>(
         &'a self,
         now: ClockReading,
@@ -241,7 +244,7 @@ impl Snapshot {
         let store = self.store_time.zip(margin).map(|(bounds, margin)| StoreTime {
             at_least: bounds.at_least,
             at: bounds.at,
-            // What our own wall clock showed when we learned the store's time.
+            // Our wall clock at the moment when we learned the store's time.
             wall: now.wall.minus(now.boot.since(bounds.at)),
             last_modified: self.last_modified.unwrap_or(NOT_PROVEN_OLD),
             margin,
@@ -249,22 +252,22 @@ impl Snapshot {
         Evidence { now, observations: &self.observations, store, tickets }
     }
 
-    /// Whether it is worth extra requests to ask for the store's time.
+    /// Whether querying the store's time is worth the extra requests.
     ///
-    /// It is if our own wall clock suggests that a lease, or a stored result, has expired. Our
-    /// clock proves nothing, but the store's could, and that would save us watching the entry for a
-    /// TTL.
+    /// True if our wall clock suggests that a lease or a stored result has expired. Our clock can't
+    /// prove that, but the store's can, which saves watching the entry for a TTL.
     pub fn needs_store_time(&self, now: WallTime, margin: Duration) -> bool {
-        // We know the time already, or have asked in vain. Asking again before the next response
-        // would repeat the same query in a loop.
+        // We already know the time, or the query came back empty. Asking again before the next
+        // response would loop.
         if self.store_time.is_some() || self.has_queried_store_time {
             return false;
         }
-        // Without a valid record there is nothing that could have expired.
+        // Nothing can have expired without a valid record.
         let Some(record) = self.record() else { return false };
         let last_modified = self.last_modified.unwrap_or(NOT_PROVEN_OLD);
 
-        // An entry without a TTL of its own lasts as long as its ticket, whatever the time is.
+        // Skip entries without their own TTL: they last as long as their tickets, whatever the
+        // time.
         let lease_ends = record.holders.iter().filter_map(|entry| {
             let ttl = entry.own_ttl()?;
             Some(entry.written_by_store(last_modified).plus(takeover_delay(ttl)))
@@ -274,14 +277,14 @@ impl Snapshot {
             Some(result.written_by_store(last_modified).plus(retention))
         });
 
-        // The store's clock proves an expiry only once its inaccuracy, `margin`, has passed too. An
-        // earlier query would be wasted.
+        // The store's clock can't prove an expiry until `margin` has passed too, so an earlier
+        // query would be wasted.
         lease_ends.chain(result_end).any(|end| now >= end.plus(margin))
     }
 
-    /// The snapshot that follows from this one and the response to a read.
+    /// Returns the snapshot that results from applying the response to a read.
     pub fn after_read(self, read: Read) -> Self {
-        // "Not modified" has no body. Below, it would look like a record that has been deleted.
+        // "Not modified" has no body, so the code below would mistake it for a deleted record.
         if read.is_unchanged {
             return Self {
                 last_seen: read.received,
@@ -291,10 +294,9 @@ impl Snapshot {
             };
         }
 
-        // Valid records always differ by their nonce, but the same corrupt bytes can be written
-        // twice and get the same ETag. We therefore compare `Last-Modified` too before we conclude
-        // that the object has not changed. Otherwise a corrupt ticket that was written anew would
-        // inherit the age of the old object, and could be ended too early.
+        // Valid records always differ in their nonce, but the same corrupt bytes can be written
+        // twice and get the same ETag, so compare `Last-Modified` too. Otherwise a rewritten
+        // corrupt ticket would inherit the old object's age, and could be ended too early.
         let is_same_object =
             self.has_version(read.version.as_ref()) && self.last_modified == read.last_modified;
         let first_seen = if is_same_object { self.first_seen } else { read.received };
@@ -312,9 +314,10 @@ impl Snapshot {
         }
     }
 
-    /// The snapshot after the store has applied our write of `record`. A write's response tells
-    /// neither `Last-Modified` nor a new time of the store, so the first becomes unknown and we
-    /// keep what we knew of the second.
+    /// Returns the snapshot that results from our applied write of `record`.
+    ///
+    /// A write's response has neither `Last-Modified` nor the store's time, so `last_modified`
+    /// becomes unknown and `store_time` is carried over.
     pub(super) fn after_write(self, record: Arc<Record>, version: Version, now: BootTime) -> Self {
         Self {
             written_by_us: true,
@@ -323,11 +326,11 @@ impl Snapshot {
         }
     }
 
-    /// A snapshot of another version. It inherits only what stays true across versions.
+    /// Returns a snapshot of another version, keeping only what stays true across versions.
     fn followed_by(self, content: Content, version: Option<Version>, received: BootTime) -> Self {
         let Self { mut observations, mut max_token, .. } = self;
-        // An absent or corrupt object tells us nothing about entries or tokens. Keeping `max_token`
-        // is what stops our tokens from falling after a deletion.
+        // An absent or corrupt object says nothing about entries or tokens. Keeping `max_token`
+        // stops our tokens from going backwards after a deletion.
         if let Content::Valid(record) = &content {
             observations.observe(record, received);
             max_token = max_token.max(Some(record.token));
@@ -343,10 +346,11 @@ impl Snapshot {
         }
     }
 
-    /// Replaces corrupt content by `placeholder`, whose entries count as unchanged since we first
-    /// saw the corrupt object. The version stays, so a write still replaces exactly that object.
-    /// This is how a ticket with a corrupt record can expire and be ended, where it would
-    /// otherwise keep its locks for ever.
+    /// Replaces corrupt content with `placeholder`, so that a corrupt ticket can expire and be
+    /// ended rather than keep its locks forever.
+    ///
+    /// The placeholder's entries count as unchanged since we first saw the corrupt object. The
+    /// version is kept, so a write still replaces exactly that object.
     pub fn substitute(&mut self, placeholder: Record) {
         debug_assert!(self.corruption().is_some(), "a valid record is never replaced");
         self.observations = Observations::default();
@@ -354,73 +358,75 @@ impl Snapshot {
         self.content = Content::Valid(placeholder.into());
     }
 
-    /// Records where this snapshot stands among the operations. The two ids are the newest
-    /// operations when its request was sent and when its response arrived.
+    /// Records the newest operation at the time this snapshot's request was sent, and at the time
+    /// its response arrived.
     pub(super) fn set_position(&mut self, requested_after: OpId, received_after: OpId) {
         debug_assert!(requested_after <= received_after, "a response follows its request");
         self.requested_after = Some(requested_after);
         self.received_after = Some(received_after);
     }
 
-    /// Notes when the request for this snapshot was sent. That only matters if it has found no
-    /// record, because the delay of a creation is measured from there.
+    /// Records when the request for this snapshot was sent, if it found no object. The delay of a
+    /// subsequent creation is measured from then.
     pub(super) fn set_requested_at(&mut self, sent: ClockReading) {
         if self.version.is_none() {
             self.found_absent = Some(Box::new(sent));
         }
     }
 
-    /// Lets every operation try a write without reading first. This is for a record whose name is
-    /// new, so that we know it to be absent.
+    /// Lets every operation try a write without reading first. Used for a record with a fresh name,
+    /// which is known not to exist.
     pub(super) fn skip_first_read(&mut self) {
         self.received_after = Some(OpId::LAST);
     }
 
-    /// Takes the result of a query for the store's time. `None` means that the time could not be
-    /// found out. We note the attempt in any case, so that `needs_store_time` does not ask for the
-    /// same query again.
+    /// Stores the result of a query for the store's time, which is `None` if the time couldn't be
+    /// determined. Either way, `needs_store_time` won't ask for the same query again.
     pub fn on_store_time(&mut self, time: Option<StoreTimeBounds>) {
         self.store_time = time;
         self.has_queried_store_time = true;
     }
 
-    /// Takes the result of a query for the initial token. If a record has appeared meanwhile, its
-    /// own counter applies, and the token is not needed. Keeping it could make a later creation,
-    /// after a deletion, start from a time that is long past.
+    /// Stores the result of a query for the initial token.
+    ///
+    /// The token is dropped if a record has appeared in the meantime, since that record's counter
+    /// applies. If we kept it and the record was deleted, a later creation could start from a time
+    /// long past.
     pub(super) fn on_initial_token(&mut self, token: FencingToken) {
         self.initial_token = self.record().is_none().then_some(token);
     }
 
-    /// Makes sure that an initial token is used for one write only.
+    /// Ensures that an initial token is used for only one write.
     ///
-    /// Whatever its outcome, that write may have created the record, and someone may have deleted
-    /// it since. Reusing the initial token would then issue a token twice, so the next creation has
+    /// Whatever its outcome, that write may have created the record, which may since have been
+    /// deleted. Reusing the initial token would then issue a token twice, so the next creation has
     /// to ask for the store's time again (hazard H9).
     pub(super) fn discard_initial_token(&mut self) {
         self.initial_token = None;
     }
 
-    /// Forgets everything but the largest token, which still protects against a deletion.
+    /// Forgets everything except `max_token`, which still keeps tokens rising after a deletion.
     pub(super) fn forget(&mut self) {
         *self = Self::unknown_after(self.max_token);
     }
 
-    /// A record of which we only know that it has issued `max_token`.
+    /// Returns an unknown snapshot of a record that has issued `max_token`.
     pub(super) fn unknown_after(max_token: Option<FencingToken>) -> Self {
         Self { max_token, ..Self::default() }
     }
 }
 
-/// Raises the counter of a record that has been read, if its creation was applied late. Every
-/// decision starts from a snapshot, so no write can keep the low counter (hazard H65).
+/// Raises the counter of a record that was just read, if its creation was applied late. Decisions
+/// start from the snapshot, so every write that follows from this read has the raised counter
+/// (hazard H65).
 fn lift_if_late(
     mut record: Arc<Record>,
     last_modified: Option<WallTime>,
     store_time: Option<StoreTimeBounds>,
 ) -> Arc<Record> {
     let Some(mut written) = last_modified else { return record };
-    // A date in the store's future would put the counter ahead of the store's clock, and tokens
-    // would then fall after the next deletion (hazard H23).
+    // A `Last-Modified` in the store's future would put the counter ahead of the store's clock, and
+    // tokens would go backwards after the next deletion (hazard H23).
     if let Some(store_time) = store_time {
         written = written.min(store_time.at_most);
     }

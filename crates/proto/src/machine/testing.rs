@@ -1,4 +1,4 @@
-//! Values and a small environment for the unit tests of this folder.
+//! Fixtures and a minimal `Environment` for the machine's unit tests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(super) const UPDATE: Update = Update {
     total_timeout: TTL,
 };
 
-/// The time that lies `time` after [`START`].
+/// Returns the clock reading `time` after [`START`].
 pub(super) fn later(time: Duration) -> ClockReading {
     ClockReading { boot: START.boot.plus(time), wall: START.wall.plus(time) }
 }
@@ -55,7 +55,7 @@ pub(super) fn unavailable() -> Error {
     Error::new(ErrorKind::Unavailable, "no answer")
 }
 
-/// A request for a simple lock with default options, under the id `number`.
+/// Returns a request for a simple lock, with default options and the id `number`.
 pub(super) fn request(number: u128, wait: Wait) -> AcquireRequest {
     AcquireRequest {
         id: id(number),
@@ -69,26 +69,26 @@ pub(super) fn request(number: u128, wait: Wait) -> AcquireRequest {
     }
 }
 
-/// A read that has found `record` in the version `number`.
+/// Returns a read that found `record` at version `number`.
 pub(super) fn found(record: Record, number: u64) -> Read {
     Read { record: Some(record.into()), version: Some(version(number)), ..absent() }
 }
 
-/// A read that has found no record.
+/// Returns a read that found no record.
 pub(super) fn absent() -> Read {
     Read { received: START.boot, ..Read::default() }
 }
 
-/// A process without tickets, on a store that has passed its check.
+/// A test environment. It starts with no tickets and a store that has passed the store check.
 pub(super) struct TestEnv {
     rng: Box<dyn Randomness>,
-    /// The tickets that it holds, each with the time of its last renewal.
+    /// The tickets that the process holds, each with the time of its last renewal.
     pub(super) tickets: BTreeMap<HolderId, ClockReading>,
-    /// Clear this to make the machine ask for a check of the store before it writes.
+    /// Clear this to make the machine request a store check before it writes.
     pub(super) is_store_verified: bool,
     /// Set this to make all guards report that their lease has expired.
     pub(super) has_expired: bool,
-    /// Asking this guard about a loss panics, as a faulty clock of the user would.
+    /// Asking this guard about a loss panics, simulating a faulty user-supplied clock.
     pub(super) panicking_guard: Option<OpId>,
 }
 
@@ -103,7 +103,7 @@ impl TestEnv {
         }
     }
 
-    /// Every random delay is as long as it can be.
+    /// Creates an environment in which every random delay takes its maximum value.
     pub(super) fn with_longest_delays() -> Self {
         Self { rng: Box::new(Always(u128::MAX)), ..Self::new() }
     }

@@ -1,5 +1,5 @@
-//! Conversations with a whole machine. The test plays the callers and the store: it gives an input,
-//! and then says which request or event it expects.
+//! Scripted tests of a whole `RecordMachine`. Each test plays both the callers and the store: it
+//! feeds the machine an input, and then asserts which request or event comes out.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ struct Conversation {
     machine: RecordMachine,
     env: TestEnv,
     now: ClockReading,
-    /// When the machine last asked to be called again.
+    /// The wake-up time that the machine last requested.
     timeout: Option<BootTime>,
     last_version: u64,
 }
@@ -44,8 +44,7 @@ impl Conversation {
         Self { machine, env: TestEnv::new(), now: START, timeout: None, last_version: 0 }
     }
 
-    /// A machine that has just acquired a free lock under the id 1. Returns it with the guard and
-    /// the record.
+    /// Acquires a free lock with the id 1. Returns the conversation, the guard and the record.
     fn holding() -> (Self, OpId, Record) {
         let mut talk = Self::new();
         let guard = talk.acquire(1, Wait::Forever);
@@ -78,20 +77,20 @@ impl Conversation {
         self.now = later(self.now.boot.since(START.boot) + time);
     }
 
-    /// Expects the machine to have nothing to do, and lets the time pass until its timer.
+    /// Asserts that the machine is idle, and advances the clock to its timer.
     #[track_caller]
     fn sleep_until_timeout(&mut self) {
         self.expect_no_action();
         self.pass(self.timeout.expect("a timer is set").since(self.now.boot));
     }
 
-    /// A read that finds `record` in a new version.
+    /// Returns a read that found `record` at a new version.
     fn read_of(&mut self, record: &Record) -> Box<Read> {
         self.last_version += 1;
         Box::new(Read { received: self.now.boot, ..found(record.clone(), self.last_version) })
     }
 
-    /// A read that finds the version which the machine already has.
+    /// Returns a "not modified" response to a read.
     fn not_modified(&self) -> Response {
         let read = Read { is_unchanged: true, received: self.now.boot, ..Read::default() };
         Response::Read(Ok(read.into()))
@@ -144,13 +143,13 @@ impl Conversation {
         Record::clone(&write.record)
     }
 
-    /// Lets the machine do all that needs no request, and returns its events.
+    /// Makes all transitions that need no request, and returns the machine's events.
     fn events(&mut self) -> Vec<Event> {
         self.machine.advance(&mut Context::new(self.now, &mut self.env));
         self.machine.take_events()
     }
 
-    /// The reply to `op` among the new events.
+    /// Drains the events, and returns the reply to `op` if there is one.
     fn reply_to(&mut self, op: OpId) -> Option<Reply> {
         self.events().into_iter().find_map(|event| match event {
             Event::Reply(to, reply) if to == op => Some(reply.unwrap()),
@@ -172,7 +171,7 @@ fn free() -> Record {
     Record::free(Kind::Lock, 1, token(7))
 }
 
-/// That lock after another process has acquired it.
+/// The lock from `free`, after another process has acquired it.
 fn held_by_another() -> Record {
     let mut record = Record::free(Kind::Lock, 1, token(8));
     record.add_holder(HolderEntry::acquired(id(99), token(8), TTL, START.wall, Owner::default()));
@@ -253,7 +252,7 @@ fn race_that_another_task_loses_ends_a_single_attempt_too() {
     let op = talk.acquire(1, Wait::Try);
     talk.expect_read_and_return(&free());
 
-    // The update goes first, and the caller gets no turn for as long as it keeps losing.
+    // The update goes first, and blocks the acquisition for as long as its writes keep conflicting.
     talk.expect_write_and_refuse(&held_by_another());
 
     assert!(matches!(talk.reply_to(op), Some(Reply::Busy(_, Some(_)))));
@@ -330,7 +329,7 @@ fn waiter_takes_over_only_after_it_has_watched_the_holder_for_longer_than_its_tt
     talk.acquire(1, Wait::Forever);
     talk.expect_read_and_return(&held_by_another());
 
-    // The holder never renews. On the way, the waiter polls, takes a ticket and sets `wanted_since`.
+    // The holder never renews. Meanwhile the waiter polls, takes a ticket and sets `wanted_since`.
     let takeover = loop {
         match talk.next_action() {
             Some(Action::Read { .. }) => talk.respond(talk.not_modified()),
@@ -410,7 +409,8 @@ fn cancelling_after_a_timeout_rewrites_the_record_so_that_the_late_write_must_fa
     assert!(rewrite.record.holders.is_empty());
 }
 
-/// The creation may have been applied, and its record may have issued tokens and been deleted since.
+/// The creation may have been applied, and the record may since have issued tokens and been
+/// deleted.
 #[test]
 fn cleanup_of_an_ambiguous_creation_asks_again_where_tokens_start() {
     let mut talk = Conversation::new();
@@ -490,7 +490,7 @@ fn retention_is_not_judged_by_the_time_of_a_read_before_our_own_writes() {
     talk.respond(Response::Read(Ok(read)));
     let held = talk.expect_write_and_apply();
 
-    // The renewal of the plain hold overtakes the caller's read.
+    // The plain hold's renewal overtakes the caller's read.
     let caller = talk.begin(AcquireRequest { kind: Kind::Once, ..request(2, Wait::Try) });
     talk.expect_read();
     talk.pass(TTL / 2);
@@ -544,7 +544,7 @@ fn lost_lease_is_not_handed_off() {
     let second = talk.acquire(2, Wait::Forever);
     let third = talk.acquire(3, Wait::Forever);
     talk.machine.release(first, ReleaseKind::Release).unwrap();
-    // This reserves a token for the third task too, so a hand-off would need no request.
+    // This also reserves a token for the third task, so a hand-off to it would need no request.
     talk.expect_write_and_apply();
     talk.expect_grant(second);
 
@@ -580,7 +580,7 @@ fn reader(number: u128) -> AcquireRequest {
     AcquireRequest { id: id(number), ..fair_request(Mode::Shared) }
 }
 
-/// A request for one of `limit` permits, under the id `number`.
+/// Returns a request for one of `limit` permits, with the id `number`.
 fn permit(number: u128, limit: u32, wait: Wait) -> AcquireRequest {
     let mut request = fair_request(Mode::Shared);
     request.access.limit = limit;
@@ -588,7 +588,7 @@ fn permit(number: u128, limit: u32, wait: Wait) -> AcquireRequest {
 }
 
 impl Conversation {
-    /// A machine that holds `N` leases of one lock, under the ids from 1. Returns it with their guards.
+    /// Acquires `N` leases on one lock, with ids from 1. Returns the conversation and the guards.
     fn holding_shared<const N: usize>(
         request: impl Fn(u128) -> AcquireRequest,
     ) -> (Self, [OpId; N]) {
@@ -609,7 +609,7 @@ impl Conversation {
         self.machine.release(guard, ReleaseKind::Release).unwrap();
     }
 
-    /// The acquisitions that the new events answer, each with whether it has got the lock.
+    /// Drains the events. Returns each answered acquisition, and whether it got the lock.
     fn outcomes(&mut self) -> Vec<(OpId, bool)> {
         let outcome = |event| match event {
             Event::Reply(op, Ok(Reply::Granted(_))) => Some((op, true)),
@@ -691,7 +691,7 @@ fn steady_releases_do_not_keep_a_caller_waiting_that_has_no_room() {
     let callers = [3, 4].map(|number| talk.begin(permit(number, 2, Wait::Try)));
     talk.expect_write_and_apply();
 
-    // The first caller takes the permit, and another guard ends during its write.
+    // The first caller takes the permit, and another guard ends during that write.
     talk.expect_write();
     talk.release(second);
     talk.acknowledge_write();
@@ -707,7 +707,8 @@ fn steady_callers_do_not_keep_a_release_waiting() {
     talk.expect_write();
     talk.release(second);
 
-    // Two callers come during each write. One has room, and the round stops at the other, which asks for a plain lock.
+    // Two callers arrive during each write. The reader can acquire. The other asks for the wrong
+    // kind of lock, which cuts the round short.
     let has_released = [10, 20, 30].map(|number| {
         talk.begin(reader(number));
         let mistaken = talk.begin(request(number + 1, Wait::Try));
@@ -723,7 +724,7 @@ fn steady_callers_do_not_keep_a_release_waiting() {
 #[test]
 fn renewal_that_is_due_goes_before_the_turn_of_a_caller() {
     let (mut talk, [first, _]) = Conversation::holding_shared(reader);
-    // The renewal of the second lease falls due during the release of the first.
+    // The second lease's renewal becomes due while the first lease is being released.
     let second = talk.machine.snapshot().record().unwrap().entry(id(2)).unwrap();
     talk.pass(second.renews_in().unwrap().saturating_sub(SECOND / 2));
     talk.release(first);
@@ -801,8 +802,8 @@ fn caller_gets_a_permit_that_was_released_just_before_its_deadline() {
     assert_eq!(talk.outcomes(), [(earlier, true), (caller, true)]);
 }
 
-/// How long a caller that does not wait takes to hear "busy", if the only permit is being released by its
-/// process, and each write of that release fails after `write_time`.
+/// Returns how long a `Wait::Try` caller takes to get `Busy` while its own process is releasing the
+/// only permit, and each write of that release fails after `write_time`.
 fn time_until_busy(write_time: Duration) -> Duration {
     let (mut talk, [guard]) = Conversation::holding_permits(1);
     talk.release(guard);
@@ -831,8 +832,9 @@ fn caller_waits_for_a_failing_release_of_its_process_but_not_for_long() {
     assert_eq!(time_until_busy(SECOND * 5), SECOND * 5, "one write that hangs is enough");
 }
 
-/// Lets the store answer six reads with `error`, while a caller that waits for ever raises the backoff
-/// to its cap. Returns the machine, and a second caller whose timeout ends a second after the next failure.
+/// Fails six reads with `error` for a caller that waits forever, which raises the backoff to its
+/// cap. Then adds a second caller with a timeout of one second, and fails one more read. Returns
+/// the conversation and the second caller.
 fn caller_late_in_an_outage(error: &Error) -> (Conversation, OpId) {
     let mut talk = Conversation::new();
     talk.env = TestEnv::with_longest_delays();
@@ -880,7 +882,7 @@ struct FirstWaiter {
 }
 
 impl FirstWaiter {
-    /// Begins a fair acquisition of a read-write lock that another process holds for writing. Its
+    /// Starts a fair acquisition of a read-write lock that another process holds for writing. The
     /// listing also shows the tickets `behind`.
     fn new(mode: Mode, behind: &[Ticket]) -> Self {
         let mut talk = Conversation::new();
@@ -898,14 +900,15 @@ impl FirstWaiter {
         Self { talk, op, ticket, record }
     }
 
-    /// The record after the holder has released it, and has admitted this waiter and `others`.
+    /// Returns the record after the holder has released the lock and admitted this waiter and
+    /// `others`.
     fn record_after_admission(&self, others: &[Ticket]) -> Record {
         let mut queue = vec![self.ticket.clone()];
         queue.extend_from_slice(others);
         admitted(&without_first_holder(&self.record), &queue)
     }
 
-    /// Lets the waiter find at its next poll that it was admitted together with `others`.
+    /// Admits the waiter together with `others`, and returns the grant from its next poll.
     fn admit_with(&mut self, others: &[Ticket]) -> Grant {
         self.record = self.record_after_admission(others);
         self.talk.sleep_until_timeout();
@@ -953,7 +956,7 @@ impl Conversation {
         self.respond(Response::Write(WriteOutcome::Conflict(read)));
     }
 
-    /// Expects the machine to give up `expected`, and returns whether it also deletes it.
+    /// Expects the machine to close the ticket `expected`, and returns whether it also deletes it.
     #[track_caller]
     fn expect_closing(&mut self, expected: &Ticket) -> bool {
         let action = self.next_action();
@@ -964,7 +967,7 @@ impl Conversation {
     }
 }
 
-/// A read-write lock that another process holds alone.
+/// A read-write lock that another process holds for writing.
 fn held_by_a_writer() -> Record {
     let mut record = held_by_another();
     record.kind = Kind::RwLock;
@@ -977,24 +980,24 @@ fn fair_request(mode: Mode) -> AcquireRequest {
     request.kind = Kind::RwLock;
     request.access.mode = mode;
     request.access.queue = true;
-    // The name of this host might not fit into the name of a ticket.
+    // This host's name might be too long for a ticket's name.
     Arc::get_mut(&mut request.config).unwrap().owner = Owner::default();
     request
 }
 
-/// The ticket of another process, which has arrived `number` seconds after the start.
+/// The ticket of another process that arrived `number` seconds after `START`.
 fn later_ticket(number: u32, mode: Mode) -> Ticket {
     let since = later(SECOND * number).wall;
     Ticket::new(since, id(100 + u128::from(number)), TTL, mode, 1, &Owner::default())
 }
 
-/// The ticket of a writer in another process, which has arrived `number` seconds before the start.
+/// The ticket of a writer in another process that arrived `number` seconds before `START`.
 fn earlier_ticket(number: u32) -> Ticket {
     let since = START.wall.minus(SECOND * number);
     Ticket::new(since, id(200 + u128::from(number)), TTL, Mode::Exclusive, 1, &Owner::default())
 }
 
-/// Enough readers to make a crowd.
+/// Enough readers to make a crowd, which is more than four holders.
 fn crowd() -> Vec<Ticket> {
     (1..=5).map(|number| later_ticket(number, Mode::Shared)).collect()
 }
@@ -1037,7 +1040,7 @@ fn renewal_of_a_ticket_does_not_count_for_an_entry_that_was_read_before_it() {
     talk.sleep_until_timeout();
     talk.expect_read();
     let requested = talk.now;
-    // While the response is on its way, an operator may break the entry.
+    // An operator could break the entry while the response is in flight.
     talk.pass(SECOND * 5);
     talk.env.tickets.insert(ticket.id, talk.now);
     let read = talk.read_of(&admission);
@@ -1052,7 +1055,7 @@ fn admitted_waiter_gets_no_guard_while_its_own_renewal_is_ambiguous() {
     let admission = waiter.record_after_admission(&[]);
     let FirstWaiter { mut talk, op, ticket, .. } = waiter;
 
-    // The ticket's renewal is late, so the waiter renews the entry before it uses it.
+    // The ticket's renewal is late, so the waiter renews the entry before using it.
     talk.pass(TTL * 2 / 3);
     talk.expect_read_and_return(&admission);
     let renewal = talk.expect_write();
@@ -1127,7 +1130,7 @@ fn second_admission_of_a_ticket_does_not_continue_the_lease_from_its_first() {
     let mut waiter = FirstWaiter::new(Mode::Exclusive, &[]);
     waiter.admit_with(&[]);
 
-    // The entry has gone, the history has forgotten it, and an old listing still shows the ticket.
+    // The entry is gone from both holders and history, but an old listing still shows the ticket.
     let forgotten = Record::free(Kind::RwLock, 1, token(50));
     let again = admitted(&forgotten, std::slice::from_ref(&waiter.ticket));
     waiter.talk.sleep_until_timeout();
@@ -1251,7 +1254,7 @@ fn priority_ticket_is_given_up_once_the_release_needs_no_write_any_more() {
     let record = talk.expect_write_and_apply();
     talk.expect_grant(second);
 
-    // The second reader still needs the ticket, so the first has to release by a write.
+    // The second reader still needs the ticket, so the first has to write the record to release.
     talk.release(first);
     for _ in 0..MAX_CONFLICTS {
         talk.expect_write_and_refuse(&record);
@@ -1344,7 +1347,7 @@ fn broken_lease_leaves_its_ticket_to_expire() {
     talk.expect_no_action();
 }
 
-/// This is the machine of the ticket's own record.
+/// The machine in this test manages the ticket's own record, not the lock's.
 #[test]
 fn break_that_reaches_a_ticket_before_its_creation_is_acknowledged_is_reported() {
     let mut talk = Conversation::new();
@@ -1385,7 +1388,7 @@ fn ticket_stays_until_the_renewal_that_leaves_it_is_acknowledged() {
     assert_eq!(talk.expect_write().record.holders[0].ticket, None);
     talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
 
-    // The entry may still be under the ticket, and deleting that would let the next waiter in.
+    // The entry may still be under the ticket, so deleting the ticket would let the next waiter in.
     talk.sleep_until_timeout();
     talk.expect_write_and_apply();
     assert!(talk.expect_closing(&ticket));
@@ -1427,7 +1430,7 @@ fn holder_does_not_set_wanted_since_for_its_own_ticket() {
     let ticket = talk.expect_ticket_and_create();
     talk.expect_listing_and_return(&[ticket]);
 
-    // The first write arrives after all. Its entry does not name the ticket, and needs a renewal.
+    // The first write is applied after all. Its entry doesn't name the ticket, and needs a renewal.
     talk.expect_write_and_refuse(&late.record);
 
     assert_eq!(talk.expect_write_and_apply().wanted_since, None);
@@ -1443,7 +1446,7 @@ fn cleanup_outlasts_its_ticket_while_an_entry_with_its_own_lease_may_still_arriv
     assert_eq!(late.record.holders[0].ticket_id(), None);
     talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
 
-    // The second attempt meets a crowd, and so puts the entry under a ticket.
+    // The second attempt finds a crowd, so it puts the entry under a ticket.
     talk.sleep_until_timeout();
     talk.expect_read();
     talk.respond(talk.not_modified());
@@ -1510,7 +1513,7 @@ fn attempt_after_a_crowd_has_left(
 }
 
 impl Conversation {
-    /// Expects a read of exactly these `tickets`, and finds each of them in `state`.
+    /// Expects a read of exactly the `expected` tickets, and reports each of them as `state`.
     #[track_caller]
     fn expect_ticket_reads(&mut self, expected: &[Ticket], state: TicketState) {
         let query = self.expect_query();
@@ -1563,8 +1566,8 @@ fn reader_behind_a_waiting_writer_reads_no_tickets_of_a_crowd_that_has_left() {
     assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
 }
 
-/// Whether the second waiter for `record` lists the queue again within 20 seconds in which nothing
-/// changes. Its first listing has shown the ticket ahead of it with this `age`.
+/// Returns whether the second waiter for `record` lists the queue again within 20 seconds if
+/// nothing changes. Its first listing shows the ticket ahead of it with this `age`.
 fn second_waiter_lists_again(mut record: Record, age: Option<Duration>) -> bool {
     let ahead = earlier_ticket(60);
     record.wanted_since = Some(ahead.since);
@@ -1592,7 +1595,8 @@ fn second_waiter_lists_again(mut record: Record, age: Option<Duration>) -> bool 
     false
 }
 
-/// A newer ticket can go ahead of ours and die. Without ages, it expires a TTL after we first see it.
+/// A ticket created later can still go ahead of ours, and its owner can die. If listings have no
+/// ages, that ticket expires a TTL after we first see it.
 #[test]
 fn waiter_keeps_listing_only_where_listings_tell_no_ages() {
     assert!(second_waiter_lists_again(held_by_a_writer(), None));
@@ -1613,7 +1617,8 @@ fn waiter_that_removes_an_expired_holder_does_not_admit_the_silent_one_ahead() {
     let mut talk = Conversation::new();
     talk.begin(fair_request(Mode::Exclusive));
     talk.expect_read_and_return(&held_by_a_writer());
-    // The holder's time runs out before the listing, which is therefore recent at the removal.
+    // The holder's lease runs out before the listing, so the listing is still recent when the
+    // holder is removed.
     talk.pass(TTL * 2);
     let own = talk.expect_ticket_and_create();
     talk.expect_listing_and_return(&[ahead.clone(), own]);

@@ -1,9 +1,8 @@
-//! Read-modify-write of the record without a lease, such as a break.
+//! Updates: read-modify-write operations on the record that need no lease, such as a break.
 //!
-//! Updates go through the machine, rather than straight to the store, so that they cannot race the
-//! renewals of this same process. They run one at a time, in their order. Each is decided on the
-//! snapshot and written by compare-and-swap. After a conflict, it is decided again on the record
-//! that has won.
+//! Updates go through the machine rather than straight to the store, so that they can't race this
+//! process's own renewals. They run one at a time, in order. Each is computed from the snapshot and
+//! written with a compare-and-swap. After a conflict, it is recomputed from the winning record.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,11 +19,12 @@ use crate::machine::snapshot::Snapshot;
 use crate::types::error::{Error, Result};
 use crate::types::time::ClockReading;
 
-/// How many times [`MAX_CONFLICTS`] an update tolerates while it waits for others to pause. They may go by a
-/// listing for 2 s, in which a writer that is 50 ms from the store has 20 conflicts.
+/// An update that may take a priority ticket, which asks other processes to pause, tolerates this
+/// multiple of [`MAX_CONFLICTS`]. Those processes may rely on an older queue listing for 2 s,
+/// during which a writer 50 ms from the store has 20 conflicts.
 const ROUNDS_WITH_PRIORITY: u32 = 4;
 
-/// The updates that have not been answered. Only the first one is ever in progress.
+/// The queue of unanswered updates. Only the first is ever in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Updates {
     queue: VecDeque<PendingUpdate>,
@@ -49,26 +49,27 @@ impl Updates {
         queue.is_empty()
     }
 
-    /// The timeouts of all updates, including those that only wait. The machine gives a request the
-    /// shortest, because they all have to sit it out.
+    /// Returns the request timeouts of all updates, including queued ones. The machine uses the
+    /// shortest, because they all wait behind the same request.
     pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
         self.queue.iter().map(|pending| pending.update.request_timeout)
     }
 
-    /// Whether an update would act on the absence of the record, and not create it. A read then believes a
-    /// 404 only if it looks like the store's. One from a proxy would make the update decide on a
-    /// record that seems to be gone.
+    /// Whether some update would act on a missing record without creating it.
+    ///
+    /// If so, reads accept a 404 only if it looks like the store's. A 404 from a proxy would make
+    /// the update act as if the record were gone.
     pub(super) fn doubt_bare_404(&self) -> bool {
         self.queue.iter().any(|pending| pending.update.doubts_bare_404)
     }
 
-    /// Whether the update in progress may ask others to pause.
+    /// Whether the update in progress may take a priority ticket.
     pub(super) fn may_take_priority(&self) -> bool {
         self.queue.front().is_some_and(|first| first.update.may_take_priority)
     }
 
-    /// Queues an update behind the others. The ids must rise, because `on_read_failed` stops at the
-    /// first update that is newer than the read.
+    /// Appends an update to the queue. Ids must be increasing, because `on_read_failed` stops at
+    /// the first update that is newer than the read.
     pub(super) fn push(&mut self, op: OpId, update: Update) {
         debug_assert!(
             self.queue.back().is_none_or(|last| last.op < op),
@@ -77,8 +78,8 @@ impl Updates {
         self.queue.push_back(PendingUpdate { op, update, conflicts: 0 });
     }
 
-    /// Answers updates for as long as they need no request, and returns the request of the first
-    /// one that does.
+    /// Answers the updates at the front that need no request, and returns the request for the first
+    /// update that needs one.
     pub(super) fn poll_request(
         &mut self,
         snapshot: &Snapshot,
@@ -86,14 +87,14 @@ impl Updates {
         cx: &mut Context<'_>,
     ) -> Option<UpdateRequest> {
         while let Some(&PendingUpdate { op, update, .. }) = self.queue.front() {
-            // An update that writes nothing is answered from the snapshot alone, and no
-            // compare-and-swap would reveal that this was stale. A caller that has just read the
-            // record itself turns `needs_fresh_read` off, to save the second read.
+            // An update that writes nothing is answered from the snapshot alone, with no
+            // compare-and-swap to reveal that the snapshot was stale. A caller that has just read
+            // the record turns `needs_fresh_read` off to save a second read.
             let is_stale = update.needs_fresh_read && !snapshot.was_requested_after(op);
-            // An unknown snapshot would look to the update like a record that does not exist.
+            // The update would mistake an unknown snapshot for a missing record.
             if snapshot.is_unknown() || is_stale {
-                // We do not know the `Last-Modified` time of a version that we wrote ourselves, and
-                // "not modified" would not tell it. The update may need it to prove an expiry.
+                // The update may need `Last-Modified` to prove an expiry. We don't have it for a
+                // version that we wrote, and a "not modified" response wouldn't provide it.
                 let mode =
                     if snapshot.is_written_by_us() { ReadMode::Full } else { ReadMode::IfChanged };
                 return Some(UpdateRequest::Read(mode));
@@ -104,8 +105,7 @@ impl Updates {
                     let deadline = cx.after(update.total_timeout);
                     return Some(UpdateRequest::Write(WriteBatch::replacing(record, deadline)));
                 }
-                // It has nothing to change, or refuses to. Either way the next update can decide at
-                // once.
+                // The update has nothing to change, or refuses. Either way, go on to the next one.
                 Ok(None) => self.finish_first(Ok(None), snapshot, outbox),
                 Err(error) => self.finish_first(Err(error), snapshot, outbox),
             }
@@ -113,14 +113,16 @@ impl Updates {
         None
     }
 
-    /// Counts a conflict of the first update, which is then decided again. On a record that other
-    /// processes change all the time, it eventually fails rather than keeping its caller for ever.
-    /// With a priority ticket it gets more attempts, because others take a while to notice that.
+    /// Counts a conflict for the first update, which is then recomputed.
+    ///
+    /// If other processes keep changing the record, the update eventually fails rather than block
+    /// its caller forever. It gets more attempts with a priority ticket, because other processes
+    /// take a while to notice the ticket.
     pub(super) fn on_conflict(&mut self, name: &str, snapshot: &Snapshot, outbox: &mut Outbox) {
         let has_queue = snapshot.record().is_some_and(|record| record.kind.has_queue());
         let rounds = if has_queue && self.may_take_priority() { ROUNDS_WITH_PRIORITY } else { 1 };
 
-        // Merely defensive: an update stays in the queue while its write is in flight.
+        // Defensive: an update stays in the queue while its write is in flight.
         let Some(first) = self.queue.front_mut() else { return };
         first.conflicts += 1;
         if first.conflicts >= MAX_CONFLICTS * rounds {
@@ -128,8 +130,8 @@ impl Updates {
         }
     }
 
-    /// Fails the updates that the read was sent for. A later update gets a read of its own, because
-    /// the store may have recovered by the time it was submitted.
+    /// Fails the updates that were already queued when the read was sent. Later updates get their
+    /// own read, because the store may have recovered by the time they were submitted.
     pub(super) fn on_read_failed(
         &mut self,
         start: RequestStart,
@@ -142,9 +144,11 @@ impl Updates {
         }
     }
 
-    /// Answers the first update. `written` says when its write was sent, or `None` if it needed
-    /// none. An `Err` fails it instead. The check for an empty queue is merely defensive, since
-    /// every caller has an update in progress.
+    /// Removes the first update and replies to it.
+    ///
+    /// `written` is when its write was sent, `Ok(None)` if it needed no write, or the error to fail
+    /// it with. Every caller has an update in progress, so the check for an empty queue is
+    /// defensive.
     pub(super) fn finish_first(
         &mut self,
         written: Result<Option<ClockReading>>,

@@ -1,11 +1,15 @@
-//! The leases that this process holds in one record: their renewals, the operations of their
-//! guards, and their releases.
+//! The leases that this process holds in one record: their renewals, their guards' operations and
+//! their releases.
 //!
-//! There is usually one, but readers of a read-write lock and holders of a semaphore's permits can
-//! be many. They share their writes. [`HeldLease`] is one lease, and [`Leases`] does what concerns
-//! all of them, such as passing on the outcome of a write and forgetting those that have ended.
+//! There is usually one lease, but a read-write lock or a semaphore can have many, and they share
+//! their writes. [`HeldLease`] is a single lease. [`Leases`] handles what concerns all of them,
+//! such as distributing the outcome of a write and removing leases that have ended.
 //!
-//! Loops that may remove a lease run backwards, so that the indexes still to come stay valid.
+//! An entry *under a ticket* has no lease of its own, and lasts as long as that queue ticket. In a
+//! *crowd* (more than four holders), entries stay under their tickets, and holders renew and delete
+//! only the tickets. See "Vocabulary" in `ARCHITECTURE.md`.
+//!
+//! Loops that may remove a lease run backwards, so that the remaining indexes stay valid.
 
 mod held;
 mod release;
@@ -32,24 +36,26 @@ use crate::storage::{WriteOutcome, is_throttled};
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
 
-/// Leases let others go first only if their TTL lasts for this many writes. It is the number of round trips
-/// that a holder needs to be sure of its lease on a busy record (`docs/reference/bounds.md`). On a simulated
-/// store that throttles, where we pace our writes so that each takes a second, holders with a TTL of 10 or 18 s
-/// otherwise lost their leases more often.
+/// Leases yield to updates and acquisitions only if their TTL is long enough for this many writes.
+///
+/// This is the number of round trips that a holder needs to be sure of keeping its lease on a busy
+/// record (`docs/reference/bounds.md`). Without this limit, holders with a TTL of 10 or 18 s lost
+/// their leases more often on a simulated throttling store, where pacing makes each write take a
+/// second.
 const MIN_WRITES_PER_TTL: u32 = 40;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     leases: Vec<HeldLease>,
-    /// The tickets that leases have stopped using, until the machine passes that on.
+    /// Tickets that leases have stopped using, buffered until the machine tells `OwnTickets`.
     ticket_ends: Vec<(HolderId, TicketEnd)>,
 }
 
-/// A write for leases that the store has not acknowledged.
+/// A lease write that the store hasn't acknowledged.
 pub(super) struct UnacknowledgedWrite<'a> {
     pub(super) write: &'a PendingWrite,
     pub(super) outcome: &'a WriteOutcome,
-    /// The error to report. `None` after a conflict that is simply tried again.
+    /// The error to report. `None` for a conflict that is simply retried.
     pub(super) error: Option<&'a Error>,
 }
 
@@ -71,59 +77,63 @@ impl Leases {
         self.leases.iter().any(|lease| lease.id() == id)
     }
 
-    /// Whether one of our entries is kept alive by `ticket`. Closing that ticket would end it.
+    /// Whether `ticket` keeps one of our entries alive, so that closing it would end the entry.
     pub(super) fn has_lease_under(&self, ticket: HolderId) -> bool {
         self.leases.iter().any(|lease| lease.crowd_ticket() == Some(ticket))
     }
 
-    /// Whether the ticket `id` has to stay for the sake of a lease.
+    /// Whether a lease still needs the ticket `id`.
     pub(super) fn uses_ticket(&self, id: HolderId) -> bool {
         self.leases.iter().any(|lease| lease.ticket() == Some(id))
     }
 
-    /// The leases that the next write releases.
+    /// Returns the leases that the next write will release.
     pub(super) fn due_for_release(&self) -> impl Iterator<Item = &HeldLease> {
         self.leases.iter().filter(|lease| lease.is_release_due())
     }
 
-    /// Takes the news of how leases have stopped using their tickets.
+    /// Takes the tickets that leases have stopped using, each with the reason.
     pub(super) fn take_ticket_ends(&mut self) -> Vec<(HolderId, TicketEnd)> {
         std::mem::take(&mut self.ticket_ends)
     }
 
-    /// The timeout that each lease's options allow a request. The machine takes the shortest.
+    /// Returns each lease's request timeout. The machine uses the shortest.
     pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
         self.leases.iter().map(|lease| lease.config().request_timeout)
     }
 
-    /// Whether a guard waits for one of its operations.
+    /// Whether any guard has an operation pending.
     pub(super) fn has_ops(&self) -> bool {
         self.leases.iter().any(HeldLease::has_ops)
     }
 
-    /// Whether the next write may be left to updates and acquisitions, if writes take `write_time`. It may
-    /// not if a guard waits for an operation, which could be a manual renewal, or if a lease is too short
-    /// for such slow writes.
+    /// Whether the leases can yield the next write to updates and acquisitions, given that a write
+    /// takes `write_time`.
+    ///
+    /// They can't if a guard has an operation pending, which could be a manual renewal, or if a
+    /// lease's TTL is too short for such slow writes.
     pub(super) fn can_spare_a_write(&self, write_time: Duration) -> bool {
         let has_time = |lease: &HeldLease| write_time <= lease.config().ttl / MIN_WRITES_PER_TTL;
         !self.has_ops() && self.leases.iter().all(has_time)
     }
 
-    /// Returns whether a lease may need a write of the record now, and otherwise sets the timer. One that
-    /// is renewed by hand always may, because its guard can repeat a failed renewal at any moment.
+    /// Returns whether a lease may need to write the record now. If not, sets the timer.
+    ///
+    /// Always true for a manually renewed lease, whose guard can retry a failed renewal at any
+    /// moment.
     pub(super) fn poll_may_need_write(&self, cx: &mut Context<'_>) -> bool {
         self.leases.iter().any(|lease| {
             lease.config().renew_every.is_none() || self.poll_mutation_of(lease, cx).is_some()
         })
     }
 
-    /// Returns whether an automatic renewal is due, and otherwise sets the timer.
+    /// Returns whether an automatic renewal is due. If not, sets the timer.
     pub(super) fn poll_renewal_is_due(&self, cx: &mut Context<'_>) -> bool {
         self.leases.iter().any(|lease| lease.poll_mutation(cx) == Some(Mutation::Renew))
     }
 
-    /// Whether a guard has ended and its lease is still here. A shutdown waits for that, or the
-    /// lock would stay taken until it expires.
+    /// Whether a lease is still here although its guard has ended. A shutdown waits for such
+    /// leases, or the lock would stay taken until they expire.
     pub(super) fn is_releasing(&self) -> bool {
         self.leases.iter().any(HeldLease::is_releasing)
     }
@@ -133,34 +143,36 @@ impl Leases {
         self.leases.iter().any(|lease| !lease.is_releasing())
     }
 
-    /// The oldest holder in the snapshot that is not one of ours. `None` if all holders are ours,
+    /// Returns the oldest holder in the snapshot that isn't ours. `None` if all holders are ours,
     /// or if the snapshot has no record.
     pub(super) fn remote_holder(&self, snapshot: &Snapshot) -> Option<HolderId> {
         let mut holders = snapshot.record()?.holders.iter().map(|entry| entry.id);
         holders.find(|id| !self.contains(*id))
     }
 
-    /// Whether waiters with this config should wait for one of our leases, rather than go to the
-    /// store. A release whose writes are failing will hand nothing off, and its retries can take a
-    /// whole TTL. Waiters should not be stuck behind it, and learn of the failure themselves.
+    /// Whether waiters with this config should wait for one of our leases to be handed off, rather
+    /// than contend at the store.
+    ///
+    /// A lease whose release is failing won't be handed off, and its retries can take a whole TTL.
+    /// Waiters should go to the store and see the failure themselves, not be stuck behind it.
     pub(super) fn will_hand_off_to(&self, config: &Arc<LeaseConfig>, retry: &RetryState) -> bool {
         let is_failing = |lease: &HeldLease| lease.is_releasing() && retry.failures() > 0;
         self.leases.iter().any(|lease| lease.hands_off_to(config) && !is_failing(lease))
     }
 
-    /// Adds a lease, which is from now on renewed and checked against each snapshot.
+    /// Adds a lease, which from now on is renewed and checked against each snapshot.
     pub(super) fn insert(&mut self, lease: HeldLease) {
         debug_assert!(
             self.leases.iter().all(|other| other.guard() != lease.guard()),
             "a guard has one lease"
         );
-        // A vector would grow to room for four. A process may have thousands of machines, and
-        // nearly all of them hold one lease.
+        // `push` alone would allocate space for four. A process may have thousands of machines, and
+        // nearly all of them hold a single lease.
         self.leases.reserve_exact(1);
         self.leases.push(lease);
     }
 
-    /// Forgets a lease, and answers all that its guard waits for.
+    /// Removes a lease, and answers its guard's pending operations.
     pub(super) fn remove(
         &mut self,
         index: usize,
@@ -177,19 +189,21 @@ impl Leases {
         lease.finish(outcome, outbox);
     }
 
-    /// Leaves the ticket of the lease at `index` to expire, because the lease is lost or broken.
+    /// Leaves the ticket of the lease at `index` to expire. Called when the lease is lost or
+    /// broken.
     fn give_up_ticket(&mut self, index: usize) {
         if let Some(ticket) = self.leases[index].take_ticket() {
             self.ticket_ends.push((ticket, TicketEnd::Lost));
         }
     }
 
-    /// Releases those leases without a write that are the last users of their tickets in a crowd.
+    /// Releases leases in a crowd by deleting their ticket instead of writing the record, if
+    /// nothing else uses that ticket. `is_wanted` says whether one of our acquisitions uses a
+    /// ticket.
     ///
-    /// Hundreds of holders may be done at the same moment, and their writes would take far longer
-    /// than their work. If only this process holds the lock, we write all the same, which spares
-    /// the next holder finding out that we have gone. `is_wanted` says whether an acquisition of
-    /// ours uses a ticket.
+    /// Hundreds of holders may finish at the same moment, and their writes would take far longer
+    /// than their work. But if all holders are in this process, we write the record anyway, so that
+    /// the next holder doesn't have to discover that we have gone.
     pub(super) fn release_by_deletion(
         &mut self,
         snapshot: &Snapshot,
@@ -233,8 +247,10 @@ impl Leases {
         }
     }
 
-    /// As [`remove`](Self::remove), for a lease whose entry may still be in the record. Returns a
-    /// cleanup if the entry is under a ticket, which would keep it alive. Any other just expires.
+    /// Like [`remove`](Self::remove), for a lease whose entry may still be in the record.
+    ///
+    /// Returns a cleanup if the entry is under a ticket, which would keep it alive. Any other entry
+    /// just expires.
     fn abandon(
         &mut self,
         index: usize,
@@ -248,14 +264,14 @@ impl Leases {
         cleanup
     }
 
-    /// The index of the lease of `guard`. `None` if the lease is gone, or the guard has ended. A
-    /// lease stays in the list during its release, but must not be released twice, detached, or
-    /// given more operations.
+    /// Returns the index of the lease of `guard`, or `None` if the lease is gone or the guard has
+    /// ended. A lease stays in the list during its release, but must not be released again,
+    /// detached or given more operations.
     fn index_of(&self, guard: OpId) -> Option<usize> {
         self.leases.iter().position(|lease| lease.guard() == guard && !lease.is_releasing())
     }
 
-    /// Queues an operation of `guard`, and returns its id. `None` if the guard has no lease.
+    /// Queues an operation for `guard`. Returns its id, or `None` if the guard has no lease.
     pub(super) fn submit(&mut self, guard: OpId, op: LeaseOp, outbox: &mut Outbox) -> Option<OpId> {
         let id = outbox.next_op();
         let index = self.index_of(guard)?;
@@ -263,7 +279,7 @@ impl Leases {
         Some(id)
     }
 
-    /// Begins the release of `guard`, and returns its id. `None` if the guard has no lease.
+    /// Starts the release of `guard`. Returns its id, or `None` if the guard has no lease.
     pub(super) fn begin_release(
         &mut self,
         guard: OpId,
@@ -276,18 +292,19 @@ impl Leases {
         Some(id)
     }
 
-    /// Forgets the lease of `guard` without a write, so that its entry stays in the record. Another
-    /// process can then resume it. Nothing happens if the lease is gone already, or if its release
-    /// has begun, which then goes on.
+    /// Forgets the lease of `guard` without a write, leaving its entry in the record for another
+    /// process to resume. Does nothing if the lease is already gone or is being released.
     pub(super) fn detach(&mut self, guard: OpId, outbox: &mut Outbox) {
         if let Some(index) = self.index_of(guard) {
             self.remove(index, Ok(ReleaseOutcome::Unconfirmed), outbox);
         }
     }
 
-    /// Does all that needs no request for the lease at `index`: ends it if its guard has lost it or
-    /// its release has run out of time, and answers operations. Returns a cleanup if the lease has
-    /// ended and its entry stays behind.
+    /// Makes the transitions that need no request for the lease at `index`.
+    ///
+    /// Answers the operations that need no write, and ends the lease if its guard reports a loss or
+    /// its release has timed out. Returns a cleanup if the lease has ended and left an entry to
+    /// remove.
     pub(super) fn advance(
         &mut self,
         index: usize,
@@ -298,15 +315,15 @@ impl Leases {
     ) -> Option<Cleanup> {
         let lease = &mut self.leases[index];
         match cx.env.loss(lease.guard()) {
-            // The lease is held, is overdue but may still be renewed, or is being released.
+            // The lease is held, overdue but still renewable, or being released.
             None => {}
-            // A broken holder still releases its entry when it has stopped (hazard H47).
+            // The holder of a broken lease still releases its entry once it stops (hazard H47).
             Some(reason @ LossReason::Broken { .. }) => {
                 lease.on_broken(reason, outbox);
                 self.give_up_ticket(index);
             }
             // Any other loss is final. The guard has told its work to stop, so renewing the entry
-            // would keep the lock for nobody, and handing it off could make two holders.
+            // would block the lock for no purpose, and handing it off could create two holders.
             Some(reason) => {
                 return self.abandon(index, Err(reason.into()), outbox, cx);
             }
@@ -314,8 +331,8 @@ impl Leases {
 
         let lease = &mut self.leases[index];
         lease.complete_local_ops(snapshot, in_flight, outbox);
-        // The lease has run out before its release was acknowledged. Others can take the lock over
-        // anyway, so we stop keeping the caller. An entry under a ticket gets a cleanup.
+        // The lease ran out before its release was acknowledged. Other processes can take over now
+        // anyway, so stop blocking the caller. An entry under a ticket gets a cleanup.
         if lease.poll_release_deadline(in_flight, cx) {
             return self.abandon(index, Ok(ReleaseOutcome::Unconfirmed), outbox, cx);
         }
@@ -324,8 +341,8 @@ impl Leases {
 
     /// Adds the renewals, operations and releases that are due to `batch`.
     ///
-    /// Returns the read that the leases need, if any. A [`Full`](ReadMode::Full) read means that
-    /// nothing can be written before it. Any other can wait until there is nothing to write.
+    /// Returns the read that the leases need, if any. A [`Full`](ReadMode::Full) read must be done
+    /// before anything can be written. Any other read can wait until there is nothing to write.
     pub(super) fn add_to_batch(
         &self,
         batch: &mut WriteBatch,
@@ -335,26 +352,26 @@ impl Leases {
     ) -> Option<ReadMode> {
         let mut read = None;
         for lease in &self.leases {
-            // The guard has asked whether its entry is still there, which takes a new response.
+            // The guard asked whether its entry is still there, which needs a fresh response.
             if lease.awaits_confirmation() {
                 read = Some(ReadMode::IfChanged);
             }
             let Some(mutation) = self.poll_mutation_of(lease, cx) else { continue };
 
-            // We have dropped the snapshot, to save memory or because it could not be trusted. A
-            // renewal never creates a record, so we have to read first.
+            // There is no record to write over, for example because we dropped a snapshot that
+            // couldn't be trusted. A renewal never creates a record, so read first.
             let Some(current) = batch.current(snapshot) else { return Some(ReadMode::Full) };
 
             match lease.apply(current, mutation, cx) {
                 Ok(record) => {
                     batch.push(record.into(), lease.id(), mutation, lease.write_deadline(cx));
                 }
-                // Our entry is no longer valid in this record, so there is nothing to write. We
-                // read instead, and `on_snapshot` then reports the loss with the right reason.
+                // Our entry is no longer valid in this record, so there is nothing to write. Read
+                // instead, so that `on_snapshot` reports the loss with the right reason.
                 Err(_) => read = Some(ReadMode::IfChanged),
             }
-            // A write for several leases was refused as invalid. Each now writes alone, so that
-            // only the one whose change is at fault gets the error.
+            // A write for several leases was rejected as invalid. Each now writes alone, so that
+            // only the lease at fault gets the error.
             if retry.is_unbatched() {
                 break;
             }
@@ -362,42 +379,42 @@ impl Leases {
         read
     }
 
-    /// What the next write has to do for `lease`. If that is nothing yet, this sets the timer.
+    /// Returns the mutation that is due for `lease`. If there is none yet, sets the timer.
     fn poll_mutation_of(&self, lease: &HeldLease, cx: &mut Context<'_>) -> Option<Mutation> {
         lease.poll_mutation(cx).or_else(|| self.poll_break(lease, cx))
     }
 
-    /// The write by which a broken `lease` sees to it that its entry expires, even if its program
-    /// hangs and keeps the guard. It is only needed while we go on renewing the entry's ticket.
+    /// Returns the mutation that records a break in the lock's record, so that the entry of a
+    /// broken `lease` expires even if the program hangs and keeps the guard. This is only needed
+    /// while we keep renewing the entry's ticket.
     fn poll_break(&self, lease: &HeldLease, cx: &Context<'_>) -> Option<Mutation> {
         let ticket = lease.ticket_with_unrecorded_break()?;
-        // A ticket that no other task uses is left to expire, which spares a crowd these writes.
+        // A ticket that no other task uses is left to expire, which saves this write in a crowd.
         let is_given_up = lease.comes_from_ticket() && !self.uses_ticket(ticket);
         let lives_on = !is_given_up && cx.env.ticket_end(ticket).is_some();
         lives_on.then_some(Mutation::RecordBreak)
     }
 
-    /// Takes an acknowledged write.
+    /// Handles an acknowledged write.
     pub(super) fn on_write_applied(&mut self, write: &PendingWrite, outbox: &mut Outbox) {
         for index in (0..self.leases.len()).rev() {
             let lease = &mut self.leases[index];
             let id = lease.id();
-            // A lease that took no part in this write has not been renewed by it, and must not be
-            // extended.
+            // A lease that wasn't part of this write hasn't been renewed, and must not be extended.
             let Some(mutation) = write.mutation_for(id) else { continue };
 
             match write.record.entry(id) {
                 Some(entry) if mutation != Mutation::Release => {
                     lease.on_write_applied(mutation, entry, write, outbox);
                 }
-                // A release, which is the only write of a lease that removes its entry.
+                // This was a release, the only lease write that removes the entry.
                 _ => self.remove(index, Ok(ReleaseOutcome::Released), outbox),
             }
         }
     }
 
-    /// Takes a write that has met a conflict, has failed, or has an unknown outcome. What it was to
-    /// do stays due, and so is tried again. Returns cleanups for the releases that we give up.
+    /// Handles a write that conflicted, failed or has an unknown outcome. Its mutations stay due,
+    /// so they are retried. Returns cleanups for any releases that we give up on.
     pub(super) fn on_write_unacknowledged(
         &mut self,
         UnacknowledgedWrite { write, outcome, error }: UnacknowledgedWrite<'_>,
@@ -412,19 +429,19 @@ impl Leases {
             let Some(mutation) = write.mutation_for(lease.id()) else { continue };
             lease.on_write_unacknowledged(mutation, write, outcome);
 
-            // A conflict without an error is retried at once, and the guard need not hear of it.
+            // A conflict without an error is retried immediately, without telling the guard.
             let Some(error) = error else { continue };
             lease.on_write_failed(mutation, error, cx.now.boot, outbox);
-            // A lease that is in use is never given up for a failed write. It is valid until its
+            // A failed write never ends a lease that is in use. The lease is valid until its
             // deadline, and a later renewal may still succeed.
             if !lease.is_releasing() {
                 continue;
             }
 
-            // The guard has ended, but what failed was a renewal, one of its operations or a
-            // reservation of tokens. The release itself has not been tried yet, so it need not
-            // serve the backoff of that write. But a throttled operation is repeated for seconds
-            // before the release, and would hammer the store without its pauses.
+            // The guard has ended, but the failed write was a renewal, a guard's operation or a
+            // token reservation. The release itself hasn't been tried yet, so skip the backoff. The
+            // exception is a throttled operation: it is retried for seconds before the release, and
+            // would hammer the store without a backoff.
             if mutation != Mutation::Release {
                 if !(is_throttled(error) && lease.has_ops()) {
                     retry.cancel_backoff();
@@ -432,10 +449,10 @@ impl Leases {
                 continue;
             }
 
-            // Retrying will not cure an error such as a missing permission, so the caller gets it.
-            // But while an earlier attempt may still be applied, we cannot say that the release has
-            // failed, and keep trying to find out. Those retries, like the ones after a transient
-            // error, go on until `advance` finds that the release has run out of time.
+            // Report a permanent error, such as a missing permission, to the caller. But if an
+            // earlier attempt may still be applied, we can't say that the release failed, so keep
+            // retrying to find out. As with transient errors, the retries continue until `advance`
+            // finds that the release has timed out.
             let is_permanent = !error.is_transient();
             let is_undecided = lease.release_may_be_applied() && in_flight.has_ambiguous_write();
             if is_permanent && !is_undecided {
@@ -445,8 +462,8 @@ impl Leases {
         cleanups
     }
 
-    /// Fails the guards' operations that depended on the read which was sent at `start`. No lease
-    /// ends here: each is valid until its deadline, whether or not we can read the record.
+    /// Fails the guards' operations that depended on the read sent at `start`. This never ends a
+    /// lease: each is valid until its deadline, whether or not we can read the record.
     pub(super) fn on_read_failed(
         &mut self,
         start: RequestStart,
@@ -459,9 +476,9 @@ impl Leases {
         }
     }
 
-    /// Tells the guards what a new snapshot says, and ends the leases whose entries it lacks.
+    /// Notifies the guards of a new snapshot, and ends the leases whose entries are gone from it.
     pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot, outbox: &mut Outbox) {
-        // This only saves the events below, which no guard would receive.
+        // Only an optimisation: no guard would receive the events below.
         if self.is_empty() {
             return;
         }
@@ -469,8 +486,8 @@ impl Leases {
         if let Some(record) = snapshot.record() {
             outbox.emit(Event::WaitersSeen(record.wanted_since));
 
-            // A holder under a ticket does not read the lock's record. So an operator
-            // announces its break in the record of the ticket, which is renewed (hazard H48).
+            // A holder under a ticket doesn't read the lock's record, but it does renew its ticket.
+            // So an operator announces a break in the ticket's record (hazard H48).
             if record.kind == Kind::Ticket && !record.breaks.is_empty() {
                 outbox.emit(Event::BreaksSeen(record.breaks.clone()));
             }
@@ -479,14 +496,15 @@ impl Leases {
         for index in (0..self.leases.len()).rev() {
             match self.leases[index].on_snapshot(snapshot) {
                 EntryStatus::Valid => {}
-                // The guard is told, but the lease stays until it ends, so that we can remove the
-                // entry and waiters need not wait for its expiry.
+                // Notify the guard, but keep the lease until the guard ends. We can then remove the
+                // entry, and waiters don't have to wait for it to expire.
                 EntryStatus::Broken(reason) => {
                     self.leases[index].on_broken(reason, outbox);
                     self.give_up_ticket(index);
                 }
-                // It was released or taken over, is renewed by a clone, or the record is deleted or
-                // corrupt. There is no entry that we may remove, and so no cleanup.
+                // The entry was released, taken over or renewed by a clone, or the record is
+                // deleted or corrupt. There is no entry that we may remove, so no cleanup is
+                // needed.
                 EntryStatus::Gone(outcome) => self.remove(index, outcome, outbox),
             }
         }

@@ -1,5 +1,5 @@
-//! The end of a guard, from the moment it lets go until its entry has left the record or has passed
-//! to the next guard.
+//! Tracks a release from the end of the guard until the entry has left the record, or the lease has
+//! been handed off to the next guard in this process.
 //!
 //! ```text
 //!  guard ends ─► Vacated ──── handed off ────► (the lease has a new guard)
@@ -11,8 +11,8 @@
 //!               Writing ── applied, refused for good, or too late ──► (gone)
 //! ```
 //!
-//! There is no way back from `Writing`. Once a write that removes the entry has been sent, the
-//! store may apply it at any time, so the lease must never be handed to another guard.
+//! `Writing` is irreversible. Once a write that removes the entry has been sent, the store may
+//! apply it at any time, so the lease must never be handed to another guard.
 
 use crate::lease::{ReleaseKind, ReleaseOutcome};
 use crate::machine::batch::Mutation;
@@ -25,30 +25,30 @@ use crate::types::time::BootTime;
 /// A release in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Release {
-    /// The operation to answer. `None` once it has been answered, which a hand-off does early.
+    /// The operation to answer. `None` once `take_op` has passed that duty on, as in a hand-off.
     op: Option<OpId>,
     kind: ReleaseKind,
     stage: Stage,
-    /// No write begins later. It is fixed once, because under a ticket it would otherwise move
-    /// with every renewal of the ticket, and the caller could wait for ever.
+    /// No write starts after this. It is set only once: for an entry under a ticket, it would
+    /// otherwise move with every renewal of the ticket, and the caller could wait forever.
     deadline: Option<BootTime>,
 }
 
 #[derive(Clone, Debug)]
 enum Stage {
-    /// We have not yet chosen between a hand-off and a release at the store.
+    /// We haven't yet chosen between a hand-off and a release at the store.
     Vacated,
     /// A renewal has to reserve fencing tokens before the lease can be handed off.
     ReservingTokens { tokens: u64 },
     /// The release is being written, and is retried until its deadline.
     Writing {
-        /// Whether an attempt has ended in any other way than a definite failure.
+        /// Whether any attempt has ended in something other than a definite failure.
         may_be_applied: bool,
     },
 }
 
 impl Release {
-    /// A release that has yet to choose between a hand-off and a write. `op` gets its outcome.
+    /// Starts a release in the `Vacated` stage. Its outcome is reported to `op`.
     pub(super) fn new(op: OpId, kind: ReleaseKind) -> Self {
         Self { op: Some(op), kind, stage: Stage::Vacated, deadline: None }
     }
@@ -57,12 +57,12 @@ impl Release {
         &self.kind
     }
 
-    /// When we give the release up. `None` until the machine has first checked it for that.
+    /// When we give up on the release. `None` until the machine first checks for a timeout.
     pub(super) fn deadline(&self) -> Option<BootTime> {
         self.deadline
     }
 
-    /// Whether we have yet to choose between a hand-off and a release at the store.
+    /// Whether we still have to choose between a hand-off and a release at the store.
     pub(super) fn is_vacated(&self) -> bool {
         matches!(self.stage, Stage::Vacated)
     }
@@ -72,8 +72,8 @@ impl Release {
         matches!(self.stage, Stage::Writing { may_be_applied: true })
     }
 
-    /// What the next write has to do for this release. `None` while we are choosing, since a
-    /// hand-off needs no write at all.
+    /// Returns the mutation that this release needs in the next write. `None` while `Vacated`,
+    /// since a hand-off needs no write at all.
     pub(super) fn mutation(&self) -> Option<Mutation> {
         match self.stage {
             Stage::Vacated => None,
@@ -82,50 +82,52 @@ impl Release {
         }
     }
 
-    /// Fixes when we give the release up. The lease calls this again and again, but after the first
-    /// time it passes the value that is stored here, so the deadline never moves.
+    /// Sets the deadline. The lease calls this repeatedly, but passes the stored value back after
+    /// the first call, so the deadline never moves.
     pub(super) fn set_deadline(&mut self, deadline: BootTime) {
         self.deadline = Some(deadline);
     }
 
-    /// Takes over the duty to answer the release, unless that has been done. The new owner of the
-    /// id has to reply, because `finish` then stays silent. A hand-off uses this to let the old
-    /// guard's caller go on early, or to leave the answer to the driver.
+    /// Takes the operation to answer, unless it has already been taken. The caller must reply to
+    /// it, because `finish` no longer will.
+    ///
+    /// A hand-off uses this to reply early, and a lease with a ticket to delay the reply until that
+    /// ticket is closed.
     pub(super) fn take_op(&mut self) -> Option<OpId> {
         self.op.take()
     }
 
-    /// Puts off the hand-off until a renewal has reserved `tokens` more fencing tokens.
+    /// Postpones the hand-off until a renewal has reserved `tokens` more fencing tokens.
     pub(super) fn reserve_tokens(&mut self, tokens: u64) {
         debug_assert!(self.is_vacated(), "only a lease that may be handed off needs tokens");
         self.stage = Stage::ReservingTokens { tokens };
     }
 
-    /// The reservation has been applied, so the choice is made again. If a break has arrived in the
-    /// meantime, the release stays on its way to the store.
+    /// Returns to `Vacated` after the reservation was applied. If a break has moved the release to
+    /// `Writing` in the meantime, it stays there.
     pub(super) fn on_tokens_reserved(&mut self) {
         if let Stage::ReservingTokens { .. } = self.stage {
             self.stage = Stage::Vacated;
         }
     }
 
-    /// Decides that the entry leaves the record. A release that is being written already keeps its
-    /// state, or we would forget that an attempt may have been applied.
+    /// Commits to removing the entry from the record. Does nothing if already `Writing`, so as not
+    /// to forget that an attempt may have been applied.
     pub(super) fn write_to_store(&mut self) {
         if !matches!(self.stage, Stage::Writing { .. }) {
             self.stage = Stage::Writing { may_be_applied: false };
         }
     }
 
-    /// A write of the release has ended without a definite failure. It can only have been sent in
-    /// the stage `Writing`.
+    /// Called when a release write ends without a definite failure. Such writes are only sent in
+    /// the `Writing` stage.
     pub(super) fn on_maybe_applied(&mut self) {
         if let Stage::Writing { may_be_applied } = &mut self.stage {
             *may_be_applied = true;
         }
     }
 
-    /// Answers the release, unless that has been done.
+    /// Replies with `outcome`, unless `take_op` has taken the operation.
     pub(super) fn finish(self, outcome: Result<ReleaseOutcome>, outbox: &mut Outbox) {
         if let Some(op) = self.op {
             outbox.reply(op, outcome.map(Reply::Released));

@@ -1,20 +1,22 @@
 //! How acquisitions wait for a lock that another process holds.
 //!
-//! The queue of a lock is a folder with one *ticket* for each waiter. A waiter creates its ticket,
-//! lists the folder to learn its place, and polls the record. Only the first waiter and the holders
-//! write the record, and such a write admits everybody at the front who has room. So the number of
-//! writes grows with the crowd, and not with its square.
+//! A lock's queue is a folder with one object per waiter, called a *ticket*. A waiter creates its
+//! ticket, lists the folder to find its place, and polls the record. Only the first waiter and the
+//! holders write the record. Such a write *admits* waiters from the front of the queue, making
+//! holders of as many as the lock has capacity for. The number of writes is therefore linear in the
+//! number of waiters, not quadratic.
 //!
-//! - [`Queue`] is what this process knows of the folder.
-//! - [`OwnTickets`] are the tickets that it has there. It usually needs one, because its other
+//! - [`Queue`] is this process's view of the folder.
+//! - [`OwnTickets`] tracks this process's tickets. One is usually enough, because further
 //!   acquisitions wait in memory behind the first.
-//! - [`Waiter`] is the state of one acquisition, and says when that takes a ticket.
-//! - [`PollSchedule`] says when to read the record again.
-//! - [`Priority`] uses the queue for a process that is no waiter, but keeps losing races for the record.
+//! - [`Waiter`] is the state of one acquisition, and decides when it takes a ticket.
+//! - [`PollSchedule`] decides when to read the record again.
+//! - [`Priority`] uses the queue to help a process that isn't a waiter, but whose writes keep
+//!   conflicting.
 //!
-//! A listing only ever decides who tries to write, and when. Whether that write is allowed is
-//! decided from the record and from reads of single tickets. So a mistake about listings makes a
-//! wait unfair, longer or more expensive, but cannot give a lock two holders.
+//! A listing only decides who tries to write, and when. Whether the write is allowed depends on the
+//! record and on reads of individual tickets. So a bug in the handling of listings can make a wait
+//! unfair, longer or more expensive, but can't give a lock two holders.
 
 mod poll;
 mod priority;

@@ -1,16 +1,17 @@
-//! When a waiter polls a busy lock.
+//! Schedules a waiter's polls of a busy lock.
 //!
-//! A bucket cannot notify us of a release, so waiters have to read the record again and again. Each
-//! read costs money, but only the delay of the next holder leaves the lock idle. So waiters poll
-//! often at the front of the queue, and rarely behind:
+//! A bucket can't notify us of a release, so waiters have to poll the record. Every read costs
+//! money, but only a late poll by the next holder leaves the lock idle. So waiters poll often at
+//! the front of the queue, and rarely further back:
 //!
-//! - A waiter without a ticket knows nothing of its place. It pauses for a small part of the time
-//!   that it has waited. Its pauses therefore only ever grow, however often the holder changes.
-//! - A waiter with a ticket halves the time until it expects its turn, judging by the record's
-//!   history. Its longest pause is short at the front, and grows with each turn ahead of it.
+//! - A waiter without a ticket (a place in the queue) doesn't know how many are ahead of it. It
+//!   pauses for a small fraction of the time that it has waited so far, so its pauses only grow,
+//!   however often the holder changes.
+//! - A waiter with a ticket estimates from the record's history when its turn will come, and pauses
+//!   for half of the remaining time. Its maximum pause is short at the front of the queue, and
+//!   grows with each turn ahead of it.
 //!
-//! All of this only affects how soon a waiter notices a release. It can never make it acquire
-//! wrongly.
+//! The schedule only affects how soon a waiter notices a release, never whether it may acquire.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,44 +22,45 @@ use crate::record::{HolderEntry, Kind, Mode, Record, Ticket, hold_times};
 use crate::types::rng::Randomness;
 use crate::types::time::BootTime;
 
-/// The next holder pauses for this fraction of the time that it has waited for a release, so the
-/// lock is idle for about 3 % of a hold. It takes a dozen reads for the pause to double.
+/// The next holder's pause is the time that it has waited for a release, divided by this. The lock
+/// is then idle for about 3 % of a hold, and the pause doubles every dozen reads.
 const PARTS_OF_A_WAIT: u32 = 16;
 
-/// Each turn ahead of a waiter adds one such part to its pause, up to this many parts. With more, it
-/// would oversleep when a queue that has stood still moves quickly again.
+/// Each turn ahead of a waiter adds another `1 / PARTS_OF_A_WAIT` of the wait to its pause, up to
+/// this many parts in total. With more, the waiter would oversleep when a stalled queue starts
+/// moving quickly again.
 const MAX_PARTS: u32 = 4;
 
-/// A waiter pauses at least this long for each ticket ahead of it. All waiters of a queue of 2,000
-/// then send fewer than 8,000 reads a second, even if they are readers who share the next turn.
+/// The minimum pause per ticket ahead of a waiter. This keeps a queue of 2,000 waiters below 8,000
+/// reads a second, even if they are all readers that share the next turn.
 const PAUSE_PER_TICKET_AHEAD: Duration = Duration::from_millis(1);
 
-/// The longest pause of a first waiter whose polls list the queue. On S3 a listing costs as much as
-/// 12.5 reads. With this pause, a wait of 1,000 hours costs less than $10, and a release is noticed
-/// after about 1.5 s on average.
+/// The maximum pause for a first waiter that lists the queue on each poll. On S3 a listing costs as
+/// much as 12.5 reads. With this pause, waiting for 1,000 hours costs less than $10, and a release
+/// is noticed after about 1.5 s on average.
 const LONGEST_WITH_LISTINGS: Duration = Duration::from_secs(3);
 
-/// How far away the turn of a waiter with a ticket is.
+/// An estimate of how long a waiter with a ticket has to wait for its turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) struct WaitEstimate {
-    /// The number of tickets ahead of it.
+    /// The number of tickets ahead of the waiter.
     pub(in crate::machine) ahead: u32,
-    /// How many turns those take. Readers and permits share their turns.
+    /// How many turns those tickets take. Readers and permits can share a turn.
     turns_ahead: u32,
-    /// When we saw the queue move last.
+    /// When we last saw the queue move.
     pub(in crate::machine) unmoved_since: BootTime,
-    /// The least time from then until its turn, judging by the shortest of the recent holds. A
-    /// waiter that oversleeps leaves the lock idle, so it is better to expect the turn too soon.
+    /// The time from `unmoved_since` until the waiter's turn, based on the shortest recent hold.
+    /// Oversleeping leaves the lock idle, so it is better to expect the turn too soon.
     pub(in crate::machine) least_wait: Duration,
-    /// The same time, judging by the median of those holds.
+    /// Like `least_wait`, but based on the median recent hold.
     likely_wait: Duration,
-    /// Whether each of its polls lists the queue. Holders in a crowd release by deleting their
-    /// tickets, so that is how the first waiter finds out that one has left.
+    /// Whether each poll also lists the queue. Holders in a crowd (more than four) release by
+    /// deleting their tickets, so the first waiter needs a listing to see that one has left.
     needs_listings: bool,
 }
 
 impl WaitEstimate {
-    /// The estimate for `ticket`, which waits behind the tickets `ahead`. Each change of holders
+    /// Estimates the wait for `ticket`, which is behind the tickets `ahead`. Each change of holder
     /// takes at least `write_time`.
     pub(in crate::machine) fn new(
         record: Option<&Record>,
@@ -75,14 +77,15 @@ impl WaitEstimate {
         let wait_if_each_holds_for = |hold: Option<&Duration>| {
             let turn = hold.copied().unwrap_or_default().saturating_add(write_time);
             match semaphore {
-                // Permits come back one by one, and all of them once in each turn.
+                // Permits are returned one at a time, at a rate of `limit` per turn.
                 Some(record) => {
                     let wanted = u64::from(permits) + u64::from(ticket.permits);
                     let missing =
                         (record.permits_held() + wanted).saturating_sub(record.limit.into());
                     turn.saturating_mul(u32::try_from(missing).unwrap_or(u32::MAX)) / record.limit
                 }
-                // Readers share their turn, so only writers count, and the holders in our way.
+                // Readers share a turn, so count only the writers, plus one turn if the current
+                // holders block us.
                 None => {
                     let is_blocked =
                         record.is_some_and(|it| !it.has_room(ticket.mode, ticket.permits));
@@ -103,33 +106,35 @@ impl WaitEstimate {
     }
 }
 
-/// Whether the holders in `record` have too many tickets for a contender to read each of them.
+/// Whether the holders in `record` have too many tickets for a contender to read individually.
 fn has_many_tickets(record: &Record) -> bool {
     let tickets: BTreeSet<_> = record.holders.iter().filter_map(HolderEntry::ticket_id).collect();
     tickets.len() > MAX_OWN_LEASES
 }
 
-/// The longest pause between two polls of a waiter that has `ticket`, whatever its policy says.
+/// Returns the maximum pause between polls for a waiter with `ticket`, regardless of its policy.
 ///
-/// Others may give it the lock at any time, and all then wait until it notices. So it polls at least
-/// as often as it renews that ticket, which costs it far more anyway.
+/// Another process may admit the waiter as a holder at any time, and the whole queue then waits
+/// until it notices. So it polls at least as often as it renews the ticket, which costs far more
+/// anyway.
 pub(in crate::machine) fn longest_pause_with(ticket: &Ticket) -> Duration {
     ticket.waiting_ttl() / 3
 }
 
-/// The polls of the waiters in one process.
+/// The poll schedule shared by this process's waiters for one lock.
 #[derive(Clone, Debug)]
 pub(in crate::machine) struct PollSchedule {
     policy: PollPolicy,
-    /// Since when we have polled for the first of them.
+    /// When we started polling for the first waiter.
     since: BootTime,
-    /// Set while we poll for a ticket.
+    /// Set while the first waiter has a ticket.
     estimate: Option<WaitEstimate>,
-    /// The time of the next poll. It is kept so that its jitter is drawn once, however often the
-    /// machine asks.
+    /// The planned time of the next poll. Cached so that the jitter is drawn only once, however
+    /// often the machine asks.
     next_poll: Option<BootTime>,
-    /// The end of the longest pause since the last poll. A plan that keeps being replaced would
-    /// otherwise never come due, and an admitted waiter would never learn that it holds the lock.
+    /// The deadline for the next poll, which survives replanning. Otherwise a plan that kept being
+    /// replaced would never come due, and an admitted waiter would never learn that it holds the
+    /// lock.
     due_by: Option<BootTime>,
 }
 
@@ -142,8 +147,8 @@ impl PollSchedule {
         self.policy
     }
 
-    /// Follows the first waiter, which has waited `since` then, and has an `estimate` if it is in the
-    /// queue. Plans anew if its place has changed.
+    /// Updates the schedule for the first waiter, and replans if its place has changed. `since` is
+    /// when it started waiting, and `estimate` is set if it is in the queue.
     pub(in crate::machine) fn on_waiter(
         &mut self,
         since: BootTime,
@@ -151,8 +156,9 @@ impl PollSchedule {
     ) {
         self.since = self.since.max(since);
 
-        // The estimate of the wait changes with each renewal of our ticket, which measures the store's
-        // speed. If that put off the poll, a waiter with a short TTL would never read the record again.
+        // Compare only the place. Each renewal of our ticket measures the store's speed and so
+        // changes the estimated wait. If that postponed the poll, a waiter with a short TTL would
+        // never read the record again.
         let place = |estimate: WaitEstimate| (estimate.ahead, estimate.unmoved_since);
         if self.estimate.map(place) != estimate.map(place) {
             self.next_poll = None;
@@ -160,13 +166,13 @@ impl PollSchedule {
         self.estimate = estimate;
     }
 
-    /// Makes the next poll come by `time`, even if the policy asks for a longer pause.
+    /// Ensures that the next poll is due by `time`, even if the policy asks for a longer pause.
     pub(in crate::machine) fn poll_by(&mut self, time: BootTime) {
         self.due_by = Some(self.due_by.map_or(time, |due_by| due_by.min(time)));
     }
 
-    /// When to poll next. The answer stays the same until that poll has been made. A read takes
-    /// `round_trip`.
+    /// Returns when to poll next, given that a read takes `round_trip`. Repeated calls reuse the
+    /// same plan until that poll has been made.
     pub(in crate::machine) fn next_poll(
         &mut self,
         now: BootTime,
@@ -178,20 +184,21 @@ impl PollSchedule {
         let planned = self.next_poll.unwrap_or_else(|| {
             let pause = match self.estimate {
                 Some(estimate) => self.pause_in_queue(estimate, now, round_trip),
-                // A thousand others may be polling too, so we do not send one read after the other.
+                // Pause for at least a round trip, since a thousand other waiters may be polling
+                // too.
                 None => (now.since(self.since) / PARTS_OF_A_WAIT).max(round_trip),
             };
             let pause = pause.clamp(self.policy.min_interval, self.policy.max_interval);
-            // Without jitter, waiters who saw the same record would all poll at the same instant.
+            // Add jitter, or waiters that saw the same record would all poll at the same instant.
             now.plus(pause / 4 * 3 + rng.up_to(pause / 4))
         });
         self.next_poll = Some(planned);
         self.due_by.map_or(planned, |due_by| due_by.min(planned))
     }
 
-    /// Half of the time until we expect our turn, or a part of the time for which the queue has
-    /// stood still, whichever is longer. So a waiter that is late is late by a small part of a
-    /// hold.
+    /// Returns the pause for a waiter with a ticket: half the time until its expected turn, or a
+    /// fraction of the time since the queue last moved, whichever is longer. A waiter that polls
+    /// late is therefore late by only a small fraction of a hold.
     fn pause_in_queue(
         &self,
         estimate: WaitEstimate,
@@ -202,8 +209,9 @@ impl PollSchedule {
         let unmoved_for = now.since(estimate.unmoved_since);
         // We saw the last move about one round trip late, and the next poll takes that long too.
         let until_turn = estimate.least_wait.saturating_sub(unmoved_for + round_trip * 2);
-        // If the holds differ, no poll can be aimed at our turn. A single brief hold in the history
-        // would otherwise make the whole queue poll at full speed during all the longer ones.
+        // If hold times vary, we can't predict our turn, so scale the pause with the uncertainty.
+        // Otherwise one brief hold in the history would make the whole queue poll at full speed
+        // during all the longer ones.
         let uncertainty = estimate.likely_wait - estimate.least_wait;
         let part = unmoved_for.max(uncertainty) / PARTS_OF_A_WAIT;
 
@@ -218,7 +226,7 @@ impl PollSchedule {
             .max(PAUSE_PER_TICKET_AHEAD * estimate.ahead)
     }
 
-    /// Notes that the planned poll is being made.
+    /// Called when the planned poll is sent.
     pub(in crate::machine) fn on_polled(&mut self) {
         self.next_poll = None;
         self.due_by = None;
@@ -249,7 +257,7 @@ mod tests {
         schedule
     }
 
-    /// The estimate of a waiter behind `ahead` writers that has seen the queue move at `START`.
+    /// Returns the estimate for a waiter behind `ahead` writers that saw the queue move at `START`.
     fn estimate(ahead: u32, least_wait: u64) -> WaitEstimate {
         let wait = ms(least_wait);
         WaitEstimate {
@@ -262,12 +270,12 @@ mod tests {
         }
     }
 
-    /// The longest pause before the next poll, on a store that answers at once.
+    /// Returns the next pause, with the largest jitter and a zero round trip.
     fn pause(schedule: &mut PollSchedule, now: BootTime) -> Duration {
         schedule.next_poll(now, Duration::ZERO, LONGEST).since(now)
     }
 
-    /// When the lock is polled in this time.
+    /// Returns the times of all polls in the first `within` after `START`.
     fn polls(schedule: &mut PollSchedule, within: Duration, rng: &Always) -> Vec<Duration> {
         let mut now = START;
         let mut polls = Vec::new();
@@ -333,7 +341,7 @@ mod tests {
     #[test]
     fn waiter_with_a_ticket_halves_the_time_until_its_turn() {
         let polls = polls(&mut in_queue(estimate(1, 1600)), ms(1600), LONGEST);
-        // Once the queue seems to stand still, the pauses grow again.
+        // Once the queue appears to have stalled, the pauses grow again.
         assert_eq!(polls, [800, 1200, 1400, 1575].map(ms));
     }
 

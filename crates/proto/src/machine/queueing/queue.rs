@@ -1,12 +1,15 @@
-//! What this process knows of the queue of one lock, and when it has to list it again.
+//! This process's view of one lock's queue, and when to list it again.
 //!
-//! A listing costs as much as a write, so we make few. A waiter lists once to learn its place, and
-//! then follows the queue's progress in the record. It lists again shortly before its turn, so that
-//! its release can admit the next waiter without a delay. A lock for which nobody waits is not
-//! listed at all, unless it is so busy that a waiter might be unable to say so.
+//! The queue is a folder of *tickets*, one per waiter. A write *admits* waiters from a listing by
+//! adding them to the record as holders.
 //!
-//! A listing only decides the order, so nobody depends on getting one. If it is slow or keeps failing,
-//! it becomes *overdue*, and decisions are made without it.
+//! A listing costs as much as a write, so we list sparingly. A waiter lists once to find its place,
+//! and then follows the queue's progress in the record. It lists again shortly before its turn, so
+//! that its release can admit the next waiter without delay. A lock without waiters isn't listed at
+//! all, unless it is so busy that a waiter might be unable to set `wanted_since`.
+//!
+//! A listing only decides the order of waiters, so we can do without one. If it is slow or keeps
+//! failing, it becomes *overdue*, and decisions go ahead without it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,52 +28,54 @@ use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::{BootTime, WallTime};
 use crate::types::token::FencingToken;
 
-/// For how long we admit waiters from a listing. With a longer time, more of them would have given
-/// up meanwhile, and each of those holds up the queue for a moment. With a shorter one, a listing
-/// that was made shortly before our turn would not last until our release.
+/// How long a listing counts as recent, so that we may admit waiters from it.
+///
+/// If this were longer, we would admit more waiters that have since given up, and each of those
+/// briefly stalls the queue. If it were shorter, a listing made just before our turn wouldn't last
+/// until our release.
 const LISTING_LIFETIME: Duration = Duration::from_secs(2);
 
-/// On a slow store a listing lasts this many round trips, if that is longer. Two turns could
-/// otherwise never pass within its lifetime, and each release would have to wait for a listing.
+/// On a slow store, `LISTING_LIFETIME` is raised to this many round trips. Otherwise a listing
+/// could never last for two turns, and every release would have to wait for a new one.
 const LISTING_LIFETIME_ROUND_TRIPS: u32 = 10;
 
-/// The longest time for which a release waits for a listing. Without one it admits nobody, which
-/// only means that the first waiter has to write the record itself.
+/// The longest that a release waits for a listing. Without one it admits no waiters, which only
+/// means that the first waiter has to write the record itself.
 const MAX_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
-/// After this many failures in a row, or one that no retry will cure, waiters that are not fair do
-/// without the queue for [`UNUSABLE_FOR`]. So a plain lock works without the right to list.
+/// After this many consecutive failures, or one permanent error, non-fair waiters stop using the
+/// queue for [`UNUSABLE_FOR`]. This lets a plain lock work without list permission.
 const MAX_FAILURES: u32 = 4;
 const UNUSABLE_FOR: Duration = Duration::from_secs(60);
 
-/// The most dead tickets that one write leads us to remove. A shutdown waits for that, and later
-/// writers remove the rest.
+/// The maximum number of dead tickets to remove per write, since a shutdown waits for the removals.
+/// Later writers remove the rest.
 const MAX_REMOVALS: usize = 32;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::machine) struct Queue {
     listed: Option<Box<Listed>>,
     in_flight: Option<Request>,
-    /// From when on nobody waits for the listing that we have asked for. Its retries keep this time.
+    /// When the requested listing becomes overdue. Retries don't move this.
     overdue_at: Option<BootTime>,
-    /// When the listing may be tried again, if the last one has failed.
+    /// When a failed listing may be retried.
     retry_at: Option<BootTime>,
     retries: u32,
-    /// How long a request to the store took when the last listing arrived.
+    /// The store's round-trip time when the last listing arrived.
     round_trip: Duration,
-    /// The version of the record that we knew when we last asked for a listing.
+    /// The version of the record that we knew when we last requested a listing.
     requested_at_version: Option<Nonce>,
-    /// Whether the last listing has shown a waiter. This outlasts the listing itself.
+    /// Whether the last listing showed a waiter. This outlives the listing itself.
     has_seen_waiters: bool,
-    /// The counter of the record, and since when we have seen it at that value.
+    /// The record's token counter, and when we first saw it at that value.
     progress: Option<(FencingToken, BootTime)>,
     /// Tickets that we know to have ended, but that a listing may still show.
     ended: BTreeSet<HolderId>,
-    /// Tickets that look expired, and that we have already tried to remove. Their waiters may be
-    /// alive all the same, if a renewal was slow or the store's clock was set forward.
+    /// Tickets that look expired and that we have already tried to remove. Their waiters may still
+    /// be alive, if a renewal was slow or the store's clock was set forward.
     suspected: BTreeSet<HolderId>,
-    /// Tickets whose waiters are dead or seem to be. We try to remove each once the record has no
-    /// entry under it.
+    /// Tickets whose owners are dead or appear to be. We try to remove each one once the record has
+    /// no entry under it.
     dead: Vec<Ticket>,
     /// Set while a release waits for a listing.
     release_wait: Option<ReleaseWait>,
@@ -80,9 +85,9 @@ pub(in crate::machine) struct Queue {
 
 #[derive(Clone, Copy, Debug)]
 struct Request {
-    /// Where it stands among the operations.
+    /// An id issued when the listing was requested, which orders it relative to operations.
     op: OpId,
-    /// The record's counter when it was sent.
+    /// The record's token counter when the request was sent.
     seen_token: FencingToken,
     sent: BootTime,
 }
@@ -92,25 +97,26 @@ struct Listed {
     listing: Listing,
     request: Request,
     received: BootTime,
-    /// Whether it has arrived since the last poll.
+    /// Whether the listing arrived after the last poll.
     is_current: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct ReleaseWait {
-    /// The point among the operations at which the release became due.
+    /// An id issued when the release became due, which orders it relative to listings.
     began: OpId,
     deadline: BootTime,
 }
 
-// What we know.
+// Accessors.
 impl Queue {
-    /// The latest listing, however old it is.
+    /// Returns the latest listing, however old it is.
     pub(in crate::machine) fn listing(&self) -> Option<&Listing> {
         self.listed.as_ref().map(|listed| &listed.listing)
     }
 
-    /// The listing, if it was requested after `op` and is young enough to admit waiters from it.
+    /// Returns the listing if it was requested after `op` and is recent enough to admit waiters
+    /// from.
     pub(in crate::machine) fn recent_listing(&self, op: OpId, now: BootTime) -> Option<&Listing> {
         let listed = self.listed.as_ref()?;
         let is_recent =
@@ -118,13 +124,13 @@ impl Queue {
         if is_recent { Some(&listed.listing) } else { None }
     }
 
-    /// The listing and the time of its arrival, if that was since the last poll.
+    /// Returns the listing and its arrival time, if it arrived after the last poll.
     pub(in crate::machine) fn current_listing(&self) -> Option<(&Listing, BootTime)> {
         let listed = self.listed.as_ref()?;
         if listed.is_current { Some((&listed.listing, listed.received)) } else { None }
     }
 
-    /// Whether the listing would still be recent after `delay`, and shows somebody behind `ticket`.
+    /// Whether the listing shows a waiter behind `ticket`, and will still be recent after `delay`.
     pub(in crate::machine) fn will_know_successor(
         &self,
         ticket: &Ticket,
@@ -136,7 +142,7 @@ impl Queue {
         last.is_some_and(|last| last.ticket.place() > ticket.place())
     }
 
-    /// Whether a listing that is made now would still be recent after `delay`.
+    /// Whether a listing made now would still be recent after `delay`.
     pub(in crate::machine) fn would_listing_last(&self, delay: Duration) -> bool {
         delay < LISTING_LIFETIME.max(self.round_trip.saturating_mul(LISTING_LIFETIME_ROUND_TRIPS))
     }
@@ -146,40 +152,41 @@ impl Queue {
         Some(self.listed.as_ref()?.received)
     }
 
-    /// When the latest listing arrived, if it does not tell the ages of its tickets.
+    /// Returns when the latest listing arrived, if it lacks the age of any of its tickets.
     pub(in crate::machine) fn listed_without_ages(&self) -> Option<BootTime> {
         let listed = self.listed.as_ref()?;
         let lacks_ages = listed.listing.all().any(|ticket| ticket.age.is_none());
         lacks_ages.then_some(listed.received)
     }
 
-    /// Whether the record has changed since we last asked for a listing.
+    /// Whether the record has changed since we last requested a listing.
     pub(in crate::machine) fn has_record_changed(&self, snapshot: &Snapshot) -> bool {
         self.requested_at_version != snapshot.record().map(|record| record.nonce)
     }
 
-    /// Whether the lock has got a new holder since we asked for the latest listing.
+    /// Whether the lock has gained a new holder since we requested the latest listing.
     pub(in crate::machine) fn has_moved(&self, snapshot: &Snapshot) -> bool {
         let Some(listed) = &self.listed else { return false };
         snapshot.record().is_some_and(|record| record.token != listed.request.seen_token)
     }
 
-    /// Since when we have seen no new holder.
+    /// Returns when we last saw the lock gain a new holder.
     pub(in crate::machine) fn unmoved_since(&self, now: BootTime) -> BootTime {
         self.progress.map_or(now, |(_, since)| since)
     }
 
-    /// Whether the last listing has shown a waiter, even if `wanted_since` is not set.
+    /// Whether the last listing showed a waiter. This can be true even if `wanted_since` isn't set.
     pub(in crate::machine) fn has_seen_waiters(&self) -> bool {
         self.has_seen_waiters
     }
 
-    /// Whether the listing that we have asked for has failed at least once.
+    /// Whether the requested listing has failed at least once.
     pub(in crate::machine) fn has_listing_failed(&self) -> bool {
         self.retries > 0
     }
 
-    /// Whether tickets and listings have not been failing. See [`MAX_FAILURES`].
+    /// Returns `false` for a while after listings or ticket creations have failed. See
+    /// [`MAX_FAILURES`].
     pub(in crate::machine) fn is_usable(&self, now: BootTime) -> bool {
         now >= self.unusable_until
     }
@@ -187,8 +194,8 @@ impl Queue {
 
 // Listings.
 impl Queue {
-    /// Has the driver list the queue, unless it is doing so already or backs off after a failure. The
-    /// listing is overdue once it has not succeeded for `patience`.
+    /// Asks the driver to list the queue, unless a listing is in flight or we are backing off after
+    /// a failure. The listing becomes overdue if it hasn't succeeded within the timeout `patience`.
     pub(in crate::machine) fn list(
         &mut self,
         snapshot: &Snapshot,
@@ -199,7 +206,7 @@ impl Queue {
         if self.in_flight.is_some() || self.retry_at.is_some_and(|at| !cx.poll_deadline(at)) {
             return;
         }
-        // A failure that nobody has followed up says nothing about the store as it is now.
+        // An old failure that was never retried says nothing about the store now, so start afresh.
         let is_retry = self.retry_at.take().is_some_and(|at| cx.now.boot.since(at) < patience);
         if !is_retry {
             self.overdue_at = Some(cx.after(patience));
@@ -214,37 +221,38 @@ impl Queue {
         outbox.push_background_action(Action::ListTickets(snapshot.store_time(), from));
     }
 
-    /// Returns whether to go on without the listing that we have asked for, and otherwise sets the
-    /// timer.
+    /// Returns whether the requested listing is overdue, so that we should go on without it. If
+    /// not, sets the timer.
     pub(in crate::machine) fn poll_is_overdue(&self, cx: &mut Context<'_>) -> bool {
         self.overdue_at.is_some_and(|at| cx.poll_deadline(at))
     }
 
-    /// Notes how long a request to the store takes, which decides how long a listing lasts.
+    /// Records the store's round-trip time, which determines how long a listing stays recent.
     pub(in crate::machine) fn set_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
     }
 
-    /// Takes the response to a listing.
+    /// Handles a successful listing.
     pub(in crate::machine) fn on_listed(
         &mut self,
         mut tickets: Vec<ListedTicket>,
         snapshot: &Snapshot,
         now: BootTime,
     ) {
-        // Merely defensive: the driver answers each listing once.
+        // Defensive: the driver responds to each listing exactly once.
         let Some(request) = self.in_flight.take() else { return };
         self.failures = 0;
         self.overdue_at = None;
         self.retries = 0;
 
-        // We need to remember an ended ticket only for as long as listings still show it.
+        // Filter out ended tickets, and remember them only while listings still show them.
         let ended = std::mem::take(&mut self.ended);
         let shown = tickets.extract_if(.., |listed| ended.contains(&listed.ticket.id));
         self.ended = shown.map(|listed| listed.ticket.id).collect();
 
-        // A suspected ticket is left out so that not every write tries to remove it again. But once
-        // it has been renewed it has to wait like any other, or we would never admit it (hazard H33).
+        // Filter out suspected tickets, so that later writes don't keep trying to remove them. One
+        // that has since been renewed must rejoin the queue, or we would never admit it (hazard
+        // H33).
         let suspected = std::mem::take(&mut self.suspected);
         let is_still_suspected = |listed: &mut ListedTicket| {
             suspected.contains(&listed.ticket.id) && listed.looks_expired()
@@ -252,8 +260,8 @@ impl Queue {
         let shown = tickets.extract_if(.., is_still_suspected);
         self.suspected = shown.map(|listed| listed.ticket.id).collect();
 
-        // A holder may have died with a priority ticket. If we cannot tell its age, timing it only from
-        // now on would delay the takeover.
+        // A silent holder may have died and left a priority ticket. Ignore priority tickets of
+        // unknown age, because timing their expiry from now would delay the takeover.
         if self.has_silent_holder(snapshot, now) {
             tickets.retain(|listed| !listed.ticket.has_priority() || listed.age.is_some());
         }
@@ -266,10 +274,11 @@ impl Queue {
         self.listed = Some(Box::new(Listed { listing, request, received: now, is_current: true }));
     }
 
-    /// Whether a holder that has to renew its entry has not been seen to do so for a whole TTL.
+    /// Whether some holder that should renew its entry hasn't been seen to do so for a whole TTL.
     fn has_silent_holder(&self, snapshot: &Snapshot, now: BootTime) -> bool {
         snapshot.record().into_iter().flat_map(|record| &record.holders).any(|entry| {
-            // An exclusive holder leaves its ticket with its first renewal.
+            // An exclusive holder's first renewal moves its entry off the ticket, so this one
+            // hasn't renewed since it became the holder.
             let since = if entry.mode == Mode::Exclusive && entry.ticket.is_some() {
                 Some(self.unmoved_since(now))
             } else {
@@ -279,8 +288,8 @@ impl Queue {
         })
     }
 
-    /// Takes the failure of a listing. A release that has waited for it goes on without. Returns where
-    /// the listing stood among the operations.
+    /// Handles a failed listing. A release that was waiting for it goes ahead without. Returns the
+    /// id that was issued when the listing was requested.
     pub(in crate::machine) fn on_listing_failed(
         &mut self,
         error: &Error,
@@ -298,7 +307,7 @@ impl Queue {
         request.map(|request| request.op)
     }
 
-    /// Counts a listing, or the creation of a ticket, that has failed.
+    /// Counts a failed listing or ticket creation.
     pub(in crate::machine) fn on_failure(&mut self, error: &Error, now: BootTime) {
         self.failures += 1;
         if self.failures >= MAX_FAILURES || !error.is_transient() {
@@ -307,22 +316,22 @@ impl Queue {
         }
     }
 
-    /// Drops the listing, so that the next decision that needs one asks for a new one.
+    /// Drops the listing, so that the next decision that needs one requests a new one.
     pub(in crate::machine) fn discard_listing(&mut self) {
         self.listed = None;
     }
 
-    /// Notes that the acquisitions read the record again. Holders may have deleted their tickets
-    /// since the listing, which only another one can show.
+    /// Called when the acquisitions read the record again. The listing is then no longer current:
+    /// holders may since have deleted their tickets, and only a new listing can show that.
     pub(in crate::machine) fn on_poll(&mut self) {
         if let Some(listed) = &mut self.listed {
             listed.is_current = false;
         }
     }
 
-    /// Follows the progress of the queue in a new snapshot.
+    /// Tracks the queue's progress from a new snapshot.
     pub(in crate::machine) fn on_snapshot(&mut self, snapshot: &Snapshot, now: BootTime) {
-        // Each admission takes a token, so the queue has not moved unless the counter has.
+        // Each admission uses a token, so the queue hasn't moved unless the counter has.
         let token = snapshot.record().map_or(FencingToken::ZERO, |record| record.token);
         if self.progress.is_some_and(|(seen, _)| seen == token) {
             return;
@@ -333,20 +342,20 @@ impl Queue {
         }
     }
 
-    /// Notes that the ticket `id` has ended, so that nobody waits behind it or admits it.
+    /// Records that the ticket `id` has ended, so that we neither wait behind it nor admit it.
     pub(in crate::machine) fn on_ticket_ended(&mut self, id: HolderId) {
         self.ended.insert(id);
         self.forget_listed(id);
     }
 
-    /// Takes the ticket `id` out of the latest listing.
+    /// Removes the ticket `id` from the latest listing.
     fn forget_listed(&mut self, id: HolderId) {
         if let Some(listed) = &mut self.listed {
             listed.listing.forget(id);
         }
     }
 
-    /// Frees the memory of a wait, once this process neither waits for the lock nor holds it.
+    /// Frees memory once this process neither holds the lock nor waits for it.
     pub(in crate::machine) fn on_idle(&mut self) {
         self.listed = None;
         self.ended.clear();
@@ -358,8 +367,7 @@ impl Queue {
 
 // Admitting waiters, and removing dead ones.
 impl Queue {
-    /// Returns whether a release has to wait for a listing, and then asks for that and sets the
-    /// timer.
+    /// Returns whether a release has to wait for a listing. If so, requests one and sets the timer.
     pub(in crate::machine) fn poll_release_waits(
         &mut self,
         snapshot: &Snapshot,
@@ -372,8 +380,9 @@ impl Queue {
             deadline: cx.after(timeout.min(MAX_RELEASE_DELAY)),
         });
 
-        // A listing that shows a waiter is good enough, since others can only be behind that one.
-        // To conclude that nobody waits, we need one that is newer than the release.
+        // Any recent listing that shows a waiter will do, since later arrivals can only be behind
+        // that waiter. To conclude that the queue is empty, we need a listing newer than the
+        // release.
         let now = cx.now.boot;
         let knows_next = self
             .recent_listing(OpId::default(), now)
@@ -386,21 +395,23 @@ impl Queue {
         true
     }
 
-    /// Notes that no release waits for a listing any more.
+    /// Called when no release is waiting for a listing any more.
     pub(in crate::machine) fn end_release_wait(&mut self) {
         self.release_wait = None;
     }
 
-    /// Lets later listings of the queue of `record`, which is about to be written, skip the past.
+    /// Advances `queue_from` in `record`, which is about to be written, so that later listings skip
+    /// old tickets.
     pub(in crate::machine) fn move_start(
         &self,
         record: &mut Record,
         snapshot: &Snapshot,
         cx: &Context<'_>,
     ) {
-        // If the store answers reads but not the listing, it may never get through the markers. We
-        // then skip all but the waiter that the record knows of. Others take new tickets.
-        // That costs them their order, so the brief patience of a short TTL is not reason enough.
+        // If the store answers reads but not the listing, the listing may never get through the
+        // delete markers of old tickets. In that case, skip everything before the waiter in
+        // `wanted_since`. Skipped waiters take new tickets and lose their order, so wait for
+        // `USUAL_REQUEST` first, even if a short TTL makes the listing overdue sooner.
         let is_stuck =
             self.in_flight.is_some_and(|it| snapshot.last_seen().since(it.sent) >= USUAL_REQUEST);
         let first = match self.recent_listing(OpId::default(), cx.now.boot) {
@@ -412,31 +423,33 @@ impl Queue {
             None => None,
         };
 
-        // Our own clock may be a year ahead, so we only go by the store's.
+        // Use only the store's clock, since ours could be a year ahead.
         let now = snapshot.store_time().map(|time| time.at_least).or(snapshot.last_modified());
         if let (Some(first), Some(now)) = (first, now) {
             move_start(record, first, now);
         }
     }
 
-    /// Adds the waiters whose turn has come to `record`, which is about to be written. Does nothing
-    /// without a recent listing. `unlisted` is as for [`admit_waiters`].
+    /// Admits the waiters whose turn has come into `record`, which is about to be written. Admits
+    /// none without a recent listing. See [`admit_waiters`] for `unlisted`.
     pub(in crate::machine) fn admit(
         &mut self,
         record: &mut Record,
         unlisted: Option<WallTime>,
         cx: &Context<'_>,
     ) {
-        // What a listing has shown is used up by this write. If listings keep failing, we would
-        // otherwise wait for one before every later write.
+        // This write consumes what the last listing showed. If the flag stayed set and listings
+        // kept failing, every later write would wait for one.
         self.has_seen_waiters = false;
         let Some(listing) = self.recent_listing(OpId::default(), cx.now.boot) else { return };
         admit_waiters(record, listing, unlisted, cx.now.wall);
-        // A priority ticket does not set `wanted_since`, so our next acquisition would not look for it.
+        // A priority ticket doesn't set `wanted_since`, so only `has_seen_waiters` makes our next
+        // acquisition look for it.
         let is_paused = listing.waiting().first().is_some_and(|first| first.ticket.has_priority());
 
-        // Only writers remove what has expired, or all waiters would try to remove the same
-        // tickets. The newest go first, because some stores make us leave old ones where they are.
+        // Only processes that write the record remove expired tickets, or all waiters would try to
+        // remove the same ones. Start with the newest, because on some stores old tickets have to
+        // be left in place.
         let mut expired: Vec<_> = listing.all().filter(|it| it.looks_dead(record)).collect();
         expired.sort_by_key(|listed| listed.age);
         let expired: Vec<_> =
@@ -449,24 +462,24 @@ impl Queue {
         self.has_seen_waiters = is_paused;
     }
 
-    /// Notes that the waiter or holder with this ticket has died, so that its object can go.
+    /// Records that the owner of `ticket` has died, and schedules the ticket for removal.
     pub(in crate::machine) fn on_dead_ticket(&mut self, ticket: Ticket) {
         self.on_ticket_ended(ticket.id);
         self.plan_removal(ticket);
     }
 
-    /// Notes `ticket` for [`Self::remove_dead`]. A mere suspicion is enough, because the driver
-    /// reads the ticket first, and leaves it alone if it turns out to be alive.
+    /// Queues `ticket` for [`Self::remove_dead`]. A suspicion is enough, because the driver reads
+    /// the ticket first and leaves it alone if it is alive.
     fn plan_removal(&mut self, ticket: Ticket) {
         if !self.dead.contains(&ticket) {
             self.dead.push(ticket);
         }
     }
 
-    /// Has the driver remove the dead tickets under which the snapshot has no entry.
+    /// Asks the driver to remove the dead tickets that have no entry under them in the snapshot.
     ///
-    /// The others have to stay for now. Whoever removes their entries could otherwise not tell that
-    /// their holders have crashed, and would record an orderly end.
+    /// A ticket with an entry has to stay for now. Otherwise the process that removes the entry
+    /// couldn't tell that its holder crashed, and would record an orderly end.
     pub(in crate::machine) fn remove_dead(
         &mut self,
         snapshot: &Snapshot,
@@ -504,7 +517,7 @@ mod tests {
         snapshot
     }
 
-    /// Makes a listing at `START`, which shows `tickets`.
+    /// Completes a listing at `START` that shows `tickets`.
     fn list(queue: &mut Queue, tickets: &[Ticket], outbox: &mut Outbox) {
         let snapshot = snapshot_of(free());
         queue.list(&snapshot, TTL, outbox, &mut Context::new(START, &mut TestEnv::new()));
@@ -563,7 +576,7 @@ mod tests {
         let mut queue = Queue::default();
         let mut outbox = Outbox::default();
         let snapshot = snapshot_of(free());
-        // Returns how many tickets a write admits, and whether it has dead ones removed.
+        // Returns how many tickets a write admits, and whether it triggers a removal of dead ones.
         let mut write_after_listing = |age| {
             queue.list(&snapshot, TTL, &mut outbox, &mut Context::new(START, &mut TestEnv::new()));
             outbox.pop_background_action().expect("lists");
@@ -624,7 +637,7 @@ mod tests {
         let mut outbox = Outbox::default();
         let mut env = TestEnv::with_longest_delays();
         let patience = Duration::from_secs(5);
-        // Returns whether a listing is sent, which then fails, and whether it is overdue.
+        // Returns whether a listing is sent, and whether it is overdue. Every listing fails.
         let mut ask_at = |millis| {
             let mut cx = Context::new(later(Duration::from_millis(millis)), &mut env);
             queue.list(&snapshot_of(free()), patience, &mut outbox, &mut cx);

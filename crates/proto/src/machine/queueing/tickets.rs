@@ -1,13 +1,14 @@
-//! The tickets that this process has in the queue of one lock.
+//! This process's tickets (places in the queue) for one lock.
 //!
 //! ```text
 //!  Opening ── created ──► Open ── nothing uses it any more ──► Closing ──► gone
 //!     └────── failed ────────────────────────────────────────────▲
 //! ```
 //!
-//! Deleting a ticket ends every entry under it. So it stays open for as long as an acquisition or a
-//! lease uses it, and nothing may begin to use one that is closing. In return, deleting it is all
-//! that a waiter has to do when it gives up, even if somebody admits it at that very moment.
+//! An entry *under* a ticket lasts as long as that ticket, so deleting a ticket ends all such
+//! entries. A ticket therefore stays open while any acquisition or lease uses it, and nothing may
+//! start using one that is closing. The benefit is that a waiter can give up just by deleting its
+//! ticket, even if another process is admitting it as a holder at that very moment.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::types::holder::HolderId;
 #[derive(Clone, Debug, Default)]
 pub(in crate::machine) struct OwnTickets {
     tickets: Vec<OwnTicket>,
-    /// Closed tickets that we have left to expire, because an entry under them was lost or broken.
+    /// Closed tickets that we left to expire, because an entry under them was lost or broken.
     expiring: Vec<Ticket>,
 }
 
@@ -30,14 +31,15 @@ pub(in crate::machine) struct OwnTickets {
 struct OwnTicket {
     ticket: Ticket,
     stage: Stage,
-    /// Whether the store has acknowledged that its record has the whole TTL in its name.
+    /// Whether the store has acknowledged that the ticket's record has the full TTL given in the
+    /// ticket's name, rather than the shorter `waiting_ttl`.
     has_full_ttl: bool,
-    /// Whether we have to let it expire, and must not delete it. See [`TicketEnd::Lost`].
+    /// Whether the ticket must be left to expire rather than deleted. See [`TicketEnd::Lost`].
     must_expire: bool,
-    /// The releases that are answered once the ticket is gone. A program may exit or be frozen
-    /// right after its release, and a ticket that it left behind would hold up the queue.
+    /// Releases to answer once the ticket is gone. A program may exit or be frozen right after its
+    /// release returns, and a leftover ticket would stall the queue.
     releases: Vec<OpId>,
-    /// As `releases`, but these have written nothing, so they fail if the deletion does.
+    /// Like `releases`, but these wrote nothing, so they are unconfirmed if the deletion fails.
     releases_by_deletion: Vec<OpId>,
 }
 
@@ -45,20 +47,21 @@ struct OwnTicket {
 enum Stage {
     Opening,
     Open,
-    /// We do not renew it, for example because it could not be opened, but its object may exist.
+    /// We don't renew the ticket, for example because its creation failed, but its object may
+    /// exist.
     Failed,
     Closing,
 }
 
-/// How a lease has stopped using its ticket.
+/// Why a lease stopped using its ticket.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) enum TicketEnd {
-    /// Its entry has left the record. This release has yet to be answered.
+    /// The entry has left the record. The given release still needs a reply.
     Released(OpId),
-    /// Its entry is still in the record, and this release relies on the deletion of the ticket.
+    /// The entry is still in the record, and the given release relies on deleting the ticket.
     ReleasedByDeletion(OpId),
-    /// It was lost or broken, so its work may still be running. A deletion would let the next
-    /// holder start at once, and would tell it that all had gone well (hazard H47).
+    /// The lease was lost or broken, so its work may still be running. Deleting the ticket would
+    /// let the next holder start immediately, and would look like a clean release (hazard H47).
     Lost,
 }
 
@@ -81,22 +84,22 @@ impl OwnTickets {
         tickets.is_empty() && expiring.is_empty()
     }
 
-    /// Whether the ticket `id` is ours, at whatever stage.
+    /// Whether the ticket `id` is ours, at any stage.
     pub(in crate::machine) fn contains(&self, id: HolderId) -> bool {
         self.get(id).is_some()
     }
 
-    /// Whether the creation of the ticket `id` has no response yet.
+    /// Whether the request to create the ticket `id` is still in flight.
     pub(in crate::machine) fn is_opening(&self, id: HolderId) -> bool {
         self.get(id).is_some_and(|own| own.stage == Stage::Opening)
     }
 
-    /// Whether the creation of any of our tickets has no response yet.
+    /// Whether the request to create any of our tickets is still in flight.
     pub(in crate::machine) fn is_any_opening(&self) -> bool {
         self.tickets.iter().any(|own| own.stage == Stage::Opening)
     }
 
-    /// The tickets that may still be in the store, at whatever stage.
+    /// Returns the ids of our tickets that may still be in the store, at any stage.
     pub(in crate::machine) fn ids(&self) -> impl Iterator<Item = HolderId> {
         self.tickets.iter().map(|own| own.ticket.id)
     }
@@ -106,27 +109,28 @@ impl OwnTickets {
         self.get(id).is_some_and(|own| own.stage == Stage::Open) && cx.is_ticket_held(id)
     }
 
-    /// The ticket `id`, if others may end it sooner than a guard under it would stop.
+    /// Returns the ticket `id` if it hasn't been extended to its full TTL yet. Until it is, other
+    /// processes could end it before a guard under it would stop.
     pub(in crate::machine) fn unextended(&self, id: HolderId) -> Option<&Ticket> {
         let own = self.get(id)?;
         if own.has_full_ttl { None } else { Some(&own.ticket) }
     }
 
-    /// Notes that the store has acknowledged the extension of the ticket `id`.
+    /// Called when the store acknowledges the extension of the ticket `id`.
     pub(in crate::machine) fn on_extended(&mut self, id: HolderId) {
         if let Some(own) = self.get_mut(id) {
             own.has_full_ttl = true;
         }
     }
 
-    /// Whether deleting the ticket `id` would be in order once nothing uses it.
+    /// Whether the ticket `id` may be deleted once nothing uses it.
     pub(in crate::machine) fn may_delete(&self, id: HolderId) -> bool {
         self.get(id).is_some_and(|own| !own.must_expire)
     }
 
-    /// A ticket under which another task of ours holds the lock in `record`, and that can keep a
-    /// further shared entry with this `ttl` alive. A hundred readers of one process then need one
-    /// ticket, and not a hundred.
+    /// Finds a ticket that can keep one more shared entry with this `ttl` alive, and under which
+    /// another of our tasks already holds the lock in `record`. This lets a hundred readers in one
+    /// process share a single ticket.
     pub(in crate::machine) fn find_shared(
         &self,
         record: &Record,
@@ -151,20 +155,20 @@ impl OwnTickets {
         self.tickets.iter_mut().find(|own| own.ticket.id == id)
     }
 
-    /// Has the driver create `ticket`, and renew it until it is closed.
+    /// Asks the driver to create `ticket` and keep renewing it until it is closed.
     pub(in crate::machine) fn open(&mut self, ticket: Ticket, outbox: &mut Outbox) {
         outbox.push_background_action(Action::OpenTicket(ticket.clone()));
         self.tickets.push(OwnTicket::new(ticket, Stage::Opening));
     }
 
-    /// Takes the response to the creation of the ticket `id`.
+    /// Handles the response to the creation of the ticket `id`.
     pub(in crate::machine) fn on_opened(&mut self, id: HolderId, is_open: bool) {
         if let Some(own) = self.get_mut(id) {
             own.stage = if is_open { Stage::Open } else { Stage::Failed };
         }
     }
 
-    /// Notes how a lease has stopped using the ticket `id`.
+    /// Records why a lease stopped using the ticket `id`.
     pub(in crate::machine) fn on_lease_ended(&mut self, id: HolderId, end: TicketEnd) {
         let Some(own) = self.get_mut(id) else {
             debug_assert!(false, "a ticket stays for as long as a lease uses it");
@@ -185,12 +189,13 @@ impl OwnTickets {
     ) -> Vec<HolderId> {
         let mut closed = Vec::new();
         for own in &mut self.tickets {
-            // A deletion that overtook the creation would leave the ticket behind.
+            // Don't close an `Opening` ticket: if the deletion overtook the creation, the ticket
+            // would be left behind.
             if matches!(own.stage, Stage::Opening | Stage::Closing) {
                 continue;
             }
             if is_used(own.ticket.id) {
-                // The ticket stays for other tasks, so these releases have nothing to wait for.
+                // Other tasks still need the ticket, so there is no deletion to wait for.
                 debug_assert!(own.releases_by_deletion.is_empty(), "only its last users delete it");
                 answer(&mut own.releases, &ReleaseOutcome::Released, outbox);
                 continue;
@@ -204,7 +209,7 @@ impl OwnTickets {
         closed
     }
 
-    /// Forgets the ticket `id`, and answers the releases that have waited for that.
+    /// Forgets the closed ticket `id`, and answers the releases that were waiting for it.
     pub(in crate::machine) fn on_closed(
         &mut self,
         id: HolderId,
@@ -222,10 +227,12 @@ impl OwnTickets {
         }
     }
 
-    /// Lets `close_unused` delete the tickets that we have left to expire, once `record` has no entry
-    /// under them any more, as after the release of a broken lease. Such a ticket would look like the
-    /// oldest waiter for the rest of its TTL. Without `expects_news`, we will learn nothing more of
-    /// the record, and forget the others.
+    /// Passes tickets that were left to expire back to `close_unused` for deletion, once `record`
+    /// has no entry under them. This happens, for example, after a broken lease is released. Such a
+    /// ticket would otherwise look like the oldest waiter for the rest of its TTL.
+    ///
+    /// If `expects_news` is false, we won't see the record again, so the remaining expiring tickets
+    /// are forgotten.
     pub(in crate::machine) fn delete_expiring(
         &mut self,
         record: Option<&Record>,
@@ -241,7 +248,7 @@ impl OwnTickets {
     }
 }
 
-/// Gives all `releases` this `outcome`, and forgets them.
+/// Drains `releases`, replying to each with `outcome`.
 fn answer(releases: &mut Vec<OpId>, outcome: &ReleaseOutcome, outbox: &mut Outbox) {
     for op in releases.drain(..) {
         outbox.reply(op, Ok(Reply::Released(outcome.clone())));
@@ -256,7 +263,7 @@ mod tests {
     use crate::protocol::testing::{admitted, reader};
     use crate::record::Kind;
 
-    /// The tickets of a process that has created `ticket`.
+    /// Returns the state after `ticket` has been created.
     fn with_open(ticket: &Ticket) -> OwnTickets {
         let mut tickets = OwnTickets::default();
         tickets.open(ticket.clone(), &mut Outbox::default());
@@ -272,7 +279,7 @@ mod tests {
         tickets.open(ticket.clone(), &mut outbox);
         assert!(tickets.close_unused(|_| false, &mut outbox).is_empty());
 
-        // Its object may exist although the creation has failed.
+        // The object may exist even though the creation failed.
         tickets.on_opened(ticket.id, false);
         assert_eq!(tickets.close_unused(|_| false, &mut outbox), [ticket.id]);
         assert!(tickets.close_unused(|_| false, &mut outbox).is_empty());

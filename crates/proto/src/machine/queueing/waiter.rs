@@ -1,12 +1,16 @@
-//! How one acquisition waits while another process holds the lock. Nothing here affects who may
-//! hold the lock, only the order of the waiters and their delay.
+//! The state of one acquisition while another process holds the lock. Nothing here affects who may
+//! hold the lock, only the order and delay of waiters.
 //!
-//! A fair lock, a reader, a writer or a permit takes a ticket as soon as another process is in its
-//! way. A plain lock first only polls, which is cheaper as long as it is the only waiter. It takes
-//! a ticket as soon as it seems not to be: the record shows a queue, one of its writes fails, or
-//! the lock passes to somebody else. After half of its TTL it takes one in any case.
+//! A fair lock, a reader, a writer or a permit takes a *ticket* (a place in the queue) as soon as
+//! another process blocks it. A plain lock starts by just polling, which is cheaper while it is the
+//! only waiter. It takes a ticket after half its TTL, or at the first sign of other waiters:
 //!
-//! A ticket is dated from the start of the acquisition, so taking it late costs no place.
+//! - the record shows a queue,
+//! - one of its writes fails, or
+//! - the lock passes to a different holder.
+//!
+//! A ticket is dated from the start of the acquisition, so a waiter doesn't lose its place by
+//! taking one late.
 
 use std::time::Duration;
 
@@ -19,48 +23,48 @@ use crate::record::Ticket;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 
-/// How long a newcomer that cannot list the queue leaves a free lock to a waiter that has set
-/// `wanted_since`. This is the longest usual delay between that waiter's polls.
+/// How long a newcomer that can't list the queue leaves a free lock for a waiter that has set
+/// `wanted_since`. This is the longest usual interval between that waiter's polls.
 const UNSEEN_WAITER_YIELD_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::machine) struct Waiter {
-    /// Whether it has decided to wait for its turn in the queue.
+    /// Whether the waiter has decided to wait for its turn in the queue.
     has_joined: bool,
     ticket: Option<Ticket>,
-    /// Whether its last decision was to wait for a listing or for its ticket.
+    /// Whether the last decision was to wait for a listing, or for the ticket to be created.
     awaits_queue: bool,
-    /// How far its turn seemed away at its last decision. `None` without a ticket.
+    /// The estimated wait as of the last decision. `None` without a ticket.
     estimate: Option<WaitEstimate>,
-    /// Whether it has made the listing for its own release.
+    /// Whether the waiter has already listed the queue in preparation for its own release.
     has_listed_ahead: bool,
-    /// When it last checked that those before it are alive.
+    /// When we last checked that the waiters and holders ahead of us are alive.
     watched_at: Option<BootTime>,
-    /// When the first of them expires, unless it has been renewed since that check.
+    /// When the earliest of their tickets expires, unless it was renewed after that check.
     watched_until: Option<BootTime>,
-    /// When a priority ticket first kept it from a lock that had room.
+    /// When a priority ticket first kept us from a lock that had capacity.
     paused_since: Option<BootTime>,
-    /// The tickets that were ahead of it when its last attempt first met the queue.
+    /// The tickets that were ahead of us when our final attempt first saw the queue.
     first_ahead: Option<Box<[HolderId]>>,
-    /// The last holder in another process that it has seen.
+    /// The most recent holder that we have seen in another process.
     remote_holder: Option<HolderId>,
-    /// The start of its wait, as its latest ticket or `wanted_since` gives it.
+    /// The start of the wait, as written in our latest ticket or `wanted_since`.
     since: Option<WallTime>,
-    /// When it last tried to set `wanted_since` in the record.
+    /// When we last tried to set `wanted_since` in the record.
     wanted_since_tried_at: Option<BootTime>,
 }
 
 // Joining the queue.
 impl Waiter {
-    /// Whether it waits for its turn in the queue, and not merely for the lock to be free.
+    /// Whether the waiter is waiting for its turn in the queue, not just for the lock to be free.
     pub(in crate::machine) fn has_joined(&self) -> bool {
         self.has_joined
     }
 
-    /// Decides to wait in the queue, if `request` may. Returns whether that is new.
+    /// Joins the queue if `request` is allowed to. Returns `true` if it has newly joined.
     ///
-    /// A quorum's member may not, because whoever admitted it would choose its token. A caller that
-    /// does not wait would only have to delete its ticket again.
+    /// A quorum member can't join, because the process that admitted it would choose its token. Nor
+    /// can a caller that doesn't wait, since it would only have to delete its ticket again.
     pub(in crate::machine) fn join(&mut self, request: &AcquireRequest) -> bool {
         let may_join = request.is_for_queue()
             && request.config.may_queue
@@ -71,24 +75,25 @@ impl Waiter {
         is_new
     }
 
-    /// Goes back to polling, because the queue cannot be used.
+    /// Goes back to polling. Called when the queue is unusable.
     pub(in crate::machine) fn leave(&mut self) {
         debug_assert!(self.ticket.is_none(), "a ticket could still be admitted");
         self.has_joined = false;
     }
 
-    /// Remembers the holder in another process, if there is one. Returns whether it has followed
-    /// another one while we waited, which means that polling loses against others.
+    /// Records the current holder in another process, if any. Returns whether that holder has
+    /// changed during our wait, which means that polling is losing to other waiters.
     pub(in crate::machine) fn on_holder_seen(&mut self, holder: Option<HolderId>) -> bool {
-        // No other process holds the lock. We keep the last one, to recognise the next as a change.
+        // No other process holds the lock. Keep the last holder, so that the next counts as a
+        // change.
         let Some(holder) = holder else { return false };
         self.remote_holder.replace(holder).is_some_and(|before| before != holder)
     }
 
-    /// Whether half a TTL lies between the start of the acquisition and the last response.
+    /// Whether the last response arrived at least half a TTL after the acquisition started.
     ///
-    /// We measure up to that response and not up to now, so the answer only changes right after a
-    /// poll. Only then does a write that follows have a chance on a busy record.
+    /// We measure up to that response rather than up to now, so the result only changes right after
+    /// a poll. That is the only time at which a write has a chance on a busy record.
     pub(in crate::machine) fn has_waited_long(
         request: &AcquireRequest,
         snapshot: &Snapshot,
@@ -97,9 +102,9 @@ impl Waiter {
     }
 }
 
-// Its ticket.
+// The waiter's ticket.
 impl Waiter {
-    /// Its ticket, from the moment at which we ask for its creation.
+    /// Returns the waiter's ticket, which is set as soon as its creation is requested.
     pub(in crate::machine) fn ticket(&self) -> Option<&Ticket> {
         self.ticket.as_ref()
     }
@@ -111,10 +116,11 @@ impl Waiter {
         self.ticket = ticket;
     }
 
-    /// The time for its next ticket or `wanted_since`.
+    /// Returns the timestamp for the waiter's next ticket or `wanted_since`.
     ///
-    /// Each response corrects a wrong clock a little differently. So a waiter keeps the time that it has
-    /// used before, or it would take its own value for another's, and leave it in the record.
+    /// An earlier timestamp is reused, because each response corrects a skewed clock slightly
+    /// differently. Otherwise the waiter would mistake its own `wanted_since` for another waiter's,
+    /// and leave it in the record.
     pub(in crate::machine) fn next_since(
         &self,
         request: &AcquireRequest,
@@ -127,7 +133,8 @@ impl Waiter {
         }
     }
 
-    /// Whether it cannot go on without a listing or its ticket. Their failure is then its own.
+    /// Whether the waiter is blocked on a listing or on the creation of its ticket. If so, a
+    /// failure of that request counts as the waiter's own.
     pub(in crate::machine) fn awaits_queue(&self) -> bool {
         self.awaits_queue
     }
@@ -144,13 +151,13 @@ impl Waiter {
         self.estimate = Some(estimate);
     }
 
-    /// Returns whether it has yet to make the listing for its release, and notes that it does so.
+    /// Returns `true` on the first call only, so that the waiter lists once ahead of its release.
     pub(in crate::machine) fn begin_listing_ahead(&mut self) -> bool {
         !std::mem::replace(&mut self.has_listed_ahead, true)
     }
 
-    /// Whether the last poll has shown that the queue has stood still for `patience`, without a check
-    /// of those before this waiter.
+    /// Whether, as of the last poll, `patience` has passed since the queue last moved and since we
+    /// last checked on those ahead of us.
     pub(in crate::machine) fn has_stood_still(
         &self,
         unmoved_since: BootTime,
@@ -161,10 +168,11 @@ impl Waiter {
         snapshot.last_seen().since(since) >= patience
     }
 
-    /// Returns whether the last check is `interval` old or there was none, and otherwise sets the timer.
+    /// Returns whether we have never checked on those ahead of us, or not within `interval`. If the
+    /// check isn't due yet, sets the timer.
     ///
-    /// A poll has to come between two checks. If each took longer than `interval`, the waiter would
-    /// otherwise do nothing else, and never learn of its turn.
+    /// There must also be a poll between two checks. Otherwise, if each check took longer than
+    /// `interval`, the waiter would do nothing else and never notice its turn.
     pub(in crate::machine) fn poll_watch_is_older(
         &self,
         interval: Duration,
@@ -176,8 +184,8 @@ impl Waiter {
         self.watched_at.is_none_or(is_due)
     }
 
-    /// Returns whether a lease may have expired that it has checked after `since`, and otherwise sets
-    /// the timer. Leaving that to the next regular check would add many seconds to each takeover.
+    /// Returns whether a lease that we checked after `since` may now have expired. If not, sets the
+    /// timer. Waiting for the next regular check would add many seconds to each takeover.
     pub(in crate::machine) fn poll_watched_expiry(
         &self,
         since: BootTime,
@@ -195,29 +203,29 @@ impl Waiter {
         self.watched_until = None;
     }
 
-    /// Notes that one of those that it watches expires at `until`, unless it is renewed.
+    /// Records that a watched ticket expires at `until` unless it is renewed.
     pub(in crate::machine) fn on_watched(&mut self, until: BootTime) {
         self.watched_until = Some(until);
     }
 
-    /// Notes that a priority ticket is in its way, and returns since when one has been.
+    /// Called when a priority ticket blocks the waiter. Returns when that first happened.
     pub(in crate::machine) fn on_paused(&mut self, now: BootTime) -> BootTime {
         *self.paused_since.get_or_insert(now)
     }
 
-    /// Notes that its last attempt has found these tickets `ahead`. Returns those that it found first.
+    /// Called with the tickets `ahead` during the final attempt. Returns those from the first call.
     pub(in crate::machine) fn on_tickets_ahead(&mut self, ahead: &[ListedTicket]) -> &[HolderId] {
         self.first_ahead.get_or_insert_with(|| ahead.iter().map(|it| it.ticket.id).collect())
     }
 }
 
-// The record's `wanted_since`, which says that somebody waits.
+// The record's `wanted_since` field, which announces that there is a waiter.
 impl Waiter {
-    /// Whether it may try to set `wanted_since` now.
+    /// Whether the waiter may try to set `wanted_since` now.
     ///
-    /// The first waiter in the queue may once after each poll, because holders do not list the
-    /// queue without that field. For a waiter without a ticket it is only a courtesy to the
-    /// holder, so it is worth a write only after a long wait, and no more often than that.
+    /// The first waiter in the queue may try once per poll, because holders don't list the queue
+    /// unless the field is set. For a waiter without a ticket, the field is only a courtesy to the
+    /// holder, and is worth at most one write per half TTL of waiting.
     pub(in crate::machine) fn may_set_wanted_since(
         &self,
         request: &AcquireRequest,
@@ -231,69 +239,70 @@ impl Waiter {
         snapshot.last_seen().since(since) >= request.config.ttl / 2
     }
 
-    /// Notes that `since` is about to be written as `wanted_since`, whether or not that will succeed.
+    /// Records an attempt to write `since` as `wanted_since`, whether or not it will succeed.
     pub(in crate::machine) fn on_setting_wanted_since(&mut self, since: WallTime, now: BootTime) {
         self.since = Some(since);
         self.wanted_since_tried_at = Some(now);
     }
 
-    /// Takes over the [`wanted_since`](Self::wanted_since) that the acquisition had before it got
-    /// a new id.
+    /// Restores the [`wanted_since`](Self::wanted_since) that the acquisition had before it was
+    /// restarted under a new id.
     pub(in crate::machine) fn inherit_wanted_since(&mut self, since: Option<WallTime>) {
         self.since = since;
     }
 
-    /// Until when a newcomer that cannot use the queue should leave a free lock to the waiter that has
-    /// set `wanted_since`. Where nobody may list, a process that acquires again right after each
-    /// release would otherwise keep the lock for ever (hazard H29).
+    /// Returns until when a newcomer that can't use the queue should leave a free lock for the
+    /// waiter that set `wanted_since`.
+    ///
+    /// Otherwise, if no process has list permission, one that reacquires right after each release
+    /// would keep the lock forever (hazard H29).
     pub(in crate::machine) fn yield_to_waiter_until(
         &self,
         snapshot: &Snapshot,
         cx: &Context<'_>,
     ) -> Option<BootTime> {
         let record = snapshot.record()?;
-        // If we have waited ourselves, the value may be our own, and two waiters must not yield to each
-        // other.
+        // If we have been waiting too, the value may be our own, and two waiters must not yield to
+        // each other.
         let is_newcomer = self.remote_holder.is_none() && self.wanted_since_tried_at.is_none();
         if !is_newcomer || record.wanted_since.is_none() || !record.holders.is_empty() {
             return None;
         }
 
-        // The time runs from the release, so that a waiter that has died delays nobody who
-        // comes much later.
+        // Measure from the release, so that a dead waiter doesn't delay much later arrivals.
         let first_seen = cx.now.wall.minus(cx.now.boot.since(snapshot.first_seen()));
         let free_for = first_seen.since(record.history.last()?.to);
         Some(snapshot.first_seen().plus(UNSEEN_WAITER_YIELD_TIME.saturating_sub(free_for)))
     }
 
-    /// The value of `wanted_since` if it stands for this waiter. Others may have written it for its
-    /// ticket.
+    /// Returns the value that the record's `wanted_since` has when it refers to this waiter.
+    /// Another process may have written it on behalf of our ticket.
     pub(in crate::machine) fn wanted_since(&self) -> Option<WallTime> {
         self.since
     }
 }
 
-/// The time for a ticket whose wait began at `since` by our wall clock.
+/// Returns the timestamp for a ticket whose wait began at `since` by our wall clock.
 pub(super) fn ticket_time(since: WallTime, snapshot: &Snapshot, cx: &Context<'_>) -> WallTime {
     within_listings(corrected(since, snapshot, cx), snapshot)
 }
 
-/// Moves `since` up to the start of the queue's listings, before which nobody would see a ticket.
+/// Raises `since` to the record's `queue_from`, because listings don't show earlier tickets.
 fn within_listings(since: WallTime, snapshot: &Snapshot) -> WallTime {
     let start = snapshot.record().and_then(|record| record.queue_from);
     start.map_or(since, |start| since.max(start))
 }
 
-/// A host whose clock is an hour ahead would wait behind an hour of later arrivals. So if the
-/// store's time shows that our clock is wrong, we correct `since` by as much.
+/// Corrects `since` for our clock's skew, if the store's time reveals any. Otherwise a host whose
+/// clock is an hour fast would wait behind an hour of later arrivals.
 fn corrected(since: WallTime, snapshot: &Snapshot, cx: &Context<'_>) -> WallTime {
     let Some(store) = snapshot.store_time() else { return since };
 
     let our_time = cx.now.wall.minus(cx.now.boot.since(store.at));
     let margin = cx.env.store().margin;
     let behind = store.at_least.since(our_time);
-    // The upper bound is that of the worst date. Correcting towards it would put us behind the
-    // waiters that arrive in the next few seconds.
+    // `at_most` assumes the worst case, in which the store's date lags by `margin`. Correcting
+    // towards it would put us behind waiters that arrive in the next few seconds.
     let ahead = our_time.since(store.at_most.minus(margin));
     if behind > margin {
         since.plus(behind)
@@ -313,7 +322,7 @@ mod tests {
     use crate::record::Kind;
     use crate::storage::{Read, StoreTimeBounds};
 
-    /// The snapshot after a poll whose response arrived `time` after the start.
+    /// Returns the snapshot from a poll whose response arrived `time` after `START`.
     fn polled_after(time: Duration) -> Snapshot {
         Snapshot::default().after_read(Read { received: later(time).boot, ..absent() })
     }
