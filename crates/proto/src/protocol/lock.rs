@@ -1,23 +1,25 @@
-//! What to write in order to acquire, renew, release, downgrade or break a lease.
+//! Computes the record to write when a lease is acquired, renewed, released, downgraded or broken.
 //!
-//! Each function gets `current`, the record as it was last read, and returns a changed copy. The
-//! caller gives that copy a new nonce and writes it with a compare-and-swap on the version of
-//! `current`. So a decision only takes effect if the record that it was based on is still there.
-//! A write can also be *ambiguous*: it timed out, and may have been applied or may still arrive.
+//! Each function takes `current`, the record as it was last read, and returns a modified copy. The
+//! caller gives the copy a new nonce and writes it with a compare-and-swap on the version of
+//! `current`, so a decision takes effect only if the record hasn't changed in the meantime. A write
+//! can also be *ambiguous*: it timed out, and may have been applied or may still be in flight.
 //!
-//! Each attempt to get a lock is an *acquisition* with a random id, and while it holds the lock it
-//! has an *entry*. An entry has either a lease of its own, or is *under a ticket*: a lease in
-//! another record. [`admission`](super::admission) decides who has room. The functions here know
-//! nothing of the queue: a caller that has listed it adds the waiters whose turn has come to the
-//! record that it gets from here.
+//! Each attempt to get a lock is an *acquisition* with a random id. While it holds the lock, it has
+//! an *entry* in the record. An entry either has its own lease or is *under a ticket*, which means
+//! that it's kept alive by the separate record that held the waiter's place in the queue.
 //!
-//! The functions keep these invariants:
+//! [`admission`](super::admission) decides whether a contender can be admitted. The functions here
+//! ignore the queue. A caller that has listed the queue takes the returned record and adds the
+//! waiters whose turn has come.
 //!
-//! - The record's counter never falls, and every new entry gets a larger token than all before it.
-//!   This is why a release keeps the record instead of deleting it.
-//! - A holder is recognised by the id of its acquisition, and never by its host or label.
-//! - An entry that has left the record never returns. A holder that still finds its entry therefore
-//!   knows that nobody has replaced it in between, however long it was paused (hazard H41).
+//! The functions maintain these invariants:
+//!
+//! - The record's token counter never decreases, and every new entry gets a larger token than all
+//!   earlier ones. This is why a release keeps the record instead of deleting it.
+//! - A holder is identified by its acquisition id, never by its host or label.
+//! - An entry that has left the record never returns. So a holder that still finds its entry knows
+//!   that it was never replaced, no matter how long it was frozen (hazard H41).
 
 use std::time::Duration;
 
@@ -32,36 +34,35 @@ use crate::types::holder::{HolderId, Owner};
 use crate::types::time::{BootTime, WallTime};
 use crate::types::token::FencingToken;
 
-/// Every this many renewals, a holder clears `wanted_since`. That is an hour with
-/// the default TTL.
+/// A holder clears `wanted_since` once per this many renewals, which is hourly at the default TTL.
 const WANTED_LIFETIME_RENEWALS: u64 = 360;
 
-// What a contender does
+// Operations of a contender
 
-/// What a contender asks for.
+/// The parameters of one acquisition.
 #[derive(Clone, Debug)]
 pub struct AcquireParams {
-    /// The primitive that the contender takes the name for.
+    /// The kind of primitive that the contender expects under this name.
     pub kind: Kind,
-    /// How much of the lock it wants, and how it waits.
+    /// How much of the lock the contender wants, and how it waits.
     pub access: Access,
-    /// The id of the acquisition. A retry uses the same id, and so recognises its earlier write.
+    /// The acquisition id. A retry reuses it, so that it can recognise its own earlier write.
     pub id: HolderId,
     /// The duration of the lease.
     pub ttl: Duration,
     /// The contender's description.
     pub owner: Owner,
-    /// A payload to set. `None` keeps the payload that the record has.
+    /// A new payload, or `None` to keep the existing one.
     pub payload: Option<Payload>,
-    /// The new token must be larger than this one, whatever the record says.
+    /// The new token must be larger than this, regardless of the record's counter.
     ///
-    /// It is the largest token that this process has seen under the name. If there is no record, it
-    /// is also at least the store's time in microseconds. Otherwise tokens would start again from
-    /// zero after somebody has deleted the record (hazard H9).
+    /// This is the largest token that this process has seen for the name. If there is no record,
+    /// it's also at least the store's time in microseconds, so that tokens don't restart from zero
+    /// after the record has been deleted (hazard H9).
     pub token_floor: FencingToken,
-    /// How many more tokens to reserve, so that the lease can be handed off without a write.
+    /// How many extra tokens to reserve, so that the lease can be handed off without a write.
     pub reserve: u64,
-    /// The time until the first automatic renewal, if one is planned. It is a hint for others.
+    /// The time until the first automatic renewal, if one is planned. A hint for other processes.
     pub renews_in: Option<Duration>,
 }
 
@@ -72,26 +73,26 @@ pub enum AcquireDecision {
     Write {
         /// The record with the contender as a holder.
         record: Box<Record>,
-        /// The rule by which the lease of a replaced holder has expired, if one has.
+        /// If this write replaces an expired holder, the rule by which its lease expired.
         takeover: Option<ExpiryRule>,
     },
-    /// The contender already has an entry. Either an ambiguous write of its own was applied
-    /// (hazards H1, H2, H6), or another process has admitted its ticket.
+    /// The contender already has an entry. Either one of its ambiguous writes was applied (hazards
+    /// H1, H2, H6), or another process admitted its ticket.
     AlreadyHeld,
-    /// The work that runs once was done and its result is still valid, so it must not run again.
+    /// The key's work has already succeeded and its result hasn't expired, so it must not rerun.
     Done,
-    /// Wait for a holder. Unless that one renews, it expires at this time.
+    /// Wait for a holder, whose lease expires at this time unless it's renewed.
     BusyUntil(BootTime),
-    /// The decision depends on these tickets. Read their records, end those that have expired, and
+    /// The decision depends on these tickets. Read their records, end any that have expired, and
     /// decide again.
     CheckTickets(Vec<Ticket>),
-    /// The name belongs to this other primitive.
+    /// The name is in use by a different kind of primitive.
     WrongKind(Kind),
-    /// The semaphore has this other limit.
+    /// The semaphore's limit, given here, isn't the one that the contender expects.
     LimitMismatch(u32),
 }
 
-/// Decides on the next step of an acquisition. `current` is `None` if there is no record.
+/// Decides the next step of an acquisition. `current` is `None` if the record doesn't exist.
 pub fn acquire(
     current: Option<&Record>,
     evidence: &Evidence<'_>,
@@ -104,8 +105,8 @@ pub fn acquire(
         return AcquireDecision::Write { record: Box::new(record), takeover: None };
     };
 
-    // Processes that disagree about the kind or the limit expect different guarantees, such as one
-    // holder and five. Going on would silently break the promise made to one of them.
+    // Processes that disagree about the kind or limit expect different guarantees, such as at most
+    // one holder versus at most five. Continuing would silently violate one of them.
     if !current.kind.accepts(params.kind) {
         return AcquireDecision::WrongKind(current.kind);
     }
@@ -116,8 +117,8 @@ pub fn acquire(
     if current.entry(params.id).is_some() {
         return AcquireDecision::AlreadyHeld;
     }
-    // A record with a result has no run, so the work would run again. This comes before the holders,
-    // because a plain holder must not delay a result.
+    // A finished run leaves no entry to block us, so without this check the work would run again.
+    // Check before looking at the holders, because a plain hold must not delay a stored result.
     let is_run = params.kind == Kind::Once;
     if is_run
         && let Some(done) = &current.done
@@ -130,7 +131,7 @@ pub fn acquire(
         Admission::Admit { mut record, takeover } => {
             if is_run {
                 record.kind = Kind::Once;
-                // A result that is still here has expired, and readers refuse one beside a run.
+                // Any result here has expired. Decoding rejects a result alongside a run.
                 record.done = None;
             }
             add_contender_as_holder(&mut record, params, now);
@@ -141,7 +142,7 @@ pub fn acquire(
     }
 }
 
-/// Issues the next token, and adds the contender's entry with it. The record must have room.
+/// Issues the next token and adds the contender's entry. The record must have capacity for it.
 fn add_contender_as_holder(record: &mut Record, params: &AcquireParams, now: WallTime) {
     record.token = record.token.max(params.token_floor).next();
 
@@ -159,13 +160,17 @@ fn add_contender_as_holder(record: &mut Record, params: &AcquireParams, now: Wal
     }
 }
 
-/// Renews the entry of a contender that has found itself among the holders but cannot use it yet.
+/// Renews the entry of a contender that has found itself among the holders, so that it can start
+/// using the lock.
 ///
-/// The entry may be too old to trust, because the contender does not know when it was written. Once
-/// this renewal is applied, the lease can be measured from it. The entry may also have been made
-/// from a ticket, whose name has no room for a payload or a long text. So the renewal
-/// writes everything as `params` asks. Unless the contender `keeps_ticket`, the entry gets a
-/// lease of its own.
+/// The renewal is needed for two reasons:
+///
+/// - The contender doesn't know when the entry was written, so it may be too old to trust. Once the
+///   renewal is applied, the lease can be measured from it.
+/// - The entry may have been built from a ticket's name, which can't hold a payload or long text.
+///   The renewal fills these in from `params`.
+///
+/// The entry gets its own lease unless `keeps_ticket` is set.
 pub fn activate_grant(
     current: &Record,
     params: &AcquireParams,
@@ -178,10 +183,11 @@ pub fn activate_grant(
             entry.ticket = None;
             entry.ttl = params.ttl;
         }
-        // An entry under a ticket is not renewed again.
+        // An entry that stays under its ticket has no further renewals to announce.
         let next_in = if entry.ticket.is_none() { params.renews_in } else { None };
         entry.renew(now, next_in);
-        // This renewal must not make a break wait for a holder that will never look at the record.
+        // This holder plans no renewals, so it would never notice a break. Exclude this renewal
+        // from `is_renewed`, or a break would wait for the holder.
         if entry.ticket.is_none() && next_in.is_none() {
             entry.first_renewals = Some(entry.renewals);
         }
@@ -193,11 +199,13 @@ pub fn activate_grant(
     record
 }
 
-/// Notes in the record that the first waiter has been waiting `since` that time. Holders and
-/// newcomers do not list the queue without `wanted_since`, so that a quiet lock costs no listings.
+/// Sets `wanted_since` to `since`, the time when the first waiter began to wait.
 ///
-/// Returns `None` if there is no holder to tell, or if the record already shows a waiter. Such a
-/// write would tell nobody anything new, and could make a holder's renewal conflict.
+/// Holders and new contenders skip listing the queue while the field is unset, so an uncontended
+/// lock costs no listings.
+///
+/// Returns `None` if there is no holder to notify, or if the field is already set. Such a write
+/// would add no information, and could conflict with a holder's renewal.
 pub fn set_wanted_since(current: &Record, since: WallTime) -> Option<Record> {
     if current.holders.is_empty() || current.wanted_since.is_some() {
         return None;
@@ -207,83 +215,83 @@ pub fn set_wanted_since(current: &Record, since: WallTime) -> Option<Record> {
     Some(record)
 }
 
-// What a holder does
+// Operations of a holder
 
-/// What a holder knows about its own entry, and so expects to find in the record.
+/// What a holder expects its own entry in the record to look like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OwnEntry {
     /// The id of the acquisition.
     pub id: HolderId,
-    /// The entry's count of renewals after the holder's last acknowledged write.
+    /// The entry's renewal count after the holder's last acknowledged write.
     pub renewals: u64,
-    /// Whether the holder has since sent a renewal whose outcome it does not know.
+    /// Whether the holder has sent a renewal since then whose outcome is unknown.
     pub has_ambiguous_renewal: bool,
 }
 
 impl OwnEntry {
-    /// Adopts the entry of `id` as the record shows it, for a process that resumes a detached
-    /// lease.
+    /// Adopts the entry `id` as it appears in the record. Used when resuming a detached lease.
     ///
-    /// That process has no count of its own, so it must trust that no other process still renews.
+    /// The resuming process has no renewal count to compare with, so it has to assume that no other
+    /// process is still renewing the lease.
     pub fn from_record(current: &Record, id: HolderId) -> Self {
         let renewals = current.entry(id).map_or(0, |entry| entry.renewals);
         Self { id, renewals, has_ambiguous_renewal: false }
     }
 
-    /// What the holder knows once a write of its own, which left `written` as its entry, is
-    /// applied.
+    /// Returns the updated state after one of the holder's writes was applied. `written` is the
+    /// holder's entry in that write.
     ///
-    /// No earlier renewal is ambiguous any more, since the version that it expects is gone.
+    /// Earlier renewals are no longer ambiguous, because the version that they expect is gone.
     pub fn after_write(self, written: Option<&HolderEntry>) -> Self {
         let renewals = written.map_or(self.renewals, |entry| entry.renewals);
         Self { id: self.id, renewals, has_ambiguous_renewal: false }
     }
 
-    /// Whether `entry` is this holder's, and was renewed by nobody else.
+    /// Whether `entry` belongs to this holder and no other process has renewed it.
     fn matches(self, entry: &HolderEntry) -> bool {
         entry.id == self.id && self.explains_renewals(entry)
     }
 
-    /// Whether this holder's own writes account for the entry's count of renewals.
+    /// Whether this holder's own writes account for the entry's renewal count.
     ///
     /// The count may be one ahead of ours if our last renewal timed out but was applied. Any other
-    /// difference means that a second process renews under our id, as happens when a virtual
-    /// machine is cloned. Both have the same fencing token, so only the count reveals that (hazard
-    /// H22).
+    /// difference means that a second process is renewing under our id, as happens when a virtual
+    /// machine is cloned. Both processes have the same fencing token, so only the count can expose
+    /// the clone (hazard H22).
     fn explains_renewals(self, entry: &HolderEntry) -> bool {
         let next = HolderEntry::renewals_after(self.renewals);
         entry.renewals == self.renewals || (self.has_ambiguous_renewal && entry.renewals == next)
     }
 }
 
-/// The reason why a holder may no longer use its entry.
+/// Why a holder can no longer use its entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryLost {
-    /// The entry was released, for example by an earlier attempt that seemed to have failed.
+    /// The entry was released, for example by an earlier attempt that appeared to fail.
     Released,
     /// The result of the holder's work was recorded.
     Finished,
-    /// The entry has expired, or is gone without a trace. This is the token of the current holder,
-    /// if there is one.
+    /// The entry expired, or is gone and not in the history. Contains the current holder's token,
+    /// if there is a holder.
     TakenOver(Option<FencingToken>),
     /// An operator broke the lease.
     Broken {
-        /// The author of the break.
+        /// Who broke the lease.
         by: Option<String>,
-        /// The reason of the break.
+        /// The reason that the operator gave.
         reason: Option<String>,
     },
-    /// Another process renews the lease under the same id, so one of the two is a clone.
+    /// Another process is renewing the lease under the same id, so one of the two is a clone.
     Cloned,
 }
 
-/// Checks that a holder may still use its entry, and returns the entry's index in `holders`.
+/// Checks that a holder can still use its entry, and returns the entry's index in `holders`.
 ///
-/// It does not look at the time. An expired entry that nobody has removed can still be renewed,
-/// because that write and a takeover expect the same version, and only one of them can be applied.
+/// This deliberately ignores time. An expired entry can still be renewed until it's removed: the
+/// renewal and a takeover expect the same version, so only one of them can be applied.
 pub fn confirm(current: &Record, own: OwnEntry) -> Result<usize, EntryLost> {
-    // A broken entry stays in the record until its holder has stopped. If it could be renewed, the
-    // holder would never learn of the break, and the lease would never end.
+    // A broken entry stays in the record until its holder has stopped. If we allowed it to be
+    // renewed, the holder would never learn of the break and the lease would never end.
     let is_broken = current.break_of(own.id).is_some();
     match current.holders.iter().position(|entry| own.matches(entry)) {
         Some(index) if !is_broken => Ok(index),
@@ -291,16 +299,17 @@ pub fn confirm(current: &Record, own: OwnEntry) -> Result<usize, EntryLost> {
     }
 }
 
-/// A holder's own entry, if [`confirm`] allows its use.
+/// Returns the holder's own entry, provided that it passes [`confirm`].
 fn confirmed_entry(record: &mut Record, own: OwnEntry) -> Result<&mut HolderEntry, EntryLost> {
     let index = confirm(record, own)?;
     Ok(&mut record.holders[index])
 }
 
-/// Finds out from the record why the acquisition `id` may no longer use its entry.
+/// Works out from the record why the acquisition `id` lost its entry.
 ///
-/// It assumes that this is so. For an entry that is in order, it answers [`EntryLost::Cloned`],
-/// because a foreign renewal is the only reason that the record alone does not show.
+/// The caller must already know that the entry is lost. If the entry looks intact, this returns
+/// [`EntryLost::Cloned`], because a renewal by another process is the only cause that can't be seen
+/// from the record alone.
 pub fn why_entry_is_lost(current: &Record, id: HolderId) -> EntryLost {
     if let Some(PendingBreak { by, reason, .. }) = current.break_of(id).cloned() {
         return EntryLost::Broken { by, reason };
@@ -310,7 +319,7 @@ pub fn why_entry_is_lost(current: &Record, id: HolderId) -> EntryLost {
     }
 
     let taken_over = EntryLost::TakenOver(current.holders.first().map(|entry| entry.token));
-    // The history is short. If it has forgotten the hold, we must not claim that it ended well.
+    // The history is short. If the hold has dropped out of it, don't claim that it ended cleanly.
     let Some(hold) = current.history_entry(id) else { return taken_over };
     match hold.ended {
         EndReason::Released | EndReason::Failed | EndReason::Interrupted | EndReason::Abandoned => {
@@ -327,23 +336,24 @@ pub fn why_entry_is_lost(current: &Record, id: HolderId) -> EntryLost {
 /// What a renewal changes besides extending the lease.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Renewal<'a> {
-    /// A payload to set. `None` keeps the payload that the record has.
+    /// A new payload, or `None` to keep the existing one.
     pub payload: Option<&'a Payload>,
-    /// How many more tokens to reserve, so that the lease can be handed off without a write.
+    /// How many extra tokens to reserve, so that the lease can be handed off without a write.
     pub reserve: u64,
-    /// The time until the next automatic renewal, if one is planned. It is a hint for others.
+    /// The time until the next automatic renewal, if one is planned. A hint for other processes.
     pub next_in: Option<Duration>,
-    /// A longer TTL, which the entry has from now on. It never shrinks, because the holder could not
-    /// tell by which of the two contenders go if the write is ambiguous.
+    /// A longer TTL for the entry from now on. The TTL never shrinks, because after an ambiguous
+    /// write the holder couldn't tell whether contenders see the old value or the new one.
     pub extends_to: Option<Duration>,
-    /// Whether the entry has a lease of its own from now on, even if it was under a ticket.
+    /// Whether to give the entry its own lease, if it's currently under a ticket.
     pub leaves_ticket: bool,
 }
 
 /// Renews a holder's own lease.
 ///
-/// It takes an existing record on purpose. If the record was deleted, another holder may have come
-/// and gone since, so the caller must report the lease as lost and not create it again (hazard H9).
+/// `current` is deliberately not optional. If the record was deleted, another holder may have come
+/// and gone since, so the caller must report the lease as lost rather than recreate the record
+/// (hazard H9).
 pub fn renew(
     current: &Record,
     own: OwnEntry,
@@ -360,13 +370,13 @@ pub fn renew(
         entry.ticket = None;
     }
 
-    // A waiter that has died cannot clear `wanted_since`, so the holder would feel wanted forever. A
-    // waiter that is alive sets it again.
+    // A dead waiter can't clear `wanted_since`, so clear it periodically, or the lock would look
+    // contended forever. A live waiter will set it again.
     if entry.renewals % WANTED_LIFETIME_RENEWALS == 0 {
         record.wanted_since = None;
     }
-    // The breaks in a ticket's record are messages to its owner about entries under it. The owner
-    // has read them, since it is renewing this very version (hazard H48).
+    // Breaks in a ticket's record tell its owner that entries under the ticket were broken. The
+    // owner is renewing this exact version, so it has seen them (hazard H48).
     if record.kind == Kind::Ticket {
         record.breaks.clear();
     }
@@ -378,15 +388,15 @@ pub fn renew(
     Ok(record)
 }
 
-/// Releases a holder's own lease. `explanation` is for the history, if the work went wrong.
+/// Releases a holder's own lease. If the work went wrong, `explanation` is stored in the history.
 pub fn release(
     current: &Record,
     own: OwnEntry,
     explanation: Option<&Explanation>,
     now: WallTime,
 ) -> Result<Record, EntryLost> {
-    // `confirm` refuses a broken entry, but its release is just what the break is waiting for. The
-    // history will say `broken`.
+    // Skip `confirm` for a broken entry. It would fail, but this release is exactly what the break
+    // is waiting for. The history records the hold as `broken`.
     if current.break_of(own.id).is_none() {
         confirm(current, own)?;
     }
@@ -396,9 +406,9 @@ pub fn release(
     Ok(record)
 }
 
-/// Turns a writer's own entry into a reader's.
+/// Downgrades a writer's own entry to a reader's.
 ///
-/// It is one write, so no other writer can come in between.
+/// This takes a single write, so no other writer can acquire the lock in between.
 pub fn downgrade(current: &Record, own: OwnEntry) -> Result<Record, EntryLost> {
     let mut record = current.clone();
     let entry = confirmed_entry(&mut record, own)?;
@@ -406,24 +416,24 @@ pub fn downgrade(current: &Record, own: OwnEntry) -> Result<Record, EntryLost> {
     Ok(record)
 }
 
-// What is done without holding the lease
+// Operations that don't require the lease
 
-/// Removes the entry of `id`.
+/// Removes the entry `id` without any checks.
 ///
-/// Nothing is checked, so the caller must know that no work runs under `id`. The record is worth
-/// writing even if it does not have `id`: that changes its version, so an ambiguous write of `id`
-/// which is still on its way will be refused (hazard H2).
+/// The caller must know that no work is running under `id`. The result is worth writing even if
+/// there is no such entry: the write changes the record's version, so any ambiguous write for `id`
+/// that is still in flight will be rejected (hazard H2).
 pub fn remove(current: &Record, id: HolderId, ended: EndReason, now: WallTime) -> Record {
     let mut record = current.clone();
     record.move_holder_to_history(id, ended, now);
     record
 }
 
-/// Carries out an operator's `breaks`.
+/// Applies an operator's `breaks` to the record.
 ///
-/// A broken entry normally stays until its holder releases it or it expires, because a waiter would
-/// otherwise start while the holder still works (hazard H47). Only the entries for which
-/// `ends_at_once` is true are removed by this write.
+/// A broken entry normally stays until it's released or expires. Otherwise a waiter could start
+/// while the holder is still working (hazard H47). This write removes only the entries for which
+/// `ends_at_once` returns true.
 ///
 /// If an entry is under a ticket, the caller must already have
 /// [added the break to that ticket](super::expiry::ticket::add_breaks).
@@ -435,51 +445,52 @@ pub fn break_lease(
 ) -> Record {
     let mut record = current.clone();
     for pending in breaks {
-        // If the holder has left already, nothing would ever remove its break.
+        // Skip a holder that has already left, because nothing would ever remove its break.
         let Some(index) = record.holders.iter().position(|entry| entry.id == pending.id) else {
             continue;
         };
 
-        // An entry that ends at once needs the break too, for the author and reason in the history.
+        // Add the break even if the entry ends now: the history copies its author and reason.
         let is_new = record.add_break(pending);
         let entry = &mut record.holders[index];
         if ends_at_once(entry) {
             record.move_holder_to_history(pending.id, EndReason::Broken, now);
         } else if is_new && entry.ticket.is_some() {
-            // Only a new break starts the clock, or repeating one would put off its own effect.
+            // Only a new break starts the countdown, so repeating a break can't postpone expiry.
             start_final_lease(entry, now);
         }
     }
     record
 }
 
-/// Makes a broken entry under a ticket expire one TTL from now, even if the ticket lives on.
+/// Makes a broken entry under a ticket expire one TTL from now, even if the ticket stays alive.
 ///
-/// This is safe because the ticket has the break already. Its owner reads that before it can renew
-/// again, and from then on no renewal of the ticket extends this lock for it (hazard H48).
+/// This is safe because the break has already been added to the ticket. The owner must read it
+/// before renewing again, and from then on doesn't treat renewals of the ticket as extending this
+/// lock (hazard H48).
 fn start_final_lease(entry: &mut HolderEntry, now: WallTime) {
-    // Contenders may have seen the entry unchanged for hours, and would take it over immediately. A
-    // new count makes them measure from this write.
+    // Contenders may have watched the entry stay unchanged for hours, and would take it over
+    // immediately. Changing the renewal count makes them measure from this write.
     entry.renewals = HolderEntry::renewals_after(entry.renewals);
     entry.is_final = true;
     entry.renewed_at = now;
     entry.expires_at = now.plus(entry.ttl);
 }
 
-/// Whether a waiter may end `entry` because it has found the owner that the entry names to be dead.
+/// Whether a waiter that finds the owner of `entry` dead is allowed to end the entry.
 pub fn may_be_declared_dead(entry: &HolderEntry) -> bool {
-    // A text that was cut to fit into the name of a ticket may name another job (hazard H54).
+    // Text that was truncated to fit a ticket's name could match a different job (hazard H54).
     let Owner { label, host, note, .. } = &entry.owner.known;
     let is_cut = [label, host].into_iter().chain(note).any(|text| text.ends_with(Owner::CUT));
     entry.ticket.is_none() || !is_cut
 }
 
-/// Changes the limit of a semaphore, and remembers the old one for those who still expect it.
+/// Changes a semaphore's limit, and remembers the old limit for contenders that still expect it.
 ///
-/// All holders keep their permits. If they have more than the new limit, the next waiter is
-/// admitted after enough of them have released.
+/// All holders keep their permits. If their total exceeds the new limit, the next waiter is
+/// admitted once enough of them have released.
 pub fn resize(current: &Record, limit: u32) -> Record {
-    /// More than one, because an update may be corrected before it has reached every host.
+    /// More than one, because the limit may change again before a rollout has reached every host.
     const MAX_FORMER_LIMITS: usize = 8;
 
     let mut former = current.former_limits.to_vec();
@@ -495,7 +506,7 @@ pub fn resize(current: &Record, limit: u32) -> Record {
 
 #[cfg(test)]
 mod tests {
-    //! These are examples. `tests/properties/decisions.rs` has the rules for every record.
+    //! Example cases. `tests/properties/decisions.rs` checks the rules on arbitrary records.
 
     use super::*;
     use crate::protocol::expiry::takeover_delay;
@@ -503,7 +514,7 @@ mod tests {
         self, NOW, TTL, acquired, decide_after, id, own, released, renewal, token,
     };
 
-    /// An acquisition by a process that has seen tokens up to 100.
+    /// Parameters for a process that has seen tokens up to 100.
     fn params(number: u128) -> AcquireParams {
         testing::intent(Kind::Lock, number, 100)
     }
@@ -512,7 +523,7 @@ mod tests {
         watch(current, params, Duration::ZERO)
     }
 
-    /// Decides after the contender has seen the record unchanged for the time `watched`.
+    /// Calls `acquire` after the contender has seen the record unchanged for `watched`.
     fn watch(
         current: Option<&Record>,
         params: &AcquireParams,
@@ -620,7 +631,7 @@ mod tests {
         assert_eq!((entry.ttl, entry.renews_in()), (params.ttl, params.renews_in));
         assert_eq!((&entry.owner.known, &record.payload), (&params.owner, &params.payload));
 
-        // Under its ticket, the entry keeps that ticket's TTL and is not renewed again.
+        // An entry that stays under its ticket keeps the ticket's TTL and plans no renewal.
         let entry = &activate_grant(&admitted, &params, true, NOW.wall).holders[0];
         assert_eq!(entry.ticket, Some(testing::writer(1)));
         assert_eq!((entry.ttl, entry.renews_in()), (TTL, None));

@@ -1,27 +1,29 @@
 //! The rules of the protocol, as pure functions.
 //!
-//! Almost every function here has the same shape. It gets the record that was read from the store,
-//! what is known about time, and what the caller wants. It returns the record to write, or the
-//! reason why there is nothing to write. The caller then sends that record as a compare-and-swap on
-//! the version that it read. If anything has changed in between, the store refuses the write and
-//! the caller decides again, so no function here has to think about concurrent changes.
+//! Almost every function here has the same shape. It takes the record that was read from the store,
+//! what is known about time, and the caller's request. It returns either the record to write or the
+//! reason not to write.
 //!
-//! Nothing here does I/O, reads a clock, draws a random number or uses a runtime. The model checker
-//! and the simulation therefore run the very code that ships.
+//! The caller writes the new record with a compare-and-swap on the version that it read. If the
+//! record has changed in the meantime, the store rejects the write and the caller decides again.
+//! These functions therefore never have to handle concurrent changes.
 //!
-//! | module | the question that it answers |
+//! Nothing here performs I/O, reads a clock, draws a random number or uses an async runtime, so the
+//! model checker and the simulation can run exactly the code that ships.
+//!
+//! | module | question it answers |
 //! | --- | --- |
 //! | [`lock`] | What does an acquisition, renewal, release or break write? |
 //! | [`admission`] | Who may hold the lock together, and whose turn is it? |
-//! | [`expiry`] | When does a lease end, for its holder and for others? |
-//! | [`late_creation`] | How do tokens keep rising if a record is created long after its first token was chosen? |
+//! | [`expiry`] | When does a lease end, for its holder and for contenders? |
+//! | [`late_creation`] | How do tokens keep increasing if a record is created long after its first token was chosen? |
 //! | [`once`] | When may a run record its result? |
-//! | `period` | When does scheduled work move on to a new period? |
+//! | `period` | When does a scheduled job advance to a new period? |
 //! | [`prune`] | Which records may be deleted? |
-//! | [`fencing`] | May this holder write that object, and was its write applied? |
+//! | [`fencing`] | May a holder write a fenced object, and was its write applied? |
 //!
-//! `docs/internals/protocol.md` explains why the whole is safe, and lists the hazards that comments
-//! refer to.
+//! `docs/internals/protocol.md` explains why the protocol is safe, and lists the numbered hazards
+//! that comments refer to.
 
 pub mod admission;
 pub mod expiry;

@@ -1,14 +1,14 @@
-//! Work that runs once: when a run may record its result, and how a result is erased.
+//! Rules for run-once work: when a run may record its result, and how a result is erased.
 //!
-//! A *run* holds the work's record like a lock, so [`lock`](super::lock) decides how it is
-//! acquired, renewed and released. What is new is the successful end: one write replaces the run's
-//! entry by its result. The record therefore never has both, and there is no moment in which
-//! finished work looks free. The next run can start only after the result has expired or an
-//! operator has erased it. A break never touches a result.
+//! A *key* names work that should run once, and a *run* is one attempt at that work. A run holds
+//! the key's record like a lock, so [`lock`](super::lock) decides how it's acquired, renewed and
+//! released. This module adds the successful ending, in which a single write replaces the run's
+//! entry with its result. The record never contains both, and finished work never appears to be
+//! free. Another run can start only after the result expires or an operator erases it. A break
+//! never affects a result.
 //!
-//! The record can also be held as a plain lock, before, between and after its runs. Such a holder
-//! excludes runs, and is otherwise ignored here: it leaves the result and the attempts as they are
-//! (hazard H77).
+//! The record can also be held as an ordinary lock before, between and after runs. Such a *plain
+//! hold* blocks runs, but doesn't change the result or the attempt count (hazard H77).
 //!
 //! As everywhere in `protocol`, the returned record must be written with a compare-and-swap on the
 //! version of `current`.
@@ -20,12 +20,12 @@ use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// What a successful run wants to record.
+/// The data that a successful run stores in the record.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Completion {
     /// What the work returned.
     pub result: StoredResult,
-    /// The digest of the request for which the work ran.
+    /// The digest of the request that the work ran for.
     pub fingerprint: Option<String>,
     /// The runner's schedule, if it has one.
     pub schedule: Option<String>,
@@ -33,25 +33,25 @@ pub struct Completion {
     pub retention: Option<Duration>,
 }
 
-/// What a record says about a run whose entry it no longer has.
+/// What happened to a run whose entry is no longer in the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// The entry was replaced by the run's result.
     Recorded,
-    /// The entry was removed without a result, so no write of that run can be applied any more.
+    /// The entry was removed without a result, so none of the run's writes can still be applied.
     Removed,
-    /// The history has forgotten the run, or the record was deleted.
+    /// The run has dropped out of the history, or the record was deleted.
     Unknown,
 }
 
-/// Replaces the entry `id` by its run's result.
+/// Replaces the entry `id` with its run's result.
 ///
-/// Neither the end of the lease nor a pending break prevents that. While the entry is there, no
-/// other run has begun, and refusing the result would only make the next caller do the work again
+/// This succeeds even if the lease has ended or a break is pending. As long as the entry exists, no
+/// other run has started, so rejecting the result would only make the next caller repeat the work
 /// (hazard H55).
 ///
-/// Returns `None` if the entry has gone. Another run may be working or may have finished, and
-/// callers would get two different results if this one were recorded too.
+/// Returns `None` if the entry is gone. Another run may then be in progress or finished, and
+/// recording this result too would give callers two different results.
 pub fn finish(
     current: &Record,
     id: HolderId,
@@ -65,15 +65,17 @@ pub fn finish(
     let mut record = current.clone();
     record.done =
         Some(Box::new(OnceResult::new(runner, result, fingerprint, schedule, retention, now)));
-    // This kind of record has at most one holder, which is the runner.
+    // A key's record has at most one holder, so this moves only the runner.
     record.move_holders_to_history(|_| Some(EndReason::Finished), now);
     Some(record)
 }
 
-/// As [`finish`], but only if the record's period starts at `period`, or both have none.
+/// Like [`finish`], but also returns `None` unless the record's period starts at `period`. For
+/// unscheduled work, `period` is `None` and the record must have no period.
 ///
-/// A run that has lost its entry acquires the key again for its result. The record may have moved on
-/// by then, and the result would make the next period's callers skip their work (hazard H74).
+/// A run that has lost its entry reacquires the key to record its result. If the record has
+/// advanced to a new period by then, the result would make that period's callers skip their work
+/// (hazard H74).
 pub fn finish_in_period(
     current: &Record,
     id: HolderId,
@@ -87,7 +89,7 @@ pub fn finish_in_period(
     finish(current, id, completion, now)
 }
 
-/// Finds out what has become of the entry `id`, for which [`finish`] has returned `None`.
+/// Looks up what happened to the entry `id`. Called after [`finish`] has returned `None`.
 pub fn standing(current: Option<&Record>, id: HolderId) -> Standing {
     match current.and_then(|current| current.history_entry(id)) {
         Some(hold) if hold.ended == EndReason::Finished => Standing::Recorded,
@@ -96,20 +98,21 @@ pub fn standing(current: Option<&Record>, id: HolderId) -> Standing {
     }
 }
 
-/// Whether the run with `token`, or a later one, has had a result in the record.
+/// Whether the history shows a result from the run with `token` or from a later run.
 ///
-/// If the key is free all the same, that result has expired or was erased, so somebody wants the
-/// work to run again. Recording the old success now would skip that run.
+/// If so, and the key is free anyway, the result has expired or been erased, so the work is meant
+/// to run again. Recording the old success now would suppress that run.
 pub fn is_superseded(current: &Record, token: FencingToken) -> bool {
     let had_result =
         |ended: &EndReason| matches!(ended, EndReason::Finished | EndReason::Forgotten);
     current.history.iter().any(|hold| hold.token >= token && had_result(&hold.ended))
 }
 
-/// Erases the result, or else resets the failed attempts, so that the work can run again.
+/// Lets the work run again by erasing its result or, if there is none, resetting its failed
+/// attempts. Also clears the period.
 ///
-/// `request` says who asks for that and why. Its id must be new: it goes into the history, where a
-/// retry after a timeout can see that the first attempt was applied.
+/// `request` gives the author and the reason. Its id must be new, because a retry after a timeout
+/// looks for that id in the history to see whether the first attempt was applied.
 pub fn forget(current: &Record, request: PendingBreak, now: WallTime) -> Record {
     let mut record = current.clone();
     if record.done.is_some() {
@@ -117,7 +120,8 @@ pub fn forget(current: &Record, request: PendingBreak, now: WallTime) -> Record 
     } else {
         record.reset_attempts(request, now);
     }
-    // This is the only way back for a period that a wrong clock has put into the future (hazard H75).
+    // This is the only way to recover if a wrong clock has moved the period into the future (hazard
+    // H75).
     record.period = None;
     record
 }
@@ -138,7 +142,7 @@ mod tests {
         Completion { result, fingerprint: None, schedule: None, retention }
     }
 
-    /// Decides `watched` after the read, with the store's clock if it is known.
+    /// Calls `acquire` once `watched` has passed since the read. `store` is the store's time.
     fn decide(
         current: Option<&Record>,
         number: u128,
@@ -160,7 +164,7 @@ mod tests {
         finish(&running, id(number), &completion(retention), wall(7)).unwrap()
     }
 
-    /// The store's clock `age` after the record was written.
+    /// The store's time when the record is `age` old.
     fn aged(age: Duration) -> Option<StoreTime> {
         let (last_modified, at_least) = (wall(1000), wall(1000).plus(age));
         Some(StoreTime {

@@ -1,18 +1,20 @@
-//! Work that runs once in each period: when its record moves on to a new period.
+//! Rules for scheduled work, which runs once per period: when its record advances to a new period.
 //!
-//! The record is that of [`once`](super::once), with a field that names its current period. The
-//! functions here keep two invariants:
+//! A *period* lasts from one firing time of the schedule to the next. A scheduled job uses the same
+//! record as [`once`](super::once), plus a field for its current period. The functions here
+//! maintain two invariants:
 //!
-//! - The period only moves forward, and the write that moves it erases the result. Nothing else
-//!   does so but an operator, so a period has at most one success (hazard H73).
-//! - The period never changes while the record has a run. A run therefore belongs to the period
-//!   that the record has beside its entry, and runs of two periods cannot overlap (hazard H72). A
-//!   plain holder belongs to no period, so the periods of a paused job pass and count as missed.
+//! - The period only moves forward, and the write that advances it erases the result. Otherwise
+//!   only an operator can erase it, so each period has at most one success (hazard H73).
+//! - The period never changes during a run. A run therefore belongs to the period stored alongside
+//!   its entry, and runs of different periods can't overlap (hazard H72). A *plain hold*, which
+//!   locks the job without running it, belongs to no period. Periods keep passing while it pauses
+//!   the job, and count as missed.
 //!
-//! Two hosts with the same schedule can still disagree about the start of a period, usually by an
-//! hour, because one has older rules for the time zone (hazard H78). The host that comes first then
-//! decides: the other counts its own period as the recorded one, and gives that to its run. With
-//! equal rules this changes nothing, because no period starts inside another.
+//! Two hosts with the same schedule can still disagree about when a period starts, usually by an
+//! hour, if one has older time zone rules (hazard H78). The first host to arrive decides. The other
+//! treats its own period as the recorded one, and passes the recorded period to its run. This has
+//! no effect on hosts with the same rules, because no period starts inside another.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,60 +22,61 @@ use std::time::Duration;
 use crate::record::{Kind, MAX_TEXT, OnceResult, PastSuccess, PeriodEntry, Record, StoredResult};
 use crate::types::time::WallTime;
 
-/// The period for which a caller has come, by its own schedule and its own rules for the zone.
+/// The period that a caller wants to run, according to its own schedule and time zone rules.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OwnPeriod {
-    /// From its firing time to the next.
+    /// From the period's firing time to the next firing time.
     pub span: Range<WallTime>,
-    /// By how many seconds the zone's clock is ahead of UTC at the start.
+    /// The time zone's UTC offset at the start, in seconds. Positive if ahead of UTC.
     pub start_offset: i32,
-    /// The same at the end.
+    /// The UTC offset at the end, in seconds.
     pub end_offset: i32,
-    /// The schedule with its zone, [cut to fit](crate::record::cut_to_fit) into a record.
+    /// The schedule and its time zone, [truncated](crate::record::cut_to_fit) to fit in a record.
     pub schedule: String,
 }
 
 impl OwnPeriod {
-    /// Whether `recorded` was begun under the same schedule, so that only the rules of the zone can
-    /// make its firing times differ from ours.
+    /// Whether `recorded` was started under the same schedule as ours. If so, the firing times can
+    /// differ only because of different time zone rules.
     pub fn has_schedule_of(&self, recorded: &PeriodEntry) -> bool {
         self.schedule == recorded.schedule
     }
 
-    /// Whether this period counts as `recorded` only because it starts in the first half of that.
-    /// That never happens between hosts with equal rules for the zone.
+    /// Whether this period starts after `recorded`, but is treated as the same period because it
+    /// starts in the first half. This never happens between hosts with the same time zone rules.
     pub fn lags_behind(&self, recorded: &PeriodEntry) -> bool {
         recorded.start < self.span.start && self.span.start < self.earliest_start_after(recorded)
     }
 
-    /// The earliest start of a period of ours that counts as later than `recorded`.
+    /// Returns the earliest time at which our period can start and count as later than `recorded`.
     fn earliest_start_after(&self, recorded: &PeriodEntry) -> WallTime {
-        // The middle itself still belongs to the recorded period. Otherwise hosts that are an hour
+        // The midpoint itself belongs to the recorded period. Otherwise two hosts that are an hour
         // apart would both run a job that fires every two hours.
         let last = if self.has_schedule_of(recorded) { recorded.middle() } else { recorded.start };
         last.plus(Duration::from_micros(1))
     }
 }
 
-/// Where a record stands, as the caller for one period sees it.
+/// How a record's period compares with the caller's.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Position<'a> {
-    /// It has an earlier period, or none yet.
+    /// The record is in an earlier period, or has none yet.
     Behind,
-    /// It has the caller's period.
+    /// The record is in the caller's period.
     Current(&'a PeriodEntry),
-    /// It has a later period, so no run of the caller's can begin any more.
+    /// The record is in a later period, so it's too late to start a run for the caller's period.
     Ahead(&'a PeriodEntry),
-    /// It has the result of work without a schedule.
+    /// The record holds the result of unscheduled work.
     Unscheduled,
 }
 
 /// Compares the period of `record` with the caller's `period`.
 ///
-/// The two may come from different schedules. A period that contains the recorded start counts as
-/// the recorded one, so that a change from hourly to daily does not repeat work that is done.
-/// Under the same schedule, so does one that starts in the first half of the recorded one (hazard
-/// H78).
+/// The two may come from different schedules. The caller's period counts as the recorded one if:
+///
+/// - It contains the recorded start. This keeps a change from hourly to daily from repeating
+///   finished work.
+/// - It has the same schedule, and starts in the first half of the recorded period (hazard H78).
 pub fn position<'a>(record: &'a Record, period: &OwnPeriod) -> Position<'a> {
     match record.period.as_deref() {
         None if record.done.is_some() => Position::Unscheduled,
@@ -86,7 +89,7 @@ pub fn position<'a>(record: &'a Record, period: &OwnPeriod) -> Position<'a> {
     }
 }
 
-/// The success of `period`, if `record` shows one.
+/// Returns the successful result for `period`, if `record` has one.
 pub fn success_in<'a>(record: &'a Record, period: &OwnPeriod) -> Option<&'a OnceResult> {
     match position(record, period) {
         Position::Current(_) => record.done.as_deref(),
@@ -98,9 +101,10 @@ pub fn success_in<'a>(record: &'a Record, period: &OwnPeriod) -> Option<&'a Once
     }
 }
 
-/// Moves the record on to `period`. Returns `None` unless it is behind that and has no run.
+/// Advances the record to `period`.
 ///
-/// `count_since` tells how many periods start at or after a time, and before this one.
+/// Returns `None` unless the record is behind `period` and has no run. `count_since(t)` must return
+/// the number of periods that start at or after `t` and before `period`.
 pub fn advance(
     current: &Record,
     period: &OwnPeriod,
@@ -122,7 +126,7 @@ pub fn advance(
         unknown: Default::default(),
     };
     if let Some(previous) = record.period.take() {
-        // By our rules for the zone, the next period may have begun before the recorded end.
+        // Under our time zone rules, the next period may have started before the recorded end.
         let after_previous = if period.has_schedule_of(&previous) {
             period.earliest_start_after(&previous)
         } else {
@@ -144,7 +148,7 @@ pub fn advance(
 }
 
 fn past_success(start: WallTime, mut done: OnceResult) -> PastSuccess {
-    // The record has room for only one large result, which the new period may need.
+    // A record can hold only one large result, and the new period may need that space.
     if done.result.value().is_some_and(|value| value.to_json().len() > MAX_TEXT) {
         let why = format!("its period is over, and only results of {MAX_TEXT} bytes outlast that");
         done.result = StoredResult::Missing(why);
@@ -160,7 +164,7 @@ mod tests {
     use crate::protocol::testing::{acquired, decide_after, id, intent, token, wall};
     use crate::record::Payload;
 
-    /// The period with this number, of a schedule that fires at every hundredth tick.
+    /// Returns period `number` of a schedule that fires every 100 ticks.
     fn nth(number: u32) -> OwnPeriod {
         starting_at(i64::from(number) * 100)
     }

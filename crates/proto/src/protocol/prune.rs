@@ -1,12 +1,13 @@
-//! Which records may be deleted.
+//! Decides which records can safely be deleted.
 //!
-//! A record outlives its holders because of its counter: fencing tokens must never start again. A
-//! new record starts its counter from the store's time, though. Once that time has passed the
-//! counter, a free record says nothing that its absence would not say, and can go.
+//! A record is kept after its holders leave because it stores the token counter, and fencing tokens
+//! must never restart. However, a new record starts its counter at the store's time in
+//! microseconds. Once that time has passed the old counter, a free record is no longer needed to
+//! keep tokens increasing, and can be deleted.
 //!
-//! The caller must delete the record on the condition of the version that it has read, just as
-//! other decisions are written with a compare-and-swap. A plain deletion could arrive after an
-//! acquisition, and would admit a second holder (hazard H59).
+//! The caller must make the delete conditional on the version that it read, just as other decisions
+//! are written with a compare-and-swap. An unconditional delete could arrive after an acquisition
+//! and let in a second holder (hazard H59).
 
 use std::time::Duration;
 
@@ -19,69 +20,70 @@ use crate::protocol::expiry::{
 use crate::record::{EndReason, HolderEntry, Record, Ticket};
 use crate::types::time::WallTime;
 
-/// What the user has agreed to lose.
+/// The user's choice of what pruning may delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Rules {
-    /// For how long a record must have been unused.
+    /// How long a record must have been unused.
     pub older_than: Duration,
-    /// Whether a record with a payload may go.
+    /// Whether to delete records that have a payload.
     pub payloads: bool,
-    /// Whether a record may go although its last holder crashed, failed or was stopped.
+    /// Whether to delete records whose last holder crashed, failed or was stopped.
     pub crashes: bool,
 }
 
-/// What becomes of a record.
+/// The pruning decision for one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// This version of it may be deleted.
+    /// This version of the record can be deleted.
     Delete,
-    /// It stays.
+    /// The record must be kept.
     Keep(KeptReason),
-    /// That depends on these tickets. The caller must read them, and end those that have expired.
+    /// The decision depends on these tickets. The caller must read them and end any expired ones.
     NeedsTickets(Vec<Ticket>),
 }
 
-/// Why `Store::prune` has kept an object. If several reasons apply, it
-/// reports one of them.
+/// Why `Store::prune` kept an object.
+///
+/// If several reasons apply, only one is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum KeptReason {
-    /// It was used within `older_than`, or while it was being
-    /// pruned.
+    /// The object was used within `older_than`, or while it was being pruned.
     Recent,
-    /// It is old, but may still be held, for example by readers in a crowd.
+    /// The record is old but may still be held, for example by a crowd of readers that renew only
+    /// their tickets.
     Held,
-    /// It has a result of `Once` whose retention has not passed.
+    /// The record has a `Once` result that is still within its retention.
     ResultRetained,
-    /// It has a result without a retention, which is guaranteed to stay forever, or the period of a
-    /// schedule. No option deletes it, but `Once::forget` erases both.
+    /// The record has either a result with no retention, which is guaranteed to be kept forever, or
+    /// the period of a scheduled job. No option deletes it, but `Once::forget` erases both.
     ResultForever,
-    /// It has a payload. See `PruneOptions::payloads`.
+    /// The record has a payload. See `PruneOptions::payloads`.
     Payload,
-    /// Its last holder crashed, failed or was stopped, or it counts failed attempts. See
-    /// `PruneOptions::crashes`.
+    /// The last holder crashed, failed or was stopped, or the record has a count of failed
+    /// attempts. See `PruneOptions::crashes`.
     Crashed,
-    /// It is a semaphore that was resized. No option deletes it, because
-    /// a process that still passes a former limit would bring that limit back.
+    /// The record belongs to a resized semaphore. No option deletes it, because a process that
+    /// still passes a former limit would recreate the semaphore with that limit.
     Resized,
-    /// Its fencing token is too close to the store's time, or ahead of it, so the tokens of a new
-    /// record could be smaller. A quorum with a faster clock can cause that. This resolves itself
+    /// The record's fencing token is ahead of the store's time or too close to it, so a new record
+    /// could issue smaller tokens. A quorum with a faster clock can cause this. It resolves itself
     /// over time.
     TokenAhead,
-    /// The store did not report its own time, or that of the object, or its timestamps contradict
-    /// each other. A run that keeps an object for this reason fails at its end.
+    /// The store didn't report its own time or the object's, or its timestamps are inconsistent. If
+    /// any object is kept for this reason, pruning fails when it reaches the end.
     NoTime,
-    /// It is corrupt, or a newer version of the library has written something that this one does
-    /// not understand.
+    /// The object is corrupt, or contains data from a newer version of the library that this
+    /// version doesn't understand.
     Unreadable,
-    /// It is old, but this store cannot delete it safely. Such an object is not read, so other reasons
-    /// may apply too. See `PruneReport::unfit`.
+    /// The object is old, but this store can't delete it safely. The object isn't read, so other
+    /// reasons may also apply. See `PruneReport::unfit`.
     UnfitStore,
 }
 
 impl KeptReason {
-    /// The reason's name as it is in JSON, such as `result_forever`.
+    /// Returns the name used in JSON, such as `result_forever`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Recent => "recent",
@@ -99,13 +101,14 @@ impl KeptReason {
     }
 }
 
-/// Decides whether this version of `record` may be deleted.
+/// Decides whether this version of `record` can be deleted.
 ///
-/// `store` has the `Last-Modified` time of that version and the store's time, and is `None` if
-/// either is unknown. `tickets` are those that the caller has read so far.
+/// `store` contains the version's `Last-Modified` time and the store's current time, and is `None`
+/// if either is unknown. `tickets` has the status of each ticket that the caller has read so far.
 ///
-/// `wanted_since` is ignored. A waiter's place is its ticket, which does not depend on the
-/// record, and a first waiter that is alive would have taken a free lock long ago.
+/// `wanted_since` is ignored. A waiter's place in the queue is kept by its ticket, which doesn't
+/// depend on the record. And if the first waiter were alive, it would have taken a free lock long
+/// ago.
 pub fn decide(
     record: &Record,
     store: Option<StoreTime>,
@@ -116,7 +119,8 @@ pub fn decide(
         return Verdict::Keep(KeptReason::Unreadable);
     }
     let Some(store) = store else { return Verdict::Keep(KeptReason::NoTime) };
-    // While a record exists, it voids the creations that are still in flight (hazard H60).
+    // Keep a recent record, so that delayed creates that are still in flight are rejected (hazard
+    // H60).
     if !store.is_older_than(rules.older_than) {
         return Verdict::Keep(KeptReason::Recent);
     }
@@ -137,7 +141,8 @@ pub fn decide(
         return Verdict::NeedsTickets(unknown);
     }
 
-    // We judge the record as the next contender would leave it, who puts crashes last.
+    // Evaluate the record as the next contender would leave it: with the ended entries moved to the
+    // history, crashes last.
     ended.sort_by_key(|(_, reason)| *reason == EndReason::Expired);
     let mut free = record.clone();
     for (id, reason) in ended {
@@ -149,25 +154,29 @@ pub fn decide(
     }
 }
 
-/// What is known about an entry in an old record.
+/// The status of an entry in an old record.
 enum Hold {
     MayBeLive,
-    /// A contender could remove it, and the history would get this reason.
+    /// A contender could remove the entry, and would record this reason in the history.
     Ended(EndReason),
     NeedsTicket(Ticket),
 }
 
-/// Entries stay until the next contender removes them, so a name that is used only once keeps that
-/// of a crash, or of a reader that left by deleting its ticket.
+/// Determines whether `entry` has ended.
+///
+/// Ended entries stay in the record until the next contender removes them. A name that is used only
+/// once therefore keeps the entry of a crashed holder, or of a reader that released by deleting its
+/// ticket.
 fn hold_of(entry: &HolderEntry, store: StoreTime, tickets: &TicketStatuses, rules: &Rules) -> Hold {
-    // The age counts from the end of the lease, which may be longer than `older_than` itself.
+    // Measure the age from the end of the lease, since the TTL may be longer than `older_than`.
     if let Some(ttl) = entry.own_ttl()
         && store.is_older_than(takeover_delay(ttl).saturating_add(rules.older_than))
     {
         return Hold::Ended(EndReason::Expired);
     }
 
-    // Nothing rewrites an entry under a ticket, so the record's age says nothing (hazard H61).
+    // An entry under a ticket is kept alive by renewing the ticket and isn't rewritten, so the
+    // record's age proves nothing (hazard H61).
     let Some(ticket) = &entry.ticket else { return Hold::MayBeLive };
     match tickets.get(&ticket.id) {
         Some(TicketStatus::Open(_)) => Hold::MayBeLive,
@@ -177,10 +186,10 @@ fn hold_of(entry: &HolderEntry, store: StoreTime, tickets: &TicketStatuses, rule
     }
 }
 
-/// What would be lost with an old record that has no holders.
+/// Returns the reason to keep an old record that has no holders, or `None` if it can be deleted.
 fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<KeptReason> {
-    // Without its record, a period could succeed twice, and missed ones would go unnoticed (hazard
-    // H73). One record serves all periods, so nothing piles up.
+    // Without the record, a period could succeed twice and missed periods would go unnoticed
+    // (hazard H73). A job has one record for all its periods, so these don't accumulate.
     if free.period.is_some() {
         return Some(KeptReason::ResultForever);
     }
@@ -192,7 +201,7 @@ fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<Kept
             return Some(KeptReason::ResultRetained);
         }
     }
-    // The next record would get the limit of whoever comes first, which may be a former one.
+    // A new record would take its limit from the first contender, which may pass a former limit.
     if !free.former_limits.is_empty() {
         return Some(KeptReason::Resized);
     }
@@ -203,15 +212,15 @@ fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<Kept
     if let Some(EndReason::Other(_)) = previous {
         return Some(KeptReason::Unreadable);
     }
-    // The next holder may have to repair. And without its count of attempts, a key that was given up
-    // would run again.
+    // The next holder may need to repair half-done work. And a key that was given up on would run
+    // again if its attempt count were lost.
     if !rules.crashes && (free.attempts > 0 || previous.is_some_and(EndReason::may_be_half_done)) {
         return Some(KeptReason::Crashed);
     }
 
-    // The next record counts from the store's time. A quorum or a forced break can have put this
-    // counter ahead of that, however old the record is (hazard H62). The cast is exact, because a
-    // token has 53 bits.
+    // A new record would start its counter at the store's time. However old this record is, a
+    // quorum or a forced break may have pushed its counter ahead of that time (hazard H62). The
+    // cast is lossless, because a token has 53 bits.
     let counter = WallTime::from_micros(free.token.get() as i64);
     if counter.plus(rules.older_than) > store.at_least {
         return Some(KeptReason::TokenAhead);
@@ -234,7 +243,7 @@ mod tests {
     const USUAL: Rules = Rules { older_than: HOUR, payloads: false, crashes: false };
     const ALL: Rules = Rules { older_than: HOUR, payloads: true, crashes: true };
 
-    /// The clocks `age` after the record was written.
+    /// The clock readings when the record is `age` old.
     fn aged(age: Duration) -> StoreTime {
         let last_modified = wall(1000);
         let now = last_modified.plus(age);

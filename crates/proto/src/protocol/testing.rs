@@ -1,5 +1,7 @@
-//! Values and shortcuts for unit tests. Acquisitions are known by small numbers, and time stands
-//! still at [`NOW`] unless a test says otherwise.
+//! Fixtures and helpers for unit tests.
+//!
+//! Acquisitions are identified by small numbers, and the time is always [`NOW`] unless a test says
+//! otherwise.
 
 use std::time::Duration;
 
@@ -28,7 +30,7 @@ pub(crate) fn id(number: u128) -> HolderId {
     HolderId::from_random(number)
 }
 
-/// What the acquisition `number` knows about its entry before its first renewal.
+/// Returns the `OwnEntry` of acquisition `number` before its first renewal.
 pub(crate) fn own(number: u128) -> OwnEntry {
     OwnEntry { id: id(number), renewals: 0, has_ambiguous_renewal: false }
 }
@@ -37,7 +39,7 @@ pub(crate) fn wall(seconds: i64) -> WallTime {
     WallTime::from_micros(seconds * 1_000_000)
 }
 
-/// An acquisition of the whole lock, with a token larger than `token_floor`.
+/// Returns parameters for an exclusive acquisition whose token must exceed `token_floor`.
 pub(crate) fn intent(kind: Kind, number: u128, token_floor: u64) -> AcquireParams {
     AcquireParams {
         kind,
@@ -52,8 +54,8 @@ pub(crate) fn intent(kind: Kind, number: u128, token_floor: u64) -> AcquireParam
     }
 }
 
-/// Decides by the contender's own observation alone. It has read `current` at [`NOW`], and decides
-/// after the time `watched`.
+/// Calls `decide` as a contender that read `current` at [`NOW`] and has since waited for `watched`.
+/// That observation is its only evidence: the store's time and all tickets are unknown.
 pub(crate) fn decide_after<T>(
     current: Option<&Record>,
     watched: Duration,
@@ -68,7 +70,7 @@ pub(crate) fn decide_after<T>(
     decide(current, &Evidence { now, observations, store: None, tickets })
 }
 
-/// The record that makes a contender the holder. Panics at any other decision.
+/// Unwraps the record of an `AcquireDecision::Write`. Panics on any other decision.
 #[track_caller]
 pub(crate) fn acquired(decision: AcquireDecision) -> Record {
     match decision {
@@ -77,21 +79,20 @@ pub(crate) fn acquired(decision: AcquireDecision) -> Record {
     }
 }
 
-/// The record after the holder `number`, which has never renewed, has released it.
+/// Returns the record after holder `number` releases it. The holder must never have renewed.
 #[track_caller]
 pub(crate) fn released(current: &Record, number: u128) -> Record {
     release(current, own(number), None, NOW.wall).unwrap()
 }
 
-/// The decision about a renewal that changes nothing else.
+/// Renews `own` without changing anything else.
 pub(crate) fn renewal(current: &Record, own: OwnEntry) -> Result<Record, EntryLost> {
     renew(current, own, Renewal::default(), NOW.wall)
 }
 
-/// The ticket of the process `number`, which has waited since that many seconds after 1970.
+/// Returns a ticket for process `number`, which began waiting `number` seconds after the epoch.
 pub(crate) fn ticket(number: u32, mode: Mode, permits: u32) -> Ticket {
-    // The id of an entry differs from its ticket's in the low bits, so the number is kept above
-    // them.
+    // An entry's id differs from its ticket's id in the low bits, so put the number above them.
     let id = HolderId::from_random(u128::from(number) << 96);
     let owner = Owner { pid: Some(number), ..Owner::default() };
     Ticket::new(wall(number.into()), id, TTL, mode, permits, &owner)
@@ -105,21 +106,21 @@ pub(crate) fn reader(number: u32) -> Ticket {
     ticket(number, Mode::Shared, 1)
 }
 
-/// These tickets as a listing shows them right after their renewal.
+/// Returns `tickets` as a listing would show them right after they were renewed.
 pub(crate) fn listed(tickets: &[Ticket]) -> Vec<ListedTicket> {
     let just_renewed =
         |ticket: &Ticket| ListedTicket { ticket: ticket.clone(), age: Some(Duration::ZERO) };
     tickets.iter().map(just_renewed).collect()
 }
 
-/// The record after a writer has listed `tickets`, and has admitted those whose turn it is.
+/// Returns the record after a process lists `tickets` and admits those whose turn it is.
 pub(crate) fn admitted(current: &Record, tickets: &[Ticket]) -> Record {
     let mut record = current.clone();
     admit_waiters(&mut record, &Listing::new(listed(tickets), current.token), None, NOW.wall);
     record
 }
 
-/// The record after its oldest holder has released it.
+/// Returns the record after its oldest holder releases it.
 pub(crate) fn without_first_holder(current: &Record) -> Record {
     let own = OwnEntry::from_record(current, current.holders[0].id);
     release(current, own, None, NOW.wall).unwrap()

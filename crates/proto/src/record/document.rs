@@ -1,18 +1,20 @@
-//! The record as a whole: the one JSON object that holds all the state of a lock.
+//! The record: a single JSON object that holds all the state of a lock.
 //!
-//! A record is only ever replaced as a whole, by a compare-and-swap. So a change begins with a
-//! clone of the version that was read, and the methods here edit that clone. They keep the parts of
-//! the record consistent with each other, but do not check whether the change is allowed. That is
-//! the task of `protocol`.
+//! A record is always replaced whole, with a compare-and-swap. To change it, a caller clones the
+//! version that it read and edits the clone with the methods here. They keep the record internally
+//! consistent, but leave it to `protocol` to check whether a change is allowed.
 //!
-//! Each attempt to get the lock is an *acquisition* with a random id. The id appears as an *entry*
-//! in `holders`, and later in `history`. Some entries are *under a ticket*: a lease in another
-//! record keeps them alive. The record does not list its waiters. Its `wanted_since` only
-//! says that there are some.
+//! Each attempt to get the lock is an *acquisition* with a random id. That id appears first as an
+//! *entry* in `holders`, and later as a past *hold* in `history`. Some entries are *under a
+//! ticket*: they're kept alive by the separate record that held the waiter's place in the queue.
+//! The lock's record doesn't list its waiters, and `wanted_since` says only that there are some.
 //!
-//! The field `token` is the *counter* from which fencing tokens are issued. The holder of a lock
-//! may raise it beyond its own token to *reserve* tokens. It can then *hand off* its lease to local
-//! waiters, each with a reserved token, without writing the record.
+//! The `token` field is the *counter* from which fencing tokens are issued. A lock's holder can
+//! *reserve* tokens by raising the counter above its own token. It can then *hand off* its lease to
+//! waiters in the same process, giving each a reserved token, without writing the record.
+//!
+//! A record can also belong to a *key*, which names run-once work. A hold that attempts the work is
+//! a *run*, and any other hold of a key is a *plain hold*.
 
 use std::borrow::Cow;
 
@@ -38,73 +40,74 @@ use crate::types::token::FencingToken;
 
 /// The record of a lock or another primitive.
 ///
-/// The fields are written in this order, which puts first what a person looks for first.
+/// Fields are serialised in declaration order, with those most useful to a human reader first.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Record {
     format: u64,
-    /// The primitive.
+    /// The kind of primitive that this record belongs to.
     pub kind: Kind,
-    /// The counter: the highest token ever issued or reserved under this name. It never falls.
+    /// The counter: the highest token ever issued or reserved for this name. Never decreases.
     pub token: FencingToken,
-    /// Random bits that the writer sets anew for each write, after all decisions.
+    /// Random bits that the writer regenerates for each write, after making all other changes.
     ///
     /// Some stores derive an object's version from its body. Without the nonce, a record could
     /// return to an earlier version, and a stale compare-and-swap would succeed (hazard H3).
     pub nonce: Nonce,
-    /// The entries of the holders. Empty if the lock is free.
+    /// One entry per holder. Empty if the lock is free.
     pub holders: Vec<HolderEntry>,
-    /// The number of permits of a semaphore. Otherwise 1.
+    /// A semaphore's total number of permits, or 1 for other kinds.
     pub limit: u32,
-    /// The limits that a semaphore had before it was resized, oldest first. Contenders that still
-    /// expect one of them are accepted, so that a rolling update can change the number.
+    /// A resized semaphore's previous limits, oldest first. Contenders that still expect one of
+    /// them are accepted, so that a rolling update can change the limit.
     #[serde(skip_serializing_if = "<[u32]>::is_empty")]
     pub former_limits: Box<[u32]>,
-    /// The last payload that a holder has set.
+    /// The most recent payload set by a holder.
     pub payload: Option<Payload>,
-    /// The result of work that runs once. A record that has one has no run.
+    /// The result of run-once work. A record never has both a result and a run.
     #[serde(skip_serializing_if = "Option::is_none")]
-    // Boxed, because the process keeps a record for each lease that it holds.
+    // Boxed to save memory, because the process keeps a record for each lease that it holds.
     pub done: Option<Box<OnceResult>>,
-    /// How many attempts at work that runs once have gone wrong since its last success or reset.
+    /// The number of unsuccessful attempts at run-once work since the last success or reset.
     #[serde(skip_serializing_if = "is_zero")]
     pub attempts: u32,
-    /// Of work with a schedule: the period to which the run, the result and the attempts belong.
+    /// For scheduled work, the period that the run, the result and `attempts` belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub period: Option<Box<PeriodEntry>>,
-    /// Since when the first waiter has waited, if it is known that somebody does.
+    /// When the first waiter began to wait, if there is known to be one.
     ///
-    /// This tells holders and newcomers that the queue is worth listing, and tells the other
-    /// waiters how far it has come. It is only a hint, and may be out of date in either direction.
+    /// This tells holders and new contenders that the queue is worth listing, and shows other
+    /// waiters how far the queue has advanced. It's only a hint, and may be out of date in either
+    /// direction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wanted_since: Option<WallTime>,
-    /// How many acquisitions in a row have followed each other quickly without listing the queue.
-    /// It tells the next contender when to look for waiters that were too slow to set
+    /// The number of acquisitions in quick succession that didn't list the queue. The next
+    /// contender uses it to decide when to look for waiters that were too slow to set
     /// `wanted_since`.
     #[serde(rename = "unlisted", skip_serializing_if = "is_zero")]
     pub unlisted_turns: u32,
-    /// Where listings of the queue start. A ticket with an earlier time is not seen, and its waiter
-    /// has to take another.
+    /// The time at which queue listings start. A ticket with an earlier time isn't listed, so its
+    /// waiter has to take a new one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue_from: Option<WallTime>,
-    /// The holders that an operator has told to stop. In a ticket's record, these are entries
-    /// under that ticket, and they stay until its next renewal.
+    /// The holders that an operator has told to stop. In a ticket's record, these refer to entries
+    /// under that ticket, and are kept until the ticket's next renewal.
     #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "PendingBreak::encode_all")]
     pub breaks: Vec<PendingBreak>,
-    /// How the writer has reached this record from its prefix, such as `payments/42.lock`.
+    /// The record's path relative to the writer's prefix, such as `payments/42.lock`.
     ///
-    /// A reader that has come another way would look for the record's tickets in the wrong folder
-    /// (hazard H56). Only `storage` sets and checks this field.
+    /// A reader that reached the record by a different path would look for its tickets in the wrong
+    /// folder (hazard H56). Only `storage` sets and checks this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub place: Option<Box<str>>,
-    /// The last holds, oldest first. The first few may be much older than the others, because the
-    /// last failure and the last success stay.
+    /// The most recent holds, oldest first. The first few may be much older than the rest, because
+    /// the last failure and the last success are retained.
     pub history: Vec<SharedHistoryEntry>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
 
 impl Record {
-    /// A record without holders, whose counter is `token`.
+    /// Creates a record with no holders and its counter set to `token`.
     pub fn free(kind: Kind, limit: u32, token: FencingToken) -> Self {
         Self {
             format: FORMAT,
@@ -128,71 +131,72 @@ impl Record {
         }
     }
 
-    /// A ticket that has been ended in good order. It means the same as a deleted one, and always
-    /// has the same size, by which a listing tells it from an open one.
+    /// Returns the record of a ticket that was closed cleanly, which is equivalent to a deleted
+    /// ticket. Its size is fixed, so a listing can tell it from an open ticket.
     pub fn closed_ticket() -> Self {
         Self::free(Kind::Ticket, 1, FencingToken::ZERO.next())
     }
 
-    /// Whether a newer version has written a field that may be a reason to keep the record. Those in
-    /// the history and in descriptions of owners only tell of the past.
+    /// Whether the record has a field from a newer version that might be a reason to keep it.
+    /// Unknown fields in the history or in an owner don't count, since they only describe the past.
     pub(crate) fn has_unknown_fields(&self) -> bool {
         !self.unknown.is_empty()
             || self.holders.iter().any(HolderEntry::has_unknown_fields)
             || self.done.as_deref().is_some_and(OnceResult::has_unknown_fields)
     }
 
-    /// The start of the record's period, which identifies it. `None` without a schedule.
+    /// Returns the start time that identifies the current period, or `None` without a schedule.
     pub fn period_start(&self) -> Option<WallTime> {
         self.period.as_ref().map(|period| period.start)
     }
 
-    /// Whether a contender that expects `limit` and wants `permits` may use this record.
+    /// Whether a contender that expects `limit` and wants `permits` can use this record.
     ///
-    /// One with a former limit goes by the present one, as everybody does. But if it wants more
-    /// permits than there are now, it would wait for ever, and hold up all waiters behind it.
+    /// A contender that expects a former limit is accepted, but is bound by the current limit. It's
+    /// rejected if it wants more permits than now exist, because it would wait forever and block
+    /// every waiter behind it.
     pub(crate) fn accepts_limit(&self, limit: u32, permits: u32) -> bool {
         limit == self.limit || (self.former_limits.contains(&limit) && permits <= self.limit)
     }
 
     // Holders
 
-    /// The entry of the acquisition `id`, if it is among the holders.
+    /// Returns the entry of the acquisition `id`, if it's a current holder.
     pub fn entry(&self, id: HolderId) -> Option<&HolderEntry> {
         self.holders.iter().find(|entry| entry.id == id)
     }
 
-    /// As [`entry`](Self::entry), for a change.
+    /// Mutable version of [`entry`](Self::entry).
     pub(crate) fn entry_mut(&mut self, id: HolderId) -> Option<&mut HolderEntry> {
         self.holders.iter_mut().find(|entry| entry.id == id)
     }
 
-    /// The entry of the holder that is running the work of this key, if there is one.
+    /// Returns the entry of the holder that is running this key's work, if any.
     pub fn run(&self) -> Option<&HolderEntry> {
         self.holders.iter().find(|entry| entry.is_run)
     }
 
-    /// The entry that the waiter with this ticket has got, if it is among the holders.
+    /// Returns the entry that was created by admitting `ticket`, if it's a current holder.
     pub fn entry_from_ticket(&self, ticket: HolderId) -> Option<&HolderEntry> {
         self.holders.iter().find(|entry| entry.id == ticket.at_token(entry.token))
     }
 
-    /// Whether an entry is under the ticket `id`.
+    /// Whether any entry is under the ticket `id`.
     pub fn has_entry_under(&self, id: HolderId) -> bool {
         self.holders.iter().any(|entry| entry.ticket_id() == Some(id))
     }
 
-    /// The number of permits that all holders have together.
+    /// Returns the total number of permits held.
     pub fn permits_held(&self) -> u64 {
         self.holders.iter().map(|entry| u64::from(entry.permits)).sum()
     }
 
-    /// Whether a holder with this mode and these permits may join the current ones.
+    /// Whether a new holder with `mode` and `permits` can join the current holders.
     ///
-    /// This is the rule of mutual exclusion. It ignores the queue, and counts every entry whether
-    /// or not it has expired.
+    /// This is the mutual exclusion rule. It ignores the queue, and counts every entry, including
+    /// expired ones.
     pub fn has_room(&self, mode: Mode, permits: u32) -> bool {
-        // Readers of the record refuse one with more holders, however many permits are left.
+        // A record with more holders would fail to decode, however many permits are left.
         if self.holders.len() >= MAX_HOLDERS {
             return false;
         }
@@ -205,40 +209,40 @@ impl Record {
         }
     }
 
-    /// Adds the entry of a new holder, whose token must have been issued from the counter.
+    /// Adds a new holder's entry. Its token must have been issued from the counter.
     pub(crate) fn add_holder(&mut self, entry: HolderEntry) {
         debug_assert!(entry.token <= self.token, "the counter covers every issued token");
 
-        // Most records have one holder, and stay in memory while the lock is held. A plain `push`
-        // would allocate room for four.
+        // Most records have one holder and stay in memory while the lock is held. `push` alone
+        // would allocate space for four.
         self.holders.reserve_exact(1);
         self.holders.push(entry);
     }
 
-    /// Replaces the owner in the entry of `id`, whose lease has moved to this process.
+    /// Replaces the owner of the entry `id`, after its lease has moved to this process.
     ///
-    /// Nothing of the former process may stay. A waiter that finds that process dead would
-    /// otherwise end a lease that is in use (hazard H54).
+    /// No trace of the previous process may remain. Otherwise a waiter that finds that process dead
+    /// would end a lease that is still in use (hazard H54).
     pub fn set_holder(&mut self, id: HolderId, owner: &Owner) {
         if let Some(entry) = self.entry_mut(id) {
             entry.owner.known = owner.clone();
         }
     }
 
-    /// Whether the record refers to objects in the library's own folder, whose place depends on the
-    /// prefix. Those are the tickets of its holders.
+    /// Whether any holder is under a ticket. Tickets are stored in the library's own folder, whose
+    /// location depends on the prefix.
     pub fn depends_on_prefix(&self) -> bool {
         self.holders.iter().any(|entry| entry.ticket.is_some())
     }
 
-    /// Saves the `Last-Modified` time of this version of the record in its entries, its result and
-    /// its history, because the next write will replace that time.
+    /// Copies this version's `Last-Modified` time into the record's entries, result and history,
+    /// because the next write will replace that time.
     ///
-    /// Contenders tell the age of an entry from that time. If it were not saved, each write of a
-    /// waiter would make the entry of a dead holder look fresh again (hazard H45). Entries that
-    /// only end with their ticket are skipped, because their age does not matter.
+    /// Contenders use `Last-Modified` to work out an entry's age. Without the saved copy, every
+    /// write by a waiter would make a dead holder's entry look fresh again (hazard H45). Entries
+    /// that end only with their ticket are skipped, because their age doesn't matter.
     pub fn save_last_modified(&mut self, last_modified: WallTime) {
-        // This comes first, because it asks which entries have no saved time yet.
+        // Must come first, because it looks for entries that have no saved time yet.
         self.stamp_history(last_modified);
 
         if let Some(done) = &mut self.done {
@@ -251,10 +255,12 @@ impl Record {
         }
     }
 
-    /// Dates the holds by the store's clock that have ended since the record was last read.
+    /// Sets `stamped_at`, the end time by the store's clock, on the holds that have ended since the
+    /// record was last read.
     ///
-    /// Only one process has written in that time, because any other would have had to read first.
-    /// Its clock may be wrong, but it tells how long before its last write each hold has ended.
+    /// Only one process can have written since then, because any other would have had to read
+    /// first. Its clock may be wrong, but still shows how long before its last write each hold
+    /// ended. We subtract that interval from `last_modified`.
     fn stamp_history(&mut self, last_modified: WallTime) {
         let unstamped = self.history.iter().filter(|hold| hold.stamped_at.is_none());
         let entries = self.holders.iter().filter_map(HolderEntry::unread_write);
@@ -270,10 +276,10 @@ impl Record {
 
     // Reserved tokens
 
-    /// Raises the counter by `count`, so that the holder can use those tokens for hand-offs.
+    /// Reserves `count` tokens for the holder's hand-offs by raising the counter.
     ///
-    /// It reserves nothing if fewer are left. A counter above the last token cannot be written, so
-    /// the acquisition or renewal that carries the reservation would fail.
+    /// Does nothing if fewer than `count` tokens remain. A counter above the last token can't be
+    /// written, so the reservation would make its acquisition or renewal fail.
     pub(crate) fn reserve_tokens(&mut self, count: u64) {
         let raised = self.token.plus(count);
         if raised <= FencingToken::LAST {
@@ -281,16 +287,16 @@ impl Record {
         }
     }
 
-    /// Whether the lease of `entry` may have been handed off, so that its current holder has
-    /// another token than the entry shows.
+    /// Whether the lease of `entry` may have been handed off, in which case its current holder's
+    /// token differs from the entry's.
     ///
-    /// Only plain locks are handed off. In other kinds, a counter above the entry's token comes
-    /// from the tokens of other holders and is no reservation.
+    /// Only plain locks are handed off. For other kinds, a counter above the entry's token means
+    /// that tokens were issued to other holders, not that any were reserved.
     pub fn may_have_handed_off(&self, entry: &HolderEntry) -> bool {
         self.kind.accepts(Kind::Lock) && !entry.is_run && self.token > entry.token
     }
 
-    /// Whether a holder of `entry` can have `token`: the entry's own, or one that it has reserved.
+    /// Whether `token` can belong to a holder of `entry`, as its own token or a reserved one.
     pub fn may_have_issued(&self, entry: &HolderEntry, token: FencingToken) -> bool {
         let last = if self.may_have_handed_off(entry) { self.token } else { entry.token };
         (entry.token..=last).contains(&token)
@@ -298,14 +304,14 @@ impl Record {
 
     // Breaks
 
-    /// The pending break of the acquisition `id`, if an operator has told it to stop.
+    /// Returns the pending break for the acquisition `id`, if an operator has told it to stop.
     pub fn break_of(&self, id: HolderId) -> Option<&PendingBreak> {
         self.breaks.iter().find(|pending| pending.id == id)
     }
 
     /// Adds a break, and returns whether it is new.
     ///
-    /// An acquisition keeps its first break, so that repeating one changes nothing.
+    /// If the acquisition already has a break, the first one is kept, so breaking is idempotent.
     pub(crate) fn add_break(&mut self, pending: &PendingBreak) -> bool {
         if self.break_of(pending.id).is_some() {
             return false;
@@ -316,23 +322,24 @@ impl Record {
 
     // History
 
-    /// The past hold of the acquisition `id`, if the history still has it.
+    /// Returns the past hold of the acquisition `id`, if it's still in the history.
     pub fn history_entry(&self, id: HolderId) -> Option<&HistoryEntry> {
         self.history.iter().rev().find(|hold| hold.id == id).map(|hold| &**hold)
     }
 
-    /// The last hold under which work may have run. The next holder needs to know how it ended.
+    /// Returns the last hold under which work may have run, to tell the next holder how it ended.
     pub fn previous(&self) -> Option<&SharedHistoryEntry> {
         self.history.iter().rfind(|hold| hold.concerns_next_holder())
     }
 
-    /// As [`previous`](Self::previous), for the next run of a key. A plain hold in between must not
-    /// hide from it that the last run has crashed.
+    /// Like [`previous`](Self::previous), but considers only runs. An intervening plain hold must
+    /// not hide a crashed run from the next run.
     pub fn previous_run(&self) -> Option<&SharedHistoryEntry> {
         self.history.iter().rfind(|hold| hold.is_run && hold.may_have_been_used())
     }
 
-    /// The last hold that went wrong, also if others have succeeded since. Of a key, it is a run.
+    /// Returns the last unsuccessful hold, even if later holds succeeded. For a key, only runs
+    /// count.
     pub fn last_failure(&self) -> Option<&SharedHistoryEntry> {
         self.history.iter().rfind(|hold| self.is_failure(hold))
     }
@@ -341,15 +348,16 @@ impl Record {
         hold.counts_for(self.kind) && hold.ended.may_be_half_done()
     }
 
-    /// Whether the acquisition `id` may be missing from the history only because that is full.
+    /// Whether the acquisition `id` is missing from a full history, and so may have been evicted.
     pub(crate) fn may_have_forgotten(&self, id: HolderId) -> bool {
         self.history.len() == MAX_HISTORY && self.history_entry(id).is_none()
     }
 
-    /// The latest part of the history of a lock, from which no hold is missing.
+    /// Returns the most recent part of the history that has no gaps.
     ///
-    /// That is all of it, unless it is full and begins with [lasting](Self::lasting_holds) holds.
-    /// There may be a gap after each of those.
+    /// This is the whole history, unless the history is full and starts with
+    /// [lasting](Self::lasting_holds) holds. Those are skipped, because there may be a gap after
+    /// each.
     pub(crate) fn recent_history(&self) -> &[SharedHistoryEntry] {
         if self.history.len() < MAX_HISTORY {
             return &self.history;
@@ -357,14 +365,16 @@ impl Record {
         &self.history[self.oldest_dispensable_hold()..]
     }
 
-    /// The places in the history of the holds that stay however old they are.
+    /// Returns the indices of the holds that stay in the history regardless of age:
     ///
-    /// The last hold that did work stays, or sixteen cancelled waiters could hide from the next
-    /// holder that its predecessor crashed. So does the last run of a key, which plain holds could
-    /// hide. The last failure and the last success stay for operators, who ask in the morning about a
-    /// job that runs every minute.
+    /// - The last hold that may have done work. Otherwise sixteen cancelled waiters could hide a
+    ///   crash from the next holder.
+    /// - The last run of a key, which plain holds could otherwise push out.
+    /// - The last failure and the last success, so that an operator can still see them the next
+    ///   morning for a job that runs every minute.
     fn lasting_holds(&self) -> [Option<usize>; 4] {
-        // A success must not outlast the line which says that it was forgotten, or it would count again.
+        // Don't retain a forgotten success. If it outlasted its `Forgotten` entry, it would count
+        // as a success again.
         let ends = || self.history.iter().map(|hold| (hold.token, &hold.ended));
         let is_success = |hold: &SharedHistoryEntry| {
             hold.ended.is_success_of(self.kind) && !is_forgotten(hold.token, ends())
@@ -377,19 +387,19 @@ impl Record {
         ]
     }
 
-    /// The place of the hold that a full history drops next.
+    /// Returns the index of the next hold to evict from a full history.
     fn oldest_dispensable_hold(&self) -> usize {
         let lasting = self.lasting_holds();
         (0..lasting.len()).find(|&place| !lasting.contains(&Some(place))).unwrap_or(lasting.len())
     }
 
-    /// Ends the hold of `id` at `at`. Does nothing if `id` is not among the holders.
+    /// Ends the hold of `id` at time `at`. Does nothing if `id` isn't a holder.
     pub(crate) fn move_holder_to_history(&mut self, id: HolderId, ended: EndReason, at: WallTime) {
         self.move_holders_to_history(|entry| (entry.id == id).then(|| ended.clone()), at);
     }
 
-    /// Ends the hold of `id` as released, or as `explanation` says if its work went wrong. Does
-    /// nothing if `id` is not among the holders.
+    /// Ends the hold of `id` as `Released`, or with `explanation` if its work went wrong. Does
+    /// nothing if `id` isn't a holder.
     pub(crate) fn move_released_holder_to_history(
         &mut self,
         id: HolderId,
@@ -404,12 +414,12 @@ impl Record {
         self.record_end_of_hold(hold);
     }
 
-    /// Ends the hold of `id`, which was released some time ago by the deletion of its ticket.
+    /// Ends the hold of `id`, whose holder released it some time ago by deleting its ticket.
     ///
-    /// We do not know when that was, so the hold goes before all that went wrong while it may have
-    /// lasted. At the end of the history, it would hide a failure from the next holder, and a crowd
-    /// of such holds would push that failure out. The two times may come from different clocks, but
-    /// they only decide this order.
+    /// We don't know when the release happened, so the hold is inserted before every failure that
+    /// it may have overlapped. If it were appended, it would hide a failure from the next holder,
+    /// and many such holds would push the failure out of the history. The two times that we compare
+    /// may come from different clocks, but they affect only this ordering.
     pub(crate) fn move_departed_holder_to_history(&mut self, id: HolderId, at: WallTime) {
         let Some(since) = self.entry(id).map(|entry| entry.acquired_at) else { return };
         let went_wrong_meanwhile =
@@ -422,8 +432,7 @@ impl Record {
         self.trim_history();
     }
 
-    /// Ends each hold for which `end_reason` returns a reason, and keeps the other holders in
-    /// order.
+    /// Ends every hold for which `end_reason` returns `Some`. The other holders keep their order.
     pub fn move_holders_to_history(
         &mut self,
         end_reason: impl Fn(&HolderEntry) -> Option<EndReason>,
@@ -437,16 +446,16 @@ impl Record {
         }
     }
 
-    /// Adds the hold of an entry that has left the holders to the history, and removes its pending
-    /// break. A break replaces what `hold` says about its end.
+    /// Adds a removed entry's hold to the history, and removes its pending break, if any. The break
+    /// overrides what `hold` says about how it ended.
     fn record_end_of_hold(&mut self, mut hold: HistoryEntry) {
         let pending_break = self.break_of(hold.id).cloned();
         self.breaks.retain(|pending| pending.id != hold.id);
 
         if let Some(pending_break) = pending_break {
-            // Whether a broken holder then releases or expires, it was the break that stopped it.
-            // But a run that has recorded its result stays finished: after a timeout, its runner
-            // learns from this word that the result was written (hazard H55).
+            // Record the break as the cause, whether the holder then released or expired. The
+            // exception is a run that recorded its result. It must stay `Finished`, which is how
+            // its runner learns after a timeout that the result was written (hazard H55).
             if hold.ended != EndReason::Finished {
                 hold.ended = EndReason::Broken;
             }
@@ -454,7 +463,7 @@ impl Record {
             hold.reason = pending_break.reason;
         }
 
-        // Every entry leaves the record here, whoever removes it, so no attempt escapes the count.
+        // Every removed entry passes through here, whoever removes it, so every attempt is counted.
         if hold.is_run && hold.ended.may_be_half_done() {
             self.attempts = self.attempts.saturating_add(1);
         } else if hold.ended == EndReason::Finished {
@@ -463,9 +472,9 @@ impl Record {
         self.add_to_history(hold);
     }
 
-    /// Erases the result of work that runs once, if there is one.
+    /// Erases the result of run-once work, if there is one.
     ///
-    /// The history gets an entry with the id, the author and the reason of `request`.
+    /// Adds a `Forgotten` entry to the history, with the id, author and reason from `request`.
     pub(crate) fn erase_result(&mut self, request: PendingBreak, at: WallTime) {
         let Some(done) = self.done.take() else { return };
         self.add_to_history(HistoryEntry {
@@ -483,9 +492,10 @@ impl Record {
         });
     }
 
-    /// Resets the count of failed attempts, if there are any, or if there is a period to forget.
+    /// Resets the count of failed attempts.
     ///
-    /// The history gets an entry with the id, the author and the reason of `request`.
+    /// Adds a `Reset` entry to the history, with the id, author and reason from `request`. Does
+    /// nothing if there are no failed attempts and no period to forget.
     pub(crate) fn reset_attempts(&mut self, request: PendingBreak, at: WallTime) {
         if self.attempts == 0 && self.period.is_none() {
             return;
@@ -508,13 +518,13 @@ impl Record {
         });
     }
 
-    /// Appends a hold, and drops an old one if the history is full.
+    /// Appends a hold, evicting an old one if the history is full.
     pub(crate) fn add_to_history(&mut self, hold: HistoryEntry) {
         self.history.push(hold.into());
         self.trim_history();
     }
 
-    /// Drops the oldest holds that do not fit, except for the [lasting](Self::lasting_holds) ones.
+    /// Evicts the oldest holds until the history fits, keeping [lasting](Self::lasting_holds) ones.
     fn trim_history(&mut self) {
         while self.history.len() > MAX_HISTORY {
             let place = self.oldest_dispensable_hold();
@@ -524,14 +534,15 @@ impl Record {
 
     // JSON
 
-    /// Encodes the record as JSON. If it is too large for its kind, the oldest holds are left out.
+    /// Encodes the record as JSON, omitting the oldest holds if needed to fit its kind's size
+    /// limit.
     ///
     /// # Errors
-    /// The record is too large even without its history, or has run out of tokens. No process could
-    /// read it, so writing it would block the lock.
+    /// Fails if the record is too large even without its history, or has run out of tokens. No
+    /// process could read such a record, so writing it would block the lock.
     pub fn encode(&self) -> Result<Vec<u8>, RecordError> {
-        // A decision can take only the counter out of its range. All other values were checked when
-        // they were read or set.
+        // The counter is the only value that a decision can push out of range. All others were
+        // validated when they were read or set.
         if self.token > FencingToken::LAST {
             return Err(RecordError::new("token", out_of_range(self.token, TOKEN_RANGE)));
         }
@@ -553,27 +564,26 @@ impl Record {
         }
     }
 
-    /// Decodes a record that was found at the key of a lock.
+    /// Decodes a record stored at a lock's object key.
     ///
     /// # Errors
-    /// The first fault, with its path in the document.
+    /// Returns the first problem found, with its path in the document.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         Self::decode_of(Kind::Lock, bytes)
     }
 
-    /// Decodes a record of the kind `expected`, or of one that
-    /// shares its keys.
+    /// Decodes a record of the kind `expected`, or of any kind stored at the same object keys.
     ///
     /// # Errors
-    /// The first fault, with its path in the document. Any other kind is a fault.
+    /// Returns the first problem found, with its path in the document. Any other kind is an error.
     pub fn decode_of(expected: Kind, bytes: &[u8]) -> Result<Self, RecordError> {
         if bytes.len() > expected.max_bytes() {
             return Err(RecordError::oversized(bytes.len(), expected.max_bytes()));
         }
         let mut fields = Fields::parse(bytes)?;
 
-        // The format comes first. The other fields of a newer record may follow other rules, and a
-        // fault in one of them would make us report a valid record as corrupt.
+        // Check the format first. A newer record's other fields may follow different rules, and
+        // failing on one of them would make us report a valid record as corrupt.
         let format = decode_format(&mut fields)?;
         let kind = Kind::decode(&mut fields, expected)?;
         let token = fields.token("token")?;
@@ -594,8 +604,8 @@ impl Record {
                 .map(Box::new),
             _ => None,
         };
-        // One write replaces the runner by its result, and one replaces an expired result by the
-        // next runner. With both, we could not tell whether the work is done.
+        // A run and a result always replace each other in a single write. If a record had both, we
+        // couldn't tell whether the work is done.
         if done.is_some() && holders.iter().any(|entry| entry.is_run) {
             let fault = unexpected("nothing while the work runs", "a result");
             return Err(fields.error("done", fault));
@@ -647,7 +657,7 @@ impl Record {
     }
 }
 
-/// Reads the field `format`, and refuses a newer one, whose rules we might break by a rewrite.
+/// Decodes `format`. Rejects a newer format, because rewriting the record might violate its rules.
 fn decode_format(fields: &mut Fields) -> Decoded<u64> {
     let format = fields.integer("format", 1..=u64::MAX, "1 or more")?;
     if format > FORMAT {
@@ -658,16 +668,16 @@ fn decode_format(fields: &mut Fields) -> Decoded<u64> {
     Ok(format)
 }
 
-/// Reads a list of the limits that a semaphore once had.
+/// Decodes a semaphore's list of former limits.
 fn decode_former_limits(fields: &mut Fields, key: &str) -> Decoded<Box<[u32]>> {
     let limits = fields.required(key)?;
     serde_json::from_value(limits).map_err(|_| fields.error(key, "expected an array of limits"))
 }
 
-/// Reads the list `holders`, and refuses holders that should have excluded each other.
+/// Decodes `holders`, and rejects holders that should have been mutually exclusive.
 ///
-/// The permits of a semaphore are not added up, because its limit may have been lowered while they
-/// were held.
+/// A semaphore's permits aren't checked against its limit, because the limit may have been lowered
+/// while they were held.
 fn decode_holders(
     fields: &mut Fields,
     kind: Kind,

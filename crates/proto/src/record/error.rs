@@ -1,31 +1,34 @@
-//! The error for a record that cannot be read or written, and the phrases of its messages.
+//! The error for a record that can't be read or written, and helpers for its messages.
 
 use std::fmt::Display;
 
-/// The reason why a record cannot be read or written.
+/// Why a record can't be read or written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}{}{fault}", if .path.is_empty() { "" } else { ": " })]
 pub struct RecordError {
-    /// The position in the document, such as `holders[0].ttl_ms`. Empty for the whole document.
+    /// The path of the bad value, such as `holders[0].ttl_ms`. Empty for the whole document.
     pub path: String,
-    /// What is wrong at this position, for people.
+    /// A human-readable description of the problem.
     pub fault: String,
-    /// Whether the record may be valid for other processes, such as those of a newer version.
+    /// Whether other processes, such as those running a newer version, may consider the record
+    /// valid.
     ///
-    /// No process can use a corrupt record. A record that only we cannot read may be in use by
-    /// others, and must not be replaced as if it were corrupt.
+    /// A corrupt record is unusable for every process. But if only we can't read the record, it may
+    /// be in use, and must not be replaced as if it were corrupt.
     pub may_be_newer: bool,
 }
 
 impl RecordError {
-    /// An error for a corrupt record.
+    /// Creates an error for a corrupt record.
     pub(super) fn new(path: impl Into<String>, fault: impl Into<String>) -> Self {
         Self { path: path.into(), fault: fault.into(), may_be_newer: false }
     }
 
-    /// An error for a record that its writer has reached as `written`, and we as `own` (hazard H56).
+    /// Creates an error for a record that its writer reached by the path `written`, but that we
+    /// reached by the path `own` (hazard H56).
     ///
-    /// The record is valid for its users, so it gets the same protection as one of a newer version.
+    /// The record is valid for the processes using it, so it's protected in the same way as a
+    /// record from a newer version.
     pub fn other_place(written: &str, own: &str) -> Self {
         let fault = format!(
             "its users reach it as {written:?} and this process as {own:?}, through another prefix, \
@@ -34,16 +37,16 @@ impl RecordError {
         Self { may_be_newer: true, ..Self::new("place", fault) }
     }
 
-    /// Whether the record is sound, but [was written in another place](Self::other_place).
+    /// Whether the record is valid, but [was written through a different path](Self::other_place).
     pub fn is_other_place(&self) -> bool {
-        // A `place` that is not even text is plain corruption, for which the flag is not set.
+        // A `place` that isn't a string is ordinary corruption, and doesn't set `may_be_newer`.
         self.may_be_newer && self.path == "place"
     }
 
-    /// What an operator should do about the record.
+    /// Returns advice on what an operator should do about the record.
     ///
-    /// A forced break replaces it and frees the lock at once. But we cannot see whether the lock is
-    /// held, so that is never advised without a warning.
+    /// A forced break replaces the record and frees the lock immediately. We can't tell whether the
+    /// lock is held, so we never suggest one without a warning.
     pub fn hint(&self) -> &'static str {
         if self.is_other_place() {
             "use the same store URL and the same name everywhere, so that all processes agree on \
@@ -57,9 +60,9 @@ impl RecordError {
         }
     }
 
-    /// An error for a document of `size` bytes, where `limit` are allowed.
+    /// Creates an error for a document of `size` bytes that exceeds `limit`.
     ///
-    /// We do not parse such a document, so it may be of a newer format that allows more.
+    /// We don't parse such a document, so we can't rule out a newer format with a higher limit.
     pub fn oversized(size: impl Display, limit: usize) -> Self {
         Self { may_be_newer: true, ..Self::new("", too_large(size, limit)) }
     }

@@ -1,26 +1,27 @@
-//! The metadata of a fenced object: a user's object that refuses writes of earlier lock holders.
+//! The metadata format of a fenced object: a user's object that rejects writes from earlier lock
+//! holders.
 //!
-//! A holder *claims* such an object by writing its fencing token into the object's metadata. Each
-//! write also adds a random *write id*, by which a writer that got no response can find out whether
-//! its write was applied. `protocol::fencing` makes those decisions, and this file has the format.
+//! A holder *claims* the object by writing its fencing token into the object's metadata. Each write
+//! also adds a random *write id*, so that a writer that got no response can check whether its write
+//! was applied. The logic for both is in `protocol::fencing`.
 //!
-//! Each name is one lower-case word, because Azure accepts only identifiers, S3 ignores case, and
-//! some proxies drop headers with an underscore.
+//! Each metadata key is a single lower-case word, because Azure accepts only identifiers, S3
+//! ignores case, and some proxies drop headers that contain an underscore.
 
 use std::fmt;
 
 use crate::record::error::{RecordError, unexpected};
 use crate::types::token::FencingToken;
 
-/// The name under which the token is stored.
+/// The metadata key for the fencing token.
 const TOKEN: &str = "leaselocktoken";
-/// The name under which the write ids are stored, separated by blanks.
+/// The metadata key for the space-separated write ids.
 const WRITE_IDS: &str = "leaselockmarks";
-/// A name that is present while the object is claimed but has no content.
+/// A metadata key that is present while the object is claimed but has no content.
 const EMPTY: &str = "leaselockempty";
 
-/// The number of writes that an object remembers: its last 24, and its first. With the token, they
-/// take 470 of the 2,048 bytes of metadata that S3 allows.
+/// How many write ids an object keeps: the last 24, plus the first. Together with the token, they
+/// use about 470 of the 2,048 bytes of metadata that S3 allows.
 pub const MAX_WRITE_IDS: usize = 25;
 
 /// 64 random bits that identify one write of an object.
@@ -28,7 +29,7 @@ pub const MAX_WRITE_IDS: usize = 25;
 pub struct WriteId(u64);
 
 impl WriteId {
-    /// Makes a write id from the lower half of these random bits.
+    /// Creates a write id from the low 64 bits of a random number.
     pub const fn from_random(bits: u128) -> Self {
         Self(bits as u64)
     }
@@ -39,7 +40,7 @@ impl WriteId {
 
     /// Parses exactly 16 hexadecimal digits.
     fn parse(text: &str) -> Option<Self> {
-        // `from_str_radix` alone would also accept a sign, or an id that was cut off.
+        // `from_str_radix` alone would also accept a sign or a truncated id.
         if text.len() != 16 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return None;
         }
@@ -53,31 +54,31 @@ impl fmt::Display for WriteId {
     }
 }
 
-/// Who has claimed an object, and which writes it has had last.
+/// A fenced object's current claim and recent writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FenceMetadata {
-    /// The fencing token of the last holder that claimed the object. Zero if none has.
+    /// The fencing token of the last holder to claim the object, or zero if it was never claimed.
     pub token: FencingToken,
-    /// The ids of writes, newest first. At least one, at most [`MAX_WRITE_IDS`]. The list always ends
-    /// with the object's first write, so a full one may have a gap before its last place.
+    /// Between one and [`MAX_WRITE_IDS`] write ids, newest first. The last element is always the
+    /// object's first write, so a full list may have a gap just before it.
     pub write_ids: Vec<WriteId>,
     /// Whether the object exists only to carry a claim. Readers then treat it as absent.
     pub empty: bool,
 }
 
 impl FenceMetadata {
-    /// The id of the write that made this version of the object.
+    /// Returns the id of the write that created this version of the object.
     pub fn last_write(&self) -> Option<WriteId> {
         self.write_ids.first().copied()
     }
 
-    /// Decodes the fence metadata of an object. `lookup` returns a value of its metadata by name.
+    /// Decodes an object's fence metadata, using `lookup` to get each value by its key.
     ///
-    /// Returns `None` for an object that was written without a fence.
+    /// Returns `None` if the object was written without a fence.
     ///
     /// # Errors
-    /// The metadata is corrupt or incomplete. If we took that for an object without a fence, an
-    /// earlier holder could write to it again.
+    /// Fails if the metadata is corrupt or incomplete. Treating such an object as unfenced would
+    /// let an earlier holder write to it again.
     pub fn decode<'a>(
         lookup: impl Fn(&'static str) -> Option<&'a str>,
     ) -> Result<Option<Self>, RecordError> {
@@ -93,7 +94,7 @@ impl FenceMetadata {
         }
     }
 
-    /// The names and values to store with the object.
+    /// Returns the key-value pairs to store with the object.
     pub fn encode(&self) -> Vec<(&'static str, String)> {
         let write_ids: Vec<_> = self.write_ids.iter().map(WriteId::to_string).collect();
         let mut metadata = vec![(TOKEN, self.token.to_string()), (WRITE_IDS, write_ids.join(" "))];
@@ -103,7 +104,7 @@ impl FenceMetadata {
         metadata
     }
 
-    /// Whether the metadata called `name` is ours, and not the user's.
+    /// Whether the metadata key `name` belongs to the library rather than the user.
     pub fn owns(name: &str) -> bool {
         [TOKEN, WRITE_IDS, EMPTY].contains(&name)
     }
@@ -111,7 +112,7 @@ impl FenceMetadata {
 
 fn parse_token(text: &str) -> Result<FencingToken, RecordError> {
     match text.trim().parse::<FencingToken>() {
-        // No lock issues a larger token, so that one would fence out every writer forever.
+        // No lock issues a token above `LAST`, so such a token would fence out all writers forever.
         Ok(token) if token <= FencingToken::LAST => Ok(token),
         _ => Err(fault(TOKEN, "a fencing token up to 2^52", text)),
     }
@@ -125,7 +126,7 @@ fn parse_write_ids(text: &str) -> Result<Vec<WriteId>, RecordError> {
     }
 }
 
-/// An error about the metadata called `name`.
+/// Creates an error about the metadata key `name`.
 fn fault(name: &str, expected: &'static str, found: &str) -> RecordError {
     RecordError::new(format!("metadata.{name}"), unexpected(expected, format!("{found:?}")))
 }

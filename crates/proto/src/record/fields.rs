@@ -1,12 +1,13 @@
-//! Takes a JSON object apart, one checked field at a time.
+//! Decodes and validates a JSON object one field at a time.
 //!
-//! Records are decoded by hand and not with `#[derive(Deserialize)]`, because an operator who has
-//! to repair one needs the exact place of the fault, such as `holders[0].ttl_ms`, and because what
-//! is allowed in one field depends on others.
+//! Records are decoded by hand rather than with `#[derive(Deserialize)]` for two reasons. An
+//! operator repairing a record needs the exact path of the bad value, such as `holders[0].ttl_ms`.
+//! And the values allowed in one field can depend on other fields.
 //!
-//! Each part of a record has a `decode` function that gets its object as [`Fields`]. Every read
-//! removes its field, so what is left at the end is what this version does not know. The first
-//! fault ends the decoding. A parameter `range` is the allowed range in words, for that message.
+//! Each part of a record has a `decode` function that receives its object as [`Fields`]. Reading a
+//! field removes it, so any fields left at the end are unknown to this version. Decoding stops at
+//! the first error. Where a method has a `range` parameter, it describes the allowed range for the
+//! error message.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -26,31 +27,31 @@ use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// The longest keyword, digest or time in bytes. Error messages quote texts up to this length.
+/// Maximum bytes in a keyword, digest or timestamp. Error messages quote strings up to this length.
 const MAX_WORD: usize = 64;
-/// The longest text in bytes that we try to parse as an id or a nonce.
+/// Maximum bytes in a string that we try to parse as an id or nonce.
 const MAX_PARSED: usize = 128;
 
 pub(super) type Decoded<T> = Result<T, RecordError>;
 
 /// The fields of one JSON object that have not been read yet.
 pub(super) struct Fields {
-    /// The position of the object in the document. Empty for the document itself.
+    /// The object's path in the document. Empty for the root.
     path: String,
     unread: UnknownFields,
-    /// The text of the whole document, from which the values of users are taken.
+    /// The whole document, kept so that user values can be extracted verbatim.
     document: Rc<[u8]>,
 }
 
 impl Fields {
-    /// Starts to read a document, which must be an object.
+    /// Parses a document, which must be a JSON object.
     pub(super) fn parse(document: &[u8]) -> Decoded<Self> {
         let value = serde_json::from_slice(document)
             .map_err(|error| RecordError::new("", format!("not JSON: {error}")))?;
         Self::new(String::new(), value, document.into())
     }
 
-    /// Starts to read `value`, which stands at `path` and must be an object.
+    /// Wraps `value`, which is located at `path` and must be an object.
     fn new(path: String, value: Value, document: Rc<[u8]>) -> Decoded<Self> {
         match value {
             Value::Object(unread) => Ok(Self { path, unread, document }),
@@ -58,28 +59,28 @@ impl Fields {
         }
     }
 
-    /// Finishes reading, and returns the fields that nobody has asked for.
+    /// Finishes decoding, and returns the fields that were never read.
     pub(super) fn into_unknown(self) -> UnknownFields {
-        // A map that was emptied keeps its memory, which is more than an entry needs for all else.
+        // An emptied map keeps its allocation, which is larger than the rest of an entry.
         if self.unread.is_empty() { UnknownFields::new() } else { self.unread }
     }
 
-    /// The position of the field `key` in the document.
+    /// Returns the path of the field `key` in the document.
     pub(super) fn path_of(&self, key: &str) -> String {
         if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) }
     }
 
-    /// An error about the field `key`.
+    /// Creates an error about the field `key`.
     pub(super) fn error(&self, key: &str, fault: impl Into<String>) -> RecordError {
         RecordError::new(self.path_of(key), fault)
     }
 
-    /// Takes a field that must be there, whatever its value.
+    /// Takes a required field of any type.
     pub(super) fn required(&mut self, key: &str) -> Decoded<Value> {
         self.unread.remove(key).ok_or_else(|| self.error(key, "missing"))
     }
 
-    /// Takes a field that may be absent or null. Any other value must satisfy `read`.
+    /// Takes a field that may be absent or null, and decodes any other value with `read`.
     pub(super) fn optional<T>(
         &mut self,
         key: &str,
@@ -88,8 +89,8 @@ impl Fields {
         match self.unread.get(key) {
             None => Ok(None),
             Some(Value::Null) => {
-                // Left in place, the null would count as an unknown field. If the field were set
-                // later, we would then write its key twice.
+                // Remove the null, or it would be kept as an unknown field. If the field were later
+                // set, we would then write its key twice.
                 self.unread.remove(key);
                 Ok(None)
             }
@@ -99,7 +100,7 @@ impl Fields {
 
     /// Takes a field only if `read` accepts its value.
     ///
-    /// Any other value is no fault. It stays among the unknown fields, and is written back.
+    /// Any other value isn't an error. It's kept as an unknown field and written back.
     pub(super) fn lenient<T>(
         &mut self,
         key: &str,
@@ -115,7 +116,7 @@ impl Fields {
         Self::new(self.path_of(key), self.required(key)?, Rc::clone(&self.document))
     }
 
-    /// Takes a value of the user as it is written in the document. It must not be within a list.
+    /// Takes a user's value as it's written in the document. The field must not be inside a list.
     pub(super) fn payload(&mut self, key: &str) -> Decoded<Payload> {
         self.required(key)?;
         let text = text_at(&self.document, &self.path_of(key));
@@ -147,7 +148,7 @@ impl Fields {
         }
     }
 
-    /// Takes a whole number within `allowed`.
+    /// Takes an integer within `allowed`.
     pub(super) fn integer(
         &mut self,
         key: &str,
@@ -165,13 +166,13 @@ impl Fields {
         }
     }
 
-    /// Takes a whole number from 1 to `max`.
+    /// Takes an integer from 1 to `max`.
     pub(super) fn count(&mut self, key: &str, max: u32, range: &str) -> Decoded<u32> {
         let count = self.integer(key, 1..=u64::from(max), range)?;
         Ok(u32::try_from(count).unwrap_or(max))
     }
 
-    /// Takes a duration within `allowed` that is written in milliseconds.
+    /// Takes a duration in milliseconds, which must be within `allowed`.
     pub(super) fn millis(
         &mut self,
         key: &str,
@@ -188,7 +189,7 @@ impl Fields {
         self.millis(key, MIN_TTL..=MAX_TTL, "1000 to 86400000")
     }
 
-    /// Takes a fencing token that a lock can have issued.
+    /// Takes a fencing token in the range that a lock can issue.
     pub(super) fn token(&mut self, key: &str) -> Decoded<FencingToken> {
         let value = self.integer(key, 0..=FencingToken::LAST.get(), TOKEN_RANGE)?;
         Ok(FencingToken::ZERO.plus(value))
@@ -196,8 +197,8 @@ impl Fields {
 
     /// Takes a fencing token that is at most the record's `counter`.
     ///
-    /// The next holder's token is derived from the counter. If an issued token were above it, the
-    /// next one could be the same or smaller.
+    /// The next token is derived from the counter. If an issued token exceeded the counter, the
+    /// next token could be equal to it or smaller.
     pub(super) fn token_up_to(
         &mut self,
         key: &str,
@@ -210,7 +211,7 @@ impl Fields {
         Ok(token)
     }
 
-    /// Takes a text of at most `max_bytes`.
+    /// Takes a string of at most `max_bytes`.
     pub(super) fn text(&mut self, key: &str, max_bytes: usize) -> Decoded<String> {
         match self.required(key)? {
             Value::String(text) if text.len() <= max_bytes => Ok(text),
@@ -219,17 +220,17 @@ impl Fields {
         }
     }
 
-    /// Takes a text that a person has written, such as a reason.
+    /// Takes a free-form string, such as a reason.
     pub(super) fn free_text(&mut self, key: &str) -> Decoded<String> {
         self.text(key, MAX_TEXT)
     }
 
-    /// Takes a short text, such as a keyword.
+    /// Takes a short string, such as a keyword.
     pub(super) fn word(&mut self, key: &str) -> Decoded<String> {
         self.text(key, MAX_WORD)
     }
 
-    /// Takes a text and parses it. `expected` describes its form for the error message.
+    /// Takes a string and parses it. `expected` describes the format for the error message.
     pub(super) fn parsed<T: FromStr>(&mut self, key: &str, expected: &'static str) -> Decoded<T> {
         let text = self.text(key, MAX_PARSED)?;
         text.parse().map_err(|_| self.error(key, unexpected(expected, format!("{text:?}"))))
@@ -240,7 +241,7 @@ impl Fields {
         self.parsed(key, "a UUID")
     }
 
-    /// Takes an RFC 3339 time.
+    /// Takes an RFC 3339 timestamp.
     pub(super) fn time(&mut self, key: &str) -> Decoded<WallTime> {
         let text = self.word(key)?;
         from_word(&text)
@@ -248,12 +249,12 @@ impl Fields {
     }
 }
 
-/// Parses a type whose JSON form is a string, such as an enum of keywords.
+/// Deserialises a type that is represented as a JSON string, such as an enum of keywords.
 pub(super) fn from_word<T: DeserializeOwned>(word: &str) -> Option<T> {
     T::deserialize(Value::from(word)).ok()
 }
 
-/// Describes a value for an error message. Long ones are only named, to keep the message short.
+/// Describes a value for an error message. A long value is described only by its type.
 fn describe(value: &Value) -> String {
     match value {
         Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
@@ -264,7 +265,7 @@ fn describe(value: &Value) -> String {
     }
 }
 
-/// The text of the value at a `path` such as `done.result`.
+/// Returns the raw JSON of the value at a dotted `path`, such as `done.result`.
 fn text_at<'a>(document: &'a [u8], path: &str) -> Option<&'a str> {
     let mut text = str::from_utf8(document).ok()?;
     for key in path.split('.') {

@@ -1,12 +1,12 @@
-//! The fingerprint of a request, which is the same in every language.
+//! Computes a request's fingerprint: a digest that is the same in every language.
 //!
-//! Languages write equal JSON values differently: they order the members of an object as they
-//! please, write `5` or `5.0`, and escape `ö` or leave it. A retry from another service would then
-//! be refused as a different request. So we digest the canonical form of such a text.
+//! Languages serialise equal JSON values differently. They order object members differently, write
+//! `5` or `5.0`, and may or may not escape `ö`. If we hashed the raw text, a retry from another
+//! service would be rejected as a different request, so we hash a canonical form instead.
 //!
-//! That form is RFC 8785, except that a number keeps all its digits. The RFC, and the crates that
-//! implement it, round every number to a double. Two account numbers above 2^53, or two amounts
-//! with 18 decimals, could then have one fingerprint.
+//! The canonical form follows RFC 8785, except that numbers keep all their digits. The RFC and the
+//! crates that implement it round every number to a double, which could give the same fingerprint
+//! to two account numbers above 2^53, or to two amounts with 18 decimal places.
 
 use std::fmt;
 
@@ -15,11 +15,13 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 
-/// How many arrays and objects may be nested. It bounds the recursion on a request from outside.
+/// Maximum nesting depth of arrays and objects. Bounds the recursion on untrusted requests.
 const MAX_DEPTH: usize = 128;
 
-/// The fingerprint of a text or of bytes. Only a JSON object or array is made canonical, because
-/// other texts, such as the versions `1.1` and `1.10`, merely look like JSON.
+/// Returns the fingerprint of text or bytes.
+///
+/// Only JSON objects and arrays are canonicalised. Other text may be valid JSON by coincidence: the
+/// versions `1.1` and `1.10` must not be treated as the same number.
 pub fn of_text(request: &[u8]) -> String {
     match serde_json::from_slice::<&RawValue>(request) {
         Ok(json) if json.get().starts_with(['{', '[']) => match canonical(json, MAX_DEPTH) {
@@ -30,11 +32,13 @@ pub fn of_text(request: &[u8]) -> String {
     }
 }
 
-/// The fingerprint of a value. A string counts as its text, without quotes, so that it does not
-/// matter whether a program passes it as a text or as a value.
+/// Returns the fingerprint of a serialisable value.
+///
+/// A string is treated as its contents, without quotes, so it has the same fingerprint whether it's
+/// passed as text or as a value.
 ///
 /// # Errors
-/// The value cannot be written as JSON.
+/// Fails if the value can't be serialised as JSON.
 pub fn of_value<T: Serialize + ?Sized>(request: &T) -> serde_json::Result<String> {
     let json = serde_json::value::to_raw_value(request)?;
     if let Ok(text) = serde_json::from_str::<String>(json.get()) {
@@ -44,14 +48,17 @@ pub fn of_value<T: Serialize + ?Sized>(request: &T) -> serde_json::Result<String
     Ok(sha256_hex(canonical.as_deref().unwrap_or(json.get()).as_bytes()))
 }
 
-/// Returns `None` if the value has no canonical form: it is nested more deeply than `depth`, has
-/// half of a surrogate pair in a string, or has an exponent beyond 32 bits.
+/// Returns the canonical form of `json`, or `None` if it has none because it:
+///
+/// - is nested more deeply than `depth`,
+/// - has an unpaired surrogate in a string, or
+/// - has an exponent that doesn't fit in 32 bits.
 fn canonical(json: &RawValue, depth: usize) -> Option<String> {
     let text = json.get();
     match text.as_bytes().first()? {
         b'{' => canonical_object(text, depth.checked_sub(1)?),
         b'[' => canonical_array(text, depth.checked_sub(1)?),
-        // serde_json escapes exactly what RFC 8785 asks for.
+        // serde_json escapes exactly the characters that RFC 8785 requires.
         b'"' => serde_json::to_string(&serde_json::from_str::<String>(text).ok()?).ok(),
         b't' | b'f' | b'n' => Some(text.to_owned()),
         _ => canonical_number(text),
@@ -76,7 +83,7 @@ fn canonical_array(text: &str, depth: usize) -> Option<String> {
     Some(format!("[{}]", written?.join(",")))
 }
 
-/// Lays out the significant digits of a JSON number as ECMAScript's `Number::toString` does.
+/// Formats a JSON number like ECMAScript's `Number::toString`, keeping all significant digits.
 fn canonical_number(text: &str) -> Option<String> {
     let (sign, unsigned) = text.strip_prefix('-').map_or(("", text), |rest| ("-", rest));
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
@@ -102,7 +109,7 @@ fn canonical_number(text: &str) -> Option<String> {
     })
 }
 
-/// Reads all members of an object. A map would drop one of two that have the same name.
+/// A visitor that collects all members of an object. A map would drop duplicate keys.
 struct Members;
 
 impl<'de> Visitor<'de> for Members {
@@ -121,7 +128,7 @@ impl<'de> Visitor<'de> for Members {
     }
 }
 
-/// The SHA-256 digest of `bytes`, as 64 lower-case hexadecimal digits.
+/// Returns the SHA-256 digest of `bytes` as 64 lower-case hexadecimal digits.
 pub fn sha256_hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,9 +1,14 @@
-//! The history of a record: its last holds, and how each of them ended.
+//! A record's history: its most recent holds, and how each one ended.
 //!
-//! A *hold* is the time from an acquisition to the removal of its entry. The history serves people
-//! who ask what happened, but the protocol uses it too. A former holder learns from it whether its
-//! own release was applied or somebody took over, the next holder learns whether its predecessor
-//! crashed or failed, and waiters estimate from it when the lock will be free.
+//! A *hold* lasts from an acquisition until its entry is removed. The history helps people
+//! investigate what happened, but the protocol also relies on it:
+//!
+//! - A former holder learns whether its release was applied or its lease was taken over.
+//! - The next holder learns whether its predecessor crashed or failed.
+//! - Waiters estimate when the lock will be free.
+//!
+//! For a *key*, which names run-once work, a hold is either a *run* that attempts the work or a
+//! *plain hold* that only blocks it.
 
 use std::fmt;
 use std::ops::Deref;
@@ -23,31 +28,31 @@ use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// A hold that has ended, as it is stored in the record.
+/// A past hold, as stored in the record.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HistoryEntry {
     /// The id of the acquisition.
     pub id: HolderId,
-    /// Its fencing token.
+    /// The fencing token of the acquisition.
     pub token: FencingToken,
     /// The holder's description.
     pub owner: OwnerEntry,
-    /// The time of the acquisition by the holder's wall clock.
+    /// When the lock was acquired, by the holder's wall clock.
     pub from: WallTime,
-    /// The time of the write that ended the hold, by the wall clock of its writer.
+    /// When the hold ended, by the wall clock of the process whose write ended it.
     pub to: WallTime,
-    /// That time by the store's clock. The next process that reads the record adds it.
+    /// When the hold ended, by the store's clock. Added by the next process to read the record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stamped_at: Option<WallTime>,
     /// How the hold ended.
     pub ended: EndReason,
-    /// Whether this is about the work of a key, and not about a plain hold.
+    /// Whether this entry concerns a key's work rather than a plain hold.
     #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
-    /// The operator who broke the lease or erased the result, if one did.
+    /// The operator who broke the lease or erased the result, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The reason that the operator gave, or else the holder itself.
+    /// The reason given by the operator or, failing that, by the holder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(flatten)]
@@ -55,30 +60,30 @@ pub struct HistoryEntry {
 }
 
 impl HistoryEntry {
-    /// Whether work may have run under this hold. An abandoned acquisition never began any, and a
-    /// reset only stands for an operator's request.
+    /// Whether work may have run under this hold. An abandoned acquisition never started any, and a
+    /// `Reset` entry only records an operator's request.
     pub(super) fn may_have_been_used(&self) -> bool {
         !matches!(self.ended, EndReason::Abandoned | EndReason::Reset)
     }
 
-    /// Whether the next plain holder hears of this hold, if it is the last. The line that `forget` adds
-    /// only concerns runs. It would hide that the holder before it has crashed.
+    /// Whether this hold can be reported to the next plain holder as its predecessor. A `Forgotten`
+    /// entry can't: it concerns only runs, and would hide a crash of the holder before it.
     pub(super) fn concerns_next_holder(&self) -> bool {
         self.may_have_been_used() && self.ended != EndReason::Forgotten
     }
 
-    /// Whether this hold says how the job of a record of this `kind` is doing.
+    /// Whether this hold counts towards the job's status in a record of this `kind`.
     pub(super) fn counts_for(&self, kind: Kind) -> bool {
         counts_for(kind, self.is_run)
     }
 
-    /// Takes over what the holder has said about its work.
+    /// Records the holder's explanation of why its work went wrong.
     pub fn explain(&mut self, explanation: Explanation) {
         self.ended = explanation.ended;
         self.reason = Some(explanation.reason).filter(|reason| !reason.is_empty());
     }
 
-    /// Reads one element of `history`.
+    /// Decodes one element of `history`.
     pub(super) fn decode(mut fields: Fields) -> Decoded<Self> {
         Ok(Self {
             id: fields.id("id")?,
@@ -98,9 +103,9 @@ impl HistoryEntry {
 
 /// A [`HistoryEntry`] that is cheap to clone and to encode.
 ///
-/// Every write clones and encodes the whole record, most of which is history. A write leaves the
-/// earlier entries as they are, so its versions of a record share them, and their JSON is made only
-/// once. Otherwise a lock with many short holds would spend most of its time on its history.
+/// Every write clones and encodes the whole record, which is mostly history. A write doesn't change
+/// earlier entries, so successive versions of a record share them, along with their cached JSON.
+/// Otherwise a lock with many short holds would spend most of its time on its history.
 #[derive(Clone, Debug)]
 pub struct SharedHistoryEntry {
     shared: Arc<EntryWithJson>,
@@ -109,7 +114,7 @@ pub struct SharedHistoryEntry {
 #[derive(Debug)]
 struct EntryWithJson {
     entry: HistoryEntry,
-    /// Set at the first encoding. It is `None` if that failed.
+    /// Cached the first time that the entry is encoded. Holds `None` if encoding failed.
     json: OnceLock<Option<Box<RawValue>>>,
 }
 
@@ -118,7 +123,7 @@ impl Serialize for SharedHistoryEntry {
         let EntryWithJson { entry, json } = &*self.shared;
         match json.get_or_init(|| to_raw_value(entry).ok()) {
             Some(json) => json.serialize(serializer),
-            // Encoding it again reports the failure as an error of the caller's serializer.
+            // Encode again, so that the failure is reported through the caller's serialiser.
             None => entry.serialize(serializer),
         }
     }
@@ -146,43 +151,41 @@ impl PartialEq for SharedHistoryEntry {
 
 /// How a past holder lost or gave up its lock.
 ///
-/// If its work [may be half done](Self::may_be_half_done), the next holder should check what it
-/// finds.
+/// If the work [may be half done](Self::may_be_half_done), the next holder should check the state
+/// that was left behind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum EndReason {
-    /// The holder released the lock, and reported no trouble.
+    /// The holder released the lock without reporting a problem.
     Released,
     /// The holder stopped renewing its lease, for example because it crashed, and another process
     /// removed it.
     Expired,
     /// An operator broke the lease.
     Broken,
-    /// Work that runs once was done, and its success was recorded.
+    /// Run-once work succeeded, and its success was recorded.
     Finished,
-    /// The holder released the lock after its work had failed.
-    /// Work that runs once may run again.
+    /// The holder released the lock after its work failed. Run-once work may run again.
     Failed,
-    /// The holder released the lock after its work was
-    /// stopped before its end.
+    /// The holder released the lock after its work was stopped early.
     Interrupted,
-    /// An operator erased the result of work that runs once. The run itself has an earlier entry
-    /// that says [`Finished`](Self::Finished).
+    /// An operator erased the result of run-once work. The run itself has an earlier entry marked
+    /// [`Finished`](Self::Finished).
     Forgotten,
-    /// An operator reset the count of failed attempts at work that runs once. The last of them has
+    /// An operator reset the count of failed attempts at run-once work. The last failed attempt has
     /// an earlier entry with the same token.
     Reset,
-    /// No work ran under this hold, because its caller had stopped waiting, or was not allowed
+    /// No work ran under this hold, because the caller had stopped waiting or wasn't allowed
     /// another attempt.
     Abandoned,
-    /// A reason that a newer version of the library has written, with its name.
+    /// An unknown reason written by a newer version of the library. Contains its name.
     #[serde(untagged)]
     Other(String),
 }
 
 impl EndReason {
-    /// The reason's name as it is stored and displayed, such as `released`.
+    /// Returns the name that is stored and displayed, such as `released`.
     pub fn as_str(&self) -> &str {
         match self {
             Self::Released => "released",
@@ -198,8 +201,10 @@ impl EndReason {
         }
     }
 
-    /// Whether the holder may have stopped in the middle of its work: after `Expired`, `Broken`,
-    /// `Failed` and `Interrupted`, and after a reason that this version does not know.
+    /// Returns whether the holder may have stopped partway through its work.
+    ///
+    /// This is true for `Expired`, `Broken`, `Failed` and `Interrupted`, and for any reason that
+    /// this version doesn't know.
     pub fn may_be_half_done(&self) -> bool {
         !matches!(
             self,
@@ -207,8 +212,8 @@ impl EndReason {
         )
     }
 
-    /// Whether a hold of this `kind` has succeeded if it has ended so: `Finished` for work that runs
-    /// once, and `Released` for all others.
+    /// Whether this reason means success for `kind`. Success is `Finished` for run-once work, and
+    /// `Released` for every other kind.
     #[doc(hidden)]
     pub fn is_success_of(&self, kind: Kind) -> bool {
         *self == if kind == Kind::Once { Self::Finished } else { Self::Released }
@@ -221,40 +226,40 @@ impl fmt::Display for EndReason {
     }
 }
 
-/// What a holder says, when it releases, about work that did not end well.
+/// A holder's report, given on release, of why its work didn't succeed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
     /// `Failed` or `Interrupted`.
     pub ended: EndReason,
-    /// Text for people, such as `exit 3`.
+    /// A human-readable reason, such as `exit 3`.
     pub reason: String,
 }
 
 impl Explanation {
-    /// The work has ended with an error.
+    /// Reports that the work ended with an error.
     pub fn failed(reason: impl Into<String>) -> Self {
         Self { ended: EndReason::Failed, reason: cut_to_fit(reason.into()) }
     }
 
-    /// The work was stopped before its end.
+    /// Reports that the work was stopped early.
     pub fn interrupted(reason: impl Into<String>) -> Self {
         Self { ended: EndReason::Interrupted, reason: cut_to_fit(reason.into()) }
     }
 
-    /// The lease ended before its holder had released it.
+    /// Reports that the lease ended before its holder released it.
     pub fn lease_lost() -> Self {
         Self::interrupted("the lease was lost")
     }
 }
 
-/// Whether a hold says how the job of a record of this `kind` is doing. The plain hold of a key does
-/// not: it is no attempt at the work, however it ends.
+/// Whether a hold counts towards the job's status in a record of this `kind`. A plain hold of a key
+/// doesn't, however it ends, because it isn't an attempt at the work.
 pub(crate) fn counts_for(kind: Kind, is_run: bool) -> bool {
     is_run || kind != Kind::Once
 }
 
-/// Whether an operator has erased the success with this token. `holds` has the token and the end of
-/// each hold in the history.
+/// Whether an operator has erased the success whose token is `success`. `holds` yields the token
+/// and end reason of each hold in the history.
 pub(super) fn is_forgotten<'a>(
     success: FencingToken,
     mut holds: impl Iterator<Item = (FencingToken, &'a EndReason)>,
@@ -262,10 +267,10 @@ pub(super) fn is_forgotten<'a>(
     holds.any(|(token, ended)| token == success && *ended == EndReason::Forgotten)
 }
 
-/// Shortens free text to what a record may hold, without splitting a character.
+/// Truncates free-form text to the length that a record allows, at a character boundary.
 ///
-/// We do not refuse long text, because that error would leave the lock held, or the success of work
-/// unrecorded, only because of a remark.
+/// We truncate rather than fail, because an error would leave the lock held or a success unrecorded
+/// just because a message was too long.
 pub fn cut_to_fit(mut text: String) -> String {
     while text.len() > MAX_TEXT {
         text.pop();
@@ -273,11 +278,11 @@ pub fn cut_to_fit(mut text: String) -> String {
     text
 }
 
-/// Somebody who held a lock before, and how that hold ended.
+/// A previous holder of a lock, and how its hold ended.
 ///
-/// A lock remembers 16 holds: its last failure, its last success, and the latest others. The two
-/// times can come from the clocks of different hosts, so order holds by their tokens and not by their
-/// times.
+/// A lock remembers 16 holds: its last failure, its last success, and the most recent others. Order
+/// holds by token rather than by time, because `from` and `to` can come from different hosts'
+/// clocks.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct PastHolder {
@@ -287,39 +292,40 @@ pub struct PastHolder {
     pub token: FencingToken,
     /// The holder's description of itself, without its note.
     pub owner: Owner,
-    /// The time of the acquisition, by the holder's wall clock.
+    /// When the lock was acquired, by the holder's wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub from: SystemTime,
-    /// The time at which the end was recorded, by the wall clock of the process that recorded it.
+    /// When the end of the hold was recorded, by the wall clock of the process that recorded it.
     /// After a crash, this can be long after the holder stopped.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
-    /// That time by the store's clock, which is comparable with the times of other hosts. It is as
-    /// exact as the store's timestamps, and `None` if the store has none or this process has only just
-    /// written it.
+    /// The same moment as `to`, but by the store's clock, so it can be compared across hosts.
+    ///
+    /// This is as precise as the store's timestamps. It's `None` if the store has no timestamps, or
+    /// if this process has only just recorded the end of the hold.
     #[serde(skip)]
     pub to_by_store: Option<SystemTime>,
     /// How the hold ended.
     pub ended: EndReason,
-    /// Whether this is about the work of a key. Any other hold of a key was a
-    /// plain one, which is neither an attempt nor a success.
+    /// Whether this entry concerns a key's work. Any other hold of a key is a plain hold, which
+    /// counts as neither an attempt nor a success.
     #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
-    /// The name of the operator who broke the lease or forgot the key, if one did.
+    /// The name of the operator who broke the lease or forgot the key, if any.
     pub by: Option<String>,
-    /// The operator's reason, or else the holder's own, such as `exit 3`.
+    /// The reason given by the operator or, failing that, by the holder, such as `exit 3`.
     pub reason: Option<String>,
 }
 
 impl PastHolder {
-    /// When the hold ended: [by the store's clock](Self::to_by_store) if that is known, and otherwise
-    /// [by that of a host](Self::to).
+    /// Returns when the hold ended, [by the store's clock](Self::to_by_store) if known, and
+    /// otherwise [by a host's clock](Self::to).
     pub fn ended_at(&self) -> SystemTime {
         self.to_by_store.unwrap_or(self.to)
     }
 
-    /// Whether this hold says how the job of a record of this `kind` is doing. Every hold does, except
-    /// the plain hold of a key: that is no attempt at the work, however it ends.
+    /// Whether this hold counts towards the job's status in a record of this `kind`. Every hold
+    /// counts except a plain hold of a key, which isn't an attempt at the work, however it ends.
     #[doc(hidden)]
     pub fn counts_for(&self, kind: Kind) -> bool {
         counts_for(kind, self.is_run)
@@ -342,10 +348,10 @@ impl PastHolder {
     }
 }
 
-/// How long past holders needed the lock, sorted from the shortest time to the longest.
+/// Returns how long past holders held the lock, shortest first.
 ///
-/// Only holds that their own holder ended after its work count. The length of an expired, broken,
-/// interrupted or abandoned hold says nothing about how long the work takes.
+/// Only holds that the holder ended itself after its work are included. The length of an expired,
+/// broken, interrupted or abandoned hold says nothing about how long the work takes.
 pub fn hold_times(history: &[SharedHistoryEntry]) -> Vec<Duration> {
     let mut times: Vec<_> = history
         .iter()

@@ -1,11 +1,12 @@
 //! A holder's entry in a record: who holds the lock, with which fencing token, and for how long.
 //!
-//! An entry stays valid in one of two ways:
+//! An entry is kept alive in one of two ways:
 //!
-//! - **By its own lease.** It has no `ticket`. Its holder renews it, and contenders may remove it
-//!   when it has not been renewed for `ttl`.
-//! - **By the [ticket](super::ticket)** with which the holder has waited, which is a lease in a
-//!   record of its own. The entry is not renewed, and lasts until that ticket ends.
+//! - **By its own lease.** The entry has no `ticket`. The holder renews it, and contenders may
+//!   remove it once it has gone unrenewed for `ttl`.
+//! - **By a [ticket](super::ticket),** the separate record that held the holder's place in the
+//!   queue, and that has a lease of its own. Such an entry is *under a ticket*. It isn't renewed,
+//!   and lasts until the ticket ends.
 
 use std::time::Duration;
 
@@ -25,48 +26,48 @@ use crate::types::token::FencingToken;
 /// One holder's entry in a record.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HolderEntry {
-    /// The id of the acquisition. Once it has left the record, it never returns.
+    /// The acquisition id. Once removed from the record, an id never returns.
     pub id: HolderId,
     /// The fencing token of the acquisition.
     pub token: FencingToken,
-    /// Whether other holders are allowed beside this one.
+    /// Whether other holders can share the lock with this one.
     pub mode: Mode,
-    /// The number of permits that it holds of a semaphore. Otherwise 1.
+    /// The number of semaphore permits held, or 1 for other kinds.
     pub permits: u32,
-    /// Whether the holder runs the work of a key. Any other holder of a key is a *plain* one, which
-    /// only keeps that work from running.
+    /// Whether the holder is running a key's work. Any other holder of a key has a *plain hold*,
+    /// which only keeps that work from running.
     #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
-    /// The ticket that keeps the entry alive, if it has no lease of its own. JSON has its name.
+    /// The ticket that keeps the entry alive, if it has no lease of its own. Serialised by name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ticket: Option<Ticket>,
-    /// How long the lease lasts after each renewal of the entry or of its ticket. Contenders go by
-    /// this value and not by their own TTL, which may be shorter.
+    /// How long the lease lasts after each renewal of the entry or its ticket. Contenders use this
+    /// value rather than their own TTL, which may be shorter.
     #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
-    /// Whether an entry under a ticket expires after `ttl` even if the ticket lives on. Only a
+    /// Whether an entry under a ticket expires after `ttl` even if the ticket stays alive. Only a
     /// break sets this.
     #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
-    /// Whether this entry has been under a ticket in a crowd. Only then may its holder release it
-    /// by deleting that ticket.
+    /// Whether this entry has been under a ticket while the record had a *crowd* (more than four
+    /// holders). Only then may the holder release by deleting its ticket.
     #[serde(rename = "crowd", skip_serializing_if = "std::ops::Not::not")]
     pub was_in_crowd: bool,
-    /// The number of renewals. Contenders see from a change of it that the holder is alive.
+    /// The renewal count. A change in it shows contenders that the holder is alive.
     pub renewals: u64,
-    /// The count of renewals with which the hold began, if that was not 0 and no renewal is planned.
+    /// The renewal count at the start of the hold. Set only if nonzero and no renewal is planned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_renewals: Option<u64>,
-    /// The time of the acquisition by the holder's wall clock.
+    /// When the lock was acquired, by the holder's wall clock.
     pub acquired_at: WallTime,
-    /// The time of the last renewal by the holder's wall clock.
+    /// When the entry was last renewed, by the holder's wall clock.
     pub renewed_at: WallTime,
-    /// The planned time of the next automatic renewal by the holder's wall clock. It is a hint, and
-    /// does not affect when the lease expires.
+    /// When the next automatic renewal is planned, by the holder's wall clock. This is only a hint,
+    /// and doesn't affect when the lease expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub renews_at: Option<WallTime>,
-    /// The end of the lease by the holder's wall clock, for people. Contenders do not rely on it,
-    /// because that clock may be wrong.
+    /// When the lease ends, by the holder's wall clock. This is for human readers: contenders don't
+    /// rely on it, because that clock may be wrong.
     pub expires_at: WallTime,
     #[serde(flatten)]
     saved_last_modified: Option<SavedLastModified>,
@@ -76,25 +77,26 @@ pub struct HolderEntry {
     unknown: UnknownFields,
 }
 
-/// The `Last-Modified` time of an earlier version of the record that already had this entry.
+/// The `Last-Modified` time of an earlier version of the record that already contained this entry.
 ///
-/// A contender can tell an entry's age from the record's `Last-Modified` time. But waiters and
-/// operators rewrite the record too, and each of their writes would make the entry of a dead holder
-/// look fresh. So they save the time that they found in the entry (hazard H45).
+/// A contender can work out an entry's age from the record's `Last-Modified` time. But waiters and
+/// operators also rewrite the record, and each such write would make a dead holder's entry look
+/// fresh. To prevent that, they save the `Last-Modified` time that they read into the entry (hazard
+/// H45).
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 struct SavedLastModified {
     #[serde(rename = "stamped_at")]
     at: WallTime,
-    /// The entry's count of renewals in that version. The time is only valid for this count.
+    /// The entry's renewal count in that version. `at` applies only while the count is unchanged.
     #[serde(rename = "stamped_renewals")]
     renewals: u64,
 }
 
 impl HolderEntry {
-    /// The largest count of renewals that the format allows.
+    /// The largest renewal count that the format allows.
     const MAX_RENEWALS: u64 = u64::MAX - 1;
 
-    /// An exclusive entry with its own lease of `ttl`, acquired at `at`.
+    /// Creates an exclusive entry with its own lease of `ttl`, acquired at time `at`.
     pub fn acquired(
         id: HolderId,
         token: FencingToken,
@@ -124,7 +126,7 @@ impl HolderEntry {
         }
     }
 
-    /// The entry of the waiter with `ticket`, if it is admitted at `now` with `token`.
+    /// Creates the entry for a waiter whose `ticket` is admitted at `now` with `token`.
     pub fn admitted(ticket: &Ticket, token: FencingToken, now: WallTime) -> Self {
         let id = ticket.id.at_token(token);
         let mut entry = Self::acquired(id, token, ticket.ttl, now, ticket.owner());
@@ -134,36 +136,36 @@ impl HolderEntry {
         entry
     }
 
-    /// The count of renewals that follows `renewals`.
+    /// Returns the renewal count that follows `renewals`.
     ///
-    /// It wraps around after the largest count, so that every readable record can be renewed. That
-    /// is safe because other processes only check whether the count has changed.
+    /// The count wraps around at its maximum, so that any readable record can be renewed. This is
+    /// safe because other processes check only whether the count has changed.
     pub(crate) const fn renewals_after(renewals: u64) -> u64 {
         if renewals < Self::MAX_RENEWALS { renewals + 1 } else { 0 }
     }
 
-    /// Starts the TTL again at `now`, and announces that the next renewal comes in `next_in`.
+    /// Restarts the TTL at `now`, and records that the next renewal is planned after `next_in`.
     pub fn renew(&mut self, now: WallTime, next_in: Option<Duration>) {
         self.renewals = Self::renewals_after(self.renewals);
         self.renewed_at = now;
         self.expires_at = now.plus(self.ttl);
         self.renews_at = next_in.map(|delay| now.plus(delay));
 
-        // The saved time is that of an earlier renewal.
+        // The saved time predates this renewal.
         self.saved_last_modified = None;
     }
 
-    /// The planned time from the entry's last write to its next renewal, if one is planned.
+    /// Returns the time from the entry's last write to its next renewal, if one is planned.
     pub fn renews_in(&self) -> Option<Duration> {
         self.renews_at.map(|renews_at| renews_at.since(self.renewed_at))
     }
 
-    /// The id of the ticket that keeps the entry alive. `None` if it has a lease of its own.
+    /// Returns the id of the ticket that keeps the entry alive, or `None` if it has its own lease.
     pub fn ticket_id(&self) -> Option<HolderId> {
         self.ticket.as_ref().map(|ticket| ticket.id)
     }
 
-    /// Lets `ticket` keep the entry alive, which is then not renewed itself.
+    /// Puts the entry under `ticket`. From then on, the ticket is renewed instead of the entry.
     pub(crate) fn put_under(&mut self, ticket: Ticket) {
         self.ticket = Some(ticket);
         self.renews_at = None;
@@ -171,55 +173,56 @@ impl HolderEntry {
 
     /// Whether the holder can be expected to renew this entry or its ticket again.
     ///
-    /// That is so if it has a ticket, has announced a renewal, or has renewed before. Only such a
-    /// holder will notice a break, so only for such a holder is it worth waiting.
+    /// This is true if the holder has a ticket, has announced a renewal, or has renewed before. No
+    /// other holder would notice a break, so only these are worth waiting for.
     pub fn is_renewed(&self) -> bool {
         let has_renewed = self.renewals != self.first_renewals.unwrap_or(0);
         self.ticket.is_some() || self.renews_at.is_some() || has_renewed
     }
 
-    /// The time after which the entry expires unless it is renewed itself.
-    ///
-    /// Returns `None` if only the end of its ticket ends it.
+    /// Returns how long the entry lasts if the entry itself isn't renewed, or `None` if it ends
+    /// only when its ticket does.
     pub fn own_ttl(&self) -> Option<Duration> {
         if self.ticket.is_none() || self.is_final { Some(self.ttl) } else { None }
     }
 
-    /// The earliest known time, by the store's clock, at which the record had this entry with its
-    /// current count of renewals. `last_modified` is the record's own `Last-Modified` time.
+    /// Returns the earliest time, by the store's clock, at which this entry is known to have had
+    /// its current renewal count. `last_modified` is the record's `Last-Modified` time.
     pub(crate) fn written_by_store(&self, last_modified: WallTime) -> WallTime {
         match self.saved_last_modified {
-            // With another count, the saved time is from before the last renewal or break. Using it
-            // would make a live lease look older than it is, and allow a takeover too early.
+            // If the counts differ, the saved time predates the last renewal or break. Using it
+            // would make a live lease look older than it is, and allow a premature takeover.
             Some(saved) if saved.renewals == self.renewals => saved.at.min(last_modified),
             _ => last_modified,
         }
     }
 
-    /// Saves the record's `Last-Modified` time in the entry, unless it has a valid earlier one.
+    /// Saves the record's `Last-Modified` time in the entry, unless an earlier one still applies.
     pub(super) fn save_last_modified(&mut self, last_modified: WallTime) {
         let at = self.written_by_store(last_modified);
         self.saved_last_modified = Some(SavedLastModified { at, renewals: self.renewals });
     }
 
-    /// The time of its last write by the writer's wall clock, if nobody has read the record since.
+    /// Returns when the entry was last written, by the writer's wall clock, provided that the
+    /// record hasn't been read since.
     pub(super) fn unread_write(&self) -> Option<WallTime> {
-        // Readers save no time in an entry that only its ticket ends, so we cannot tell there.
+        // A read leaves a saved time in the entry, except in one that ends only with its ticket.
+        // For those, we can't tell.
         let is_unread = self.own_ttl().is_some() && self.saved_last_modified.is_none();
         is_unread.then_some(self.renewed_at)
     }
 
-    /// Whether both entries come from the same write of their holder.
+    /// Whether both entries come from the same write by their holder.
     ///
-    /// A holder whose renewal timed out uses this to recognise that renewal in a record which
-    /// others have rewritten since (hazard H27). They may have saved a `Last-Modified` time in the
-    /// entry, or noted a crowd, so those fields are ignored.
+    /// A holder whose renewal timed out uses this to recognise the renewal after other processes
+    /// have rewritten the record (hazard H27). They may have set `saved_last_modified` or
+    /// `was_in_crowd`, so those fields are ignored.
     pub fn is_same_write(&self, other: &Self) -> bool {
         let Self { saved_last_modified, was_in_crowd, .. } = *other;
         *other == Self { saved_last_modified, was_in_crowd, ..self.clone() }
     }
 
-    /// The line of the history for this entry, if it ends in this way `at` that time.
+    /// Converts this entry to a history entry that ended at time `at` for the reason `ended`.
     pub(crate) fn into_history_entry(self, ended: EndReason, at: WallTime) -> HistoryEntry {
         HistoryEntry {
             id: self.id,
@@ -240,7 +243,7 @@ impl HolderEntry {
         !self.unknown.is_empty()
     }
 
-    /// Reads one element of `holders`, in a record of this `kind` whose token is `counter`.
+    /// Decodes one element of `holders`. `kind` and `counter` are the record's kind and token.
     pub(super) fn decode(mut fields: Fields, kind: Kind, counter: FencingToken) -> Decoded<Self> {
         let id = fields.id("id")?;
         let mode = kind.decode_mode(&mut fields)?;
@@ -249,7 +252,7 @@ impl HolderEntry {
 
         let ticket = fields.optional("ticket", Ticket::decode)?;
 
-        // Without its count, nobody can tell whether a saved time is still valid.
+        // Ignore a saved time without its renewal count, since we can't tell if it still applies.
         let saved_at = fields.optional("stamped_at", Fields::time)?;
         let saved_renewals = fields.lenient("stamped_renewals", Value::as_u64);
         let saved_last_modified =

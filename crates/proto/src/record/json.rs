@@ -1,4 +1,4 @@
-//! Helpers for writing JSON, shared by records and by the views that `inspect` returns.
+//! JSON serialisation helpers, shared by records and by the views that `inspect` returns.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,12 +6,12 @@ use serde::{Serialize, Serializer};
 
 use crate::types::time::WallTime;
 
-/// The fields of a JSON object that this version does not know.
+/// The fields of a JSON object that this version doesn't recognise.
 ///
-/// A newer version may have written them, so we keep them and write them back unchanged.
+/// They may come from a newer version, so we preserve them and write them back unchanged.
 pub(super) type UnknownFields = serde_json::Map<String, serde_json::Value>;
 
-/// Serialises a time as RFC 3339 text, and `None` as null. For `#[serde(serialize_with)]`.
+/// Serialises a time as an RFC 3339 string, or `None` as null. For `#[serde(serialize_with)]`.
 pub fn rfc3339_or_null<S: Serializer>(
     time: &(impl Copy + Into<Option<SystemTime>>),
     serializer: S,
@@ -29,7 +29,7 @@ pub fn ms<S: Serializer>(
     duration.map(|duration| duration.as_millis()).serialize(serializer)
 }
 
-/// For `#[serde(skip_serializing_if)]`.
+/// Predicate for `#[serde(skip_serializing_if)]` that omits a count of zero.
 pub fn is_zero(count: &u32) -> bool {
     *count == 0
 }

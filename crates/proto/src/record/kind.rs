@@ -1,4 +1,4 @@
-//! Which primitive a record belongs to, and the modes in which it can be held.
+//! The kinds of primitive that a record can belong to, and the modes in which it can be held.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,11 +6,11 @@ use crate::record::error::{RecordError, unexpected};
 use crate::record::fields::{Decoded, Fields, from_word};
 use crate::record::limits::MAX_PERMITS;
 
-/// The primitive that a name on the store is used for.
+/// The kind of primitive that a name in the store is used for.
 ///
-/// The first use of a name decides its kind, so opening a semaphore's name as a lock is an error and
-/// does not create a second object. The exception is a [`Lock`](Self::Lock), which becomes a
-/// [`Once`](Self::Once) when it is first used as a key.
+/// A name's kind is fixed by its first use. For example, opening a semaphore's name as a lock is an
+/// error, and doesn't create a second object. The exception is a [`Lock`](Self::Lock), which
+/// becomes a [`Once`](Self::Once) the first time that it's used as a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -19,17 +19,17 @@ pub enum Kind {
     Lock,
     /// A lock with one writer or several readers.
     RwLock,
-    /// A number of permits that several holders share.
+    /// A pool of permits shared by several holders.
     Semaphore,
-    /// Work that runs once, and its result. It can also be held as a plain lock, which keeps the
-    /// work from running.
+    /// Run-once work and its result. It can also be held as a plain lock, which keeps the work from
+    /// running.
     Once,
-    /// A waiter's place in the queue of a lock. The library makes these by itself.
+    /// A waiter's place in a lock's queue. The library creates tickets automatically.
     Ticket,
 }
 
 impl Kind {
-    /// The kind's name as it is stored, such as `rwlock`.
+    /// Returns the name stored in records, such as `rwlock`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Lock => "lock",
@@ -40,27 +40,27 @@ impl Kind {
         }
     }
 
-    /// Whether the same name leads to the same object on the store for both kinds.
+    /// Whether both kinds map a given name to the same object in the store.
     ///
-    /// Only a [`Ticket`](Self::Ticket) has names of its own.
+    /// Only [`Ticket`](Self::Ticket) has a separate namespace.
     pub(crate) fn shares_keys_with(self, other: Self) -> bool {
         (self == Self::Ticket) == (other == Self::Ticket)
     }
 
-    /// Whether a caller that asks for the kind `wanted` may hold a record of this kind. A lock and a
-    /// key of the same name are one job, so each of the two accepts callers of the other.
+    /// Whether a caller that asks for `wanted` can hold a record of this kind. A lock and a key
+    /// with the same name refer to the same job, so `Lock` and `Once` accept each other.
     #[doc(hidden)]
     pub fn accepts(self, wanted: Self) -> bool {
         let is_job = |kind| matches!(kind, Self::Lock | Self::Once);
         self == wanted || (is_job(self) && is_job(wanted))
     }
 
-    /// Whether a record of this kind can have a queue. Nobody competes for a ticket.
+    /// Whether a record of this kind can have a queue. Tickets are never contended, so have none.
     pub(crate) const fn has_queue(self) -> bool {
         !matches!(self, Self::Ticket)
     }
 
-    /// Whether a holder of this kind can have this mode and this number of permits.
+    /// Whether this combination of `mode` and `permits` is valid for a holder of this kind.
     #[doc(hidden)]
     pub fn allows(self, mode: Mode, permits: u32) -> bool {
         match self {
@@ -70,10 +70,10 @@ impl Kind {
         }
     }
 
-    /// The largest record of this kind, in bytes of JSON.
+    /// Returns the maximum size of a record of this kind, in bytes of JSON.
     ///
-    /// Kinds that share their keys must share this limit too, because a reader checks the size
-    /// before it knows which of them it has found.
+    /// Kinds that share object keys must have the same limit, because a reader checks the size
+    /// before it knows the kind.
     #[doc(hidden)]
     pub const fn max_bytes(self) -> usize {
         match self {
@@ -82,7 +82,7 @@ impl Kind {
         }
     }
 
-    /// The kind as a phrase for error messages.
+    /// Returns a noun phrase for error messages, such as "a semaphore".
     #[doc(hidden)]
     pub const fn described(self) -> &'static str {
         match self {
@@ -94,10 +94,10 @@ impl Kind {
         }
     }
 
-    /// Reads the field `kind` of a record that was found at a key of the kind `expected`.
+    /// Decodes the `kind` field of a record stored at an object key for the kind `expected`.
     ///
-    /// Every kind that can be stored at that key is accepted, so that a user who has opened a
-    /// semaphore as a lock is told just that, and not that the record is corrupt.
+    /// Accepts any kind that can be stored at that key. A user who opens a semaphore as a lock is
+    /// then told that the kind is wrong, rather than that the record is corrupt.
     pub(super) fn decode(fields: &mut Fields, expected: Self) -> Decoded<Self> {
         let word = fields.word("kind")?;
         let kind = from_word::<Self>(&word);
@@ -107,12 +107,12 @@ impl Kind {
             return Ok(kind);
         }
 
-        // A kind that we do not know may be one that a newer version has added.
+        // An unknown kind may have been added by a newer version.
         let fault = format!("this is a {word:?}, not {}", expected.described());
         Err(RecordError { may_be_newer: kind.is_none(), ..fields.error("kind", fault) })
     }
 
-    /// Reads the field `mode` of a holder, and checks that this kind has that mode.
+    /// Decodes a holder's `mode` field, and checks that this kind supports the mode.
     pub(super) fn decode_mode(self, fields: &mut Fields) -> Decoded<Mode> {
         let word = fields.word("mode")?;
         let (allowed, expected): (&[Mode], _) = match self {
@@ -124,9 +124,9 @@ impl Kind {
         mode.ok_or_else(|| fields.error("mode", unexpected(expected, format!("{word:?}"))))
     }
 
-    /// Reads the field `permits` of a holder. Only in a semaphore can it be above 1.
+    /// Decodes a holder's `permits` field, which can exceed 1 only for a semaphore.
     ///
-    /// It may exceed the semaphore's current limit, because that can be lowered at any time.
+    /// The value may exceed the semaphore's current limit, which can be lowered at any time.
     pub(super) fn decode_permits(self, fields: &mut Fields) -> Decoded<u32> {
         match self {
             Self::Semaphore => fields.count("permits", MAX_PERMITS, "1 to 65536"),
@@ -135,19 +135,18 @@ impl Kind {
     }
 }
 
-/// Whether a holder has a lock to itself.
+/// Whether a lock is held exclusively or shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// There is no other holder. This is the mode of a lock's holder and of a writer.
+    /// No other holder is allowed. Used by a lock's holder, and by the writer of a read-write lock.
     Exclusive,
-    /// There may be other holders in this mode. This is the mode of readers, and of those who hold
-    /// permits of a semaphore.
+    /// Other shared holders are allowed. Used by readers, and by holders of semaphore permits.
     Shared,
 }
 
 impl Mode {
-    /// The mode's name as it is stored: `exclusive` or `shared`.
+    /// Returns the name stored in records: `exclusive` or `shared`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Exclusive => "exclusive",

@@ -1,17 +1,17 @@
-//! The format of what we keep on the store.
+//! The format of the data that we keep in the store.
 //!
-//! Each lock, semaphore, ticket or piece of work that runs once is one small JSON object,
-//! its *record*. This folder defines that object ([`Record`]) and its parts, and decodes and encodes
-//! them. No other folder knows the JSON.
-//! Which changes of a record are allowed is decided in `protocol`, and `storage` sends them.
+//! Each lock, semaphore, ticket or piece of run-once work is stored as one small JSON object,
+//! called its *record*. This module defines [`Record`] and its parts, and is the only module that
+//! knows their JSON encoding. `protocol` decides which changes to a record are allowed, and
+//! `storage` writes them.
 //!
-//! Processes of different versions share records, so two rules hold everywhere in this folder:
+//! Different versions of the library share records, so two rules apply throughout this module:
 //!
-//! - Fields that we do not know survive a rewrite. Otherwise an old process would erase what a
-//!   newer one has stored.
-//! - A record that breaks a rule of the format is refused as a whole, with a [`RecordError`] that
-//!   names the place. The lock then counts as held, because guessing that it is free could admit a
-//!   second holder (hazard H10).
+//! - Unknown fields survive a rewrite. Otherwise an older version would erase what a newer one had
+//!   stored.
+//! - A record that violates the format is rejected as a whole, with a [`RecordError`] that gives
+//!   the path of the bad value. The lock then counts as held, because assuming that it's free could
+//!   admit a second holder (hazard H10).
 //!
 //! `docs/internals/protocol.md` specifies the format for other implementations.
 

@@ -1,7 +1,8 @@
-//! What work that runs once leaves behind when it has succeeded.
+//! The stored result of successful run-once work.
 //!
-//! The process that runs the work holds its record like a lock. Its last write replaces its entry
-//! by the field `done`, and later callers return that result instead of running the work again.
+//! The *runner*, the process that runs the work, holds the record like a lock. Its final write
+//! replaces its entry with the `done` field. Later callers return that result instead of running
+//! the work again.
 
 use std::time::Duration;
 
@@ -16,20 +17,20 @@ use crate::record::payload::Payload;
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// The value that finished work has left for later callers.
+/// The return value of finished work, stored for later callers.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum StoredResult {
     /// The value that the work returned.
     #[serde(rename = "result")]
     Value(Payload),
-    /// The value could not be stored, for this reason. The work is done all the same, and must not
-    /// run again.
+    /// The value couldn't be stored, for the given reason. The work still counts as done, and must
+    /// not run again.
     #[serde(rename = "result_missing")]
     Missing(String),
 }
 
 impl StoredResult {
-    /// The value, unless it is missing.
+    /// Returns the value, or `None` if it couldn't be stored.
     pub fn value(&self) -> Option<&Payload> {
         match self {
             Self::Value(value) => Some(value),
@@ -38,31 +39,32 @@ impl StoredResult {
     }
 }
 
-/// The field `done` of a record: a run that has succeeded.
+/// A record's `done` field, which describes a successful run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct OnceResult {
     /// What the work returned.
     #[serde(flatten)]
     pub result: StoredResult,
-    /// The digest of the request for which the work ran, if the runner gave one. It reveals a
-    /// caller that uses the same key for another request.
+    /// The digest of the request that the work ran for, if the runner supplied one. Used to detect
+    /// a caller that reuses the key for a different request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// The runner's schedule, if it had one, as text for people. It reveals two jobs that share a key.
+    /// The runner's schedule in human-readable form, if it had one. Used to detect two jobs that
+    /// share a key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
     /// When the result was recorded, by the runner's wall clock.
     pub at: WallTime,
-    /// The `Last-Modified` time of an earlier version of the record that had this result already. Only
-    /// a result with a retention needs it.
+    /// The `Last-Modified` time of an earlier version of the record that already contained this
+    /// result. Only needed if the result has a retention.
     #[serde(skip_serializing_if = "Option::is_none")]
     stamped_at: Option<WallTime>,
     /// The fencing token of the run.
     pub token: FencingToken,
     /// The runner's description.
     pub owner: OwnerEntry,
-    /// How long the result is valid, by the store's clock. After that the work may run again.
-    /// `None` means forever.
+    /// How long the result is valid, by the store's clock, before the work may run again. `None`
+    /// means forever.
     #[serde(
         rename = "retention_ms",
         serialize_with = "ms",
@@ -74,7 +76,7 @@ pub struct OnceResult {
 }
 
 impl OnceResult {
-    /// The result that the holder of the entry `runner` records at `at`.
+    /// Creates the result that `runner` records at time `at`.
     pub fn new(
         runner: &HolderEntry,
         result: StoredResult,
@@ -96,18 +98,19 @@ impl OnceResult {
         }
     }
 
-    /// The earliest known time, by the store's clock, at which the record had this result. Its
-    /// retention counts from then. `last_modified` is the record's own `Last-Modified` time.
+    /// Returns the earliest time, by the store's clock, at which the record is known to have
+    /// contained this result. The retention is measured from then. `last_modified` is the record's
+    /// `Last-Modified` time.
     pub(crate) fn written_by_store(&self, last_modified: WallTime) -> WallTime {
         self.stamped_at.map_or(last_modified, |saved| saved.min(last_modified))
     }
 
-    /// Whether another write of the record would make the retention start again.
+    /// Whether rewriting the record without saving `Last-Modified` would restart the retention.
     pub(crate) fn needs_last_modified(&self) -> bool {
         self.retention.is_some() && self.stamped_at.is_none()
     }
 
-    /// Saves the record's `Last-Modified` time, unless there is an earlier one or no retention.
+    /// Saves the record's `Last-Modified` time, if there is a retention and no time is saved yet.
     pub(super) fn save_last_modified(&mut self, last_modified: WallTime) {
         if self.needs_last_modified() {
             self.stamped_at = Some(last_modified);
@@ -118,11 +121,11 @@ impl OnceResult {
         !self.unknown.is_empty()
     }
 
-    /// Reads the field `done` of a record whose token is `counter`.
+    /// Decodes the `done` field. `counter` is the record's token counter.
     pub(super) fn decode(mut fields: Fields, counter: FencingToken) -> Decoded<Self> {
         let result = match fields.optional("result_missing", Fields::free_text)? {
             Some(reason) => StoredResult::Missing(reason),
-            // Null is a result like any other here: it is what work without a value returns.
+            // Null is a valid result here: it's what work with no return value stores.
             None => StoredResult::Value(fields.payload("result")?),
         };
         Ok(Self {

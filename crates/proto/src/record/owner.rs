@@ -1,4 +1,4 @@
-//! The description of a process, as it is stored with its entry and its past holds.
+//! The description of a holder's process, as stored in its entry and in the history.
 
 use std::ops::Deref;
 
@@ -8,10 +8,10 @@ use crate::record::fields::{Decoded, Fields};
 use crate::record::json::UnknownFields;
 use crate::types::holder::Owner;
 
-/// An [`Owner`] in a record, together with the fields that this version does not know.
+/// An [`Owner`] as stored in a record, including any fields that this version doesn't recognise.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OwnerEntry {
-    /// The fields that this version knows.
+    /// The fields that this version recognises.
     pub known: Owner,
     unknown: UnknownFields,
 }
@@ -23,14 +23,14 @@ impl OwnerEntry {
 
     /// Drops the owner's note.
     ///
-    /// A note can have 1 KiB, and every request carries the whole record. So only current holders
-    /// keep theirs, and the many history entries do not.
+    /// A note can be up to 1 KiB, and every request carries the whole record. To keep records
+    /// small, notes are kept for current holders but not in the history.
     pub(super) fn without_note(mut self) -> Self {
         self.known.note = None;
         self
     }
 
-    /// Reads the field `owner` of `parent`.
+    /// Decodes the `owner` field of `parent`.
     pub(super) fn decode(parent: &mut Fields) -> Decoded<Self> {
         let mut fields = parent.object("owner")?;
         let known = Owner {
@@ -54,7 +54,7 @@ impl Deref for OwnerEntry {
     }
 }
 
-/// Writes known and unknown fields as one object, and leaves out those without a value.
+/// Serialises known and unknown fields as one object, omitting those that are `None`.
 impl Serialize for OwnerEntry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;

@@ -1,12 +1,13 @@
-//! The *padding* of a fenced object: spaces and tabs that make the body of each write unique.
+//! *Padding* for fenced objects: spaces and tabs that make the body of each write unique.
 //!
-//! Some stores derive the ETag from the body alone. A claim changes only the metadata, so there it
-//! would keep the ETag, and the `If-Match` of an earlier holder would still succeed (hazard H3).
-//! On such a store, each body therefore contains the bits of its write id.
+//! A holder claims a fenced object by changing only its metadata. On a store that derives the ETag
+//! from the body alone, the claim would leave the ETag unchanged, so an earlier holder's `If-Match`
+//! would still succeed (hazard H3). On such stores, each body therefore includes its random write
+//! id, encoded as whitespace.
 //!
-//! Other programs read the padding as a part of the file. JSON allows white space around a value,
-//! but in CSV, in a file name and in most binary formats every byte counts. Many of those cannot be
-//! recognised, so we recognise JSON, and pad nothing else unless the user allows it.
+//! Other programs see the padding as part of the file. JSON allows whitespace around a value, but
+//! every byte matters in CSV, in a file name and in most binary formats. Many of those formats
+//! can't be detected, so we detect JSON instead, and pad other content only if the user allows it.
 
 use std::ops::Range;
 
@@ -18,10 +19,10 @@ use crate::record::fence_metadata::WriteId;
 /// The length of the padding: one byte for each bit of a write id.
 const PADDING_BYTES: usize = 64;
 
-/// Pads `content` if it is JSON or JSON Lines, and returns `None` otherwise.
+/// Pads `content` if it's JSON or JSON Lines. Returns `None` otherwise.
 ///
-/// The padding goes before the line breaks at the end. After them it would be a further line, which
-/// a reader of JSON Lines would try to parse.
+/// The padding goes before any trailing line breaks. If it came after them, it would form an extra
+/// line, which a JSON Lines reader would try to parse.
 pub fn pad_json(content: &[u8], write_id: WriteId) -> Option<Vec<u8>> {
     if !is_json(content) {
         return None;
@@ -30,17 +31,18 @@ pub fn pad_json(content: &[u8], write_id: WriteId) -> Option<Vec<u8>> {
     Some([lines, &padding(write_id), line_breaks].concat())
 }
 
-/// Pads content of an unknown format. Its last byte may only look like a line break, so every byte
-/// stays in its place.
+/// Appends padding to content of unknown format. A final byte that looks like a line break may be
+/// data, so no existing byte is moved.
 pub fn pad_at_end(content: &[u8], write_id: WriteId) -> Vec<u8> {
     [content, &padding(write_id)].concat()
 }
 
-/// Where [`pad_json`] or [`pad_at_end`] has put the padding into the `body` of a write, if at all.
+/// Returns the range of the padding that [`pad_json`] or [`pad_at_end`] added to `body`, if any.
 ///
-/// Only the exact padding of that write counts, so the user's own white space stays.
+/// Only the exact padding for `write_id` matches, so the user's own whitespace is preserved.
 pub fn find_padding(body: &[u8], write_id: WriteId) -> Option<Range<usize>> {
-    // The padding contains no line break, so in both places it ends the last line.
+    // The padding contains no line breaks, so either function leaves it at the end of the last
+    // line.
     let end = end_of_last_line(body);
     let before = body[..end].strip_suffix(&padding(write_id))?;
     Some(before.len()..end)
@@ -50,13 +52,13 @@ fn padding(write_id: WriteId) -> [u8; PADDING_BYTES] {
     std::array::from_fn(|index| if (write_id.bits() >> index) & 1 == 0 { b' ' } else { b'\t' })
 }
 
-/// The length of `bytes` without the line breaks at their end.
+/// Returns the length of `bytes`, excluding trailing line breaks.
 fn end_of_last_line(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n')).map_or(0, |last| last + 1)
 }
 
-/// Whether `content` consists of JSON objects and arrays, in any number. It may begin with a byte
-/// order mark.
+/// Whether `content` is a sequence of zero or more JSON objects and arrays, optionally preceded by
+/// a byte order mark.
 fn is_json(content: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(content) else { return false };
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
@@ -64,14 +66,17 @@ fn is_json(content: &[u8]) -> bool {
         return true;
     }
 
-    // Python writes these words for numbers that JSON lacks, such as the average of no rows. Within
-    // a string the replacement does no harm, and its spaces keep it from joining a digit beside it.
+    // Python writes these words for non-finite numbers, such as the average of zero rows, although
+    // JSON doesn't allow them. Replacing them inside a string is harmless here. The spaces keep the
+    // `0` from merging with an adjacent digit.
     let finite = text.replace("-Infinity", " 0 ").replace("Infinity", " 0 ").replace("NaN", " 0 ");
     has_only_objects_and_arrays(&finite)
 }
 
-/// A bare number or string is valid JSON too, but its readers are seldom parsers of JSON. Iceberg's
-/// `version-hint.text` is such a number, and so is each line of a CSV file with one column.
+/// Whether `text` is JSON whose top-level values are all objects or arrays.
+///
+/// A bare number or string is also valid JSON, but is rarely read with a JSON parser. Examples are
+/// Iceberg's `version-hint.text`, and each line of a CSV file with one numeric column.
 fn has_only_objects_and_arrays(text: &str) -> bool {
     let mut values = Deserializer::from_str(text).into_iter::<&RawValue>();
     values.all(|value| value.is_ok_and(|value| value.get().starts_with(['{', '['])))

@@ -1,11 +1,12 @@
-//! Values that a user stores in a record for others to read.
+//! Values that a user stores in a record for other processes to read.
 //!
-//! A value is checked when it is made, and not when it is written. A record that its readers refuse
-//! would block the lock, and a write that we refuse would cost the holder its renewal.
+//! A value is validated when it's created, because the time of the write would be too late. Writing
+//! a record that readers reject would block the lock, and refusing the write would cost the holder
+//! its renewal.
 //!
-//! We keep a value as the text in which it was written, less its white space. A `serde_json::Value`
-//! would sort the members of objects and round large numbers, so a retry of work that runs once
-//! would get another answer than the first call.
+//! We store a value as its original JSON text, minus whitespace. A `serde_json::Value` would sort
+//! object members and round large numbers, so a retry of run-once work would get a different result
+//! from the first call.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,15 +16,16 @@ use serde_json::value::RawValue;
 use crate::record::limits;
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// A JSON value of up to 16 KiB that is stored with a lock, such as a leader's address or a cursor.
+/// A JSON value of up to 16 KiB stored with a lock, such as a leader's address or a cursor.
 ///
-/// A holder sets it when it acquires or renews, and every process can read it with
-/// `inspect`. It stays after the release, until a later holder replaces it.
+/// A holder sets the payload when it acquires or renews the lock, and any process can read it with
+/// `inspect`. It remains after the lock is released, until a later holder replaces it.
 ///
-/// The result of `Once` is a payload too, of up to 64 KiB.
+/// The result of a `Once` is also a payload, but can be up to 64 KiB.
 ///
-/// A payload is its JSON text without whitespace. So the order of members and the formatting of
-/// numbers are kept, and count when two payloads are compared. Only `serde_json` can serialize it.
+/// A payload is stored as JSON text without whitespace. Member order and number formatting are
+/// preserved, and matter when two payloads are compared. It can be serialised only with
+/// `serde_json`.
 ///
 /// ```
 /// # use leaselock_proto as leaselock;
@@ -44,50 +46,52 @@ impl PartialEq for Payload {
     }
 }
 
-/// A place in the record where a user's value is stored, and the limits that it has there.
+/// A location in the record that stores a user's value, and the limits that apply there.
 struct Slot {
-    /// What error messages call the value.
+    /// The value's name in error messages.
     name: &'static str,
     max_bytes: usize,
     /// How many JSON objects enclose the value.
     depth: usize,
 }
 
-/// The field `payload`.
+/// The `payload` field.
 const PAYLOAD: Slot = Slot { name: "payload", max_bytes: Payload::MAX_BYTES, depth: 1 };
-/// The field `done.result`, which the next period moves to `period.last_success.done.result`.
+/// The `done.result` field. Its depth allows for the move to `period.last_success.done.result` when
+/// the next period starts.
 const RESULT: Slot = Slot { name: "result", max_bytes: Payload::MAX_RESULT_BYTES, depth: 4 };
 
 impl Payload {
-    /// The largest payload, in bytes of compact JSON.
+    /// The maximum size of a payload, in bytes of compact JSON.
     pub const MAX_BYTES: usize = 16 * 1024;
-    /// The largest result of work that runs once, in bytes of compact JSON: 64 KiB.
+    /// The maximum size of a result of run-once work, in bytes of compact JSON: 64 KiB.
     pub const MAX_RESULT_BYTES: usize = limits::MAX_RESULT_BYTES;
 
     /// Creates a payload from serialized JSON.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `text` is not JSON, is nested too deeply,
-    /// or has more than [`MAX_BYTES`](Self::MAX_BYTES) without its whitespace.
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `text` isn't JSON, is nested too deeply, or
+    /// exceeds [`MAX_BYTES`](Self::MAX_BYTES) once whitespace is removed.
     pub fn from_json_str(text: &str) -> Result<Self> {
         Self::checked(text, &PAYLOAD)
     }
 
-    /// Creates a payload from the JSON form of `value`.
+    /// Creates a payload by serialising `value` as JSON.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `value` has no JSON form, or if that is
-    /// nested too deeply or has more than [`MAX_BYTES`](Self::MAX_BYTES).
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `value` can't be serialised, or if its JSON
+    /// is nested too deeply or exceeds [`MAX_BYTES`](Self::MAX_BYTES).
     pub fn from_serialize(value: &impl Serialize) -> Result<Self> {
         let text = serde_json::to_string(value).map_err(|error| PAYLOAD.not_json(error))?;
         Self::checked(&text, &PAYLOAD)
     }
 
-    /// Makes a payload with the larger limit of a result, if readers will get back an equal value.
+    /// Creates a payload with the larger size limit for results. Fails unless `value` survives a
+    /// round trip through JSON.
     ///
-    /// JSON changes some values without an error: `Some(f64::NAN)` and `Some(None)` both come back
-    /// as `None`, and a skipped field comes back as its default. Later callers of work that runs
-    /// once would then get a wrong result, which is worse than a missing one.
+    /// JSON silently changes some values: `Some(f64::NAN)` and `Some(None)` both come back as
+    /// `None`, and a skipped field comes back as its default. Later callers of run-once work would
+    /// then get a wrong result, which is worse than a missing one.
     #[doc(hidden)]
     pub fn result_of<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Result<Self> {
         let text = serde_json::to_string(value).map_err(|error| RESULT.not_json(error))?;
@@ -100,30 +104,30 @@ impl Payload {
         Ok(payload)
     }
 
-    /// Makes a payload with the larger limit of a result from JSON text.
+    /// Creates a payload from JSON text, with the larger size limit for results.
     #[doc(hidden)]
     pub fn result_from_json(text: &str) -> Result<Self> {
         Self::checked(text, &RESULT)
     }
 
-    /// Wraps the text of a value that has been parsed, such as one in a record.
+    /// Wraps JSON text that has already been parsed successfully, such as a value in a record.
     pub(super) fn from_valid_json(text: &str) -> serde_json::Result<Self> {
         RawValue::from_string(without_white_space(text)).map(Self)
     }
 
-    /// Accepts `text` if it is JSON that can be stored in `slot`.
+    /// Creates a payload after checking that `text` is JSON within the limits of `slot`.
     fn checked(text: &str, slot: &Slot) -> Result<Self> {
         let Slot { name, max_bytes, depth } = *slot;
         let invalid = |message: String| Error::new(ErrorKind::InvalidOptions, message);
 
-        // Readers parse a whole record as a `Value`, which refuses more than a `RawValue` does, for
-        // example the number 1e400.
+        // Readers parse the whole record as a `Value`, which is stricter than `RawValue`. For
+        // example, it rejects the number 1e400.
         serde_json::from_str::<Value>(text).map_err(|error| slot.not_json(error))?;
         let payload = Self::from_valid_json(text).map_err(|error| slot.not_json(error))?;
         let text = payload.0.get();
 
-        // The parser limits the depth of a whole document, so a value that parses alone could still
-        // make its record unreadable. We parse it at the depth that it will have there.
+        // The parser's depth limit applies to the whole document, so a value that parses on its own
+        // could still make the record unreadable. Parse it at the depth that it will have there.
         let nested = format!("{}{text}{}", "[".repeat(depth), "]".repeat(depth));
         if serde_json::from_str::<Value>(&nested).is_err() {
             return Err(invalid(format!("the {name} is nested too deeply")));
@@ -137,16 +141,15 @@ impl Payload {
         Ok(payload)
     }
 
-    /// The payload as compact JSON.
+    /// Returns the payload as compact JSON.
     pub fn to_json(&self) -> String {
         self.0.get().to_owned()
     }
 
-    /// Converts the payload to a `T`.
+    /// Deserialises the payload as a `T`.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if the payload does not have the shape of a
-    /// `T`.
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if the payload isn't a valid `T`.
     pub fn deserialize<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_str(self.0.get()).map_err(|error| {
             Error::new(ErrorKind::InvalidOptions, "the payload has another shape").caused_by(error)
@@ -161,7 +164,7 @@ impl Slot {
     }
 }
 
-/// Removes the white space between the tokens of `json`, which must be valid.
+/// Removes the whitespace between the tokens of `json`, which must be valid JSON.
 fn without_white_space(json: &str) -> String {
     let mut compact = String::with_capacity(json.len());
     let mut is_in_string = false;
@@ -173,7 +176,7 @@ fn without_white_space(json: &str) -> String {
             _ => {}
         }
         compact.push(character);
-        // An escaped quote does not end its string.
+        // Copy the escaped character as is, so that an escaped quote doesn't end the string.
         if character == '\\' {
             compact.extend(characters.next());
         }

@@ -1,4 +1,4 @@
-//! An operator's request that a holder stop.
+//! A *break*: an operator's request for a holder to stop.
 
 use serde::{Serialize, Serializer};
 use serde_json::Value;
@@ -6,26 +6,27 @@ use serde_json::Value;
 use crate::record::fields::{Decoded, Fields};
 use crate::types::holder::HolderId;
 
-/// A break that is in the record, but has not removed its holder yet.
+/// A break that has been recorded, but whose holder hasn't been removed yet.
 ///
-/// A holder only learns of a break when it next renews. Its entry therefore stays until it releases
-/// or its lease expires: otherwise a waiter would start while it still works (hazard H47).
+/// A holder learns of a break only at its next renewal, so its entry stays until it releases or its
+/// lease expires. Otherwise a waiter could start while the holder is still working (hazard H47).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PendingBreak {
-    /// The id of the acquisition that has to stop.
+    /// The id of the acquisition that must stop.
     pub id: HolderId,
-    /// The author of the break.
+    /// Who requested the break.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The reason, if the author gave one.
+    /// The reason for the break, if one was given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// One element of `breaks`, as it is stored.
+/// The stored form of one element of `breaks`.
 ///
-/// One break can be for a thousand holders, and so many copies of its reason would not fit into a
-/// record. An element therefore refers to the one before it if both have the same texts.
+/// One break can apply to a thousand holders, and that many copies of its reason wouldn't fit in a
+/// record. An element with the same author and reason as the previous one is therefore stored as
+/// `Repeated`, without them.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum StoredBreak<'a> {
@@ -34,7 +35,7 @@ enum StoredBreak<'a> {
 }
 
 impl PendingBreak {
-    /// Writes the field `breaks`.
+    /// Encodes the `breaks` field.
     pub(super) fn encode_all<S: Serializer>(breaks: &[Self], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(breaks.iter().enumerate().map(|(index, pending)| {
             let before = breaks[..index].last();
@@ -46,7 +47,7 @@ impl PendingBreak {
         }))
     }
 
-    /// Reads the field `breaks`, whose name is `key`.
+    /// Decodes the list of breaks in the field `key`, filling in repeated authors and reasons.
     pub(super) fn decode_all(fields: &mut Fields, key: &str) -> Decoded<Vec<Self>> {
         let stored = fields.list(key, usize::MAX, "a list", |mut fields| {
             let is_repeated = fields.lenient("same", Value::as_bool) == Some(true);

@@ -1,7 +1,7 @@
-//! The period of work that runs once in each period of a schedule.
+//! The stored period of a scheduled job, which runs once per period.
 //!
-//! One record serves all periods. Its field `period` says which of them its run, its result and
-//! its count of attempts belong to.
+//! A job uses one record for all its periods. The `period` field says which period the record's
+//! run, result and attempt count belong to.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -12,61 +12,61 @@ use crate::record::once_result::OnceResult;
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// RFC 3339 can only express an offset that is smaller than this.
+/// RFC 3339 can express only UTC offsets of less than a day.
 const SECONDS_PER_DAY: u32 = 24 * 60 * 60;
 
-/// The field `period` of a record.
+/// A record's `period` field.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PeriodEntry {
-    /// The firing time with which the period begins. It identifies the period.
+    /// The firing time that starts the period, and identifies it.
     pub start: WallTime,
     /// The next firing time.
     pub end: WallTime,
-    /// By how many seconds the zone's clock is ahead of UTC at `start`, by the rules of the caller
-    /// that has begun the period. Older clients do not write it.
+    /// The UTC offset at `start` in seconds, positive if ahead of UTC. It follows the time zone
+    /// rules of the caller that started the period. Older clients don't write it.
     #[serde(rename = "start_offset_s", skip_serializing_if = "Option::is_none")]
     pub start_offset: Option<i32>,
-    /// The same at `end`.
+    /// The UTC offset at `end`, in the same form.
     #[serde(rename = "end_offset_s", skip_serializing_if = "Option::is_none")]
     pub end_offset: Option<i32>,
-    /// The schedule of the caller that has begun the period, with its zone.
+    /// The schedule and time zone of the caller that started the period.
     pub schedule: String,
-    /// How many periods in a row have had no success just before this one.
+    /// The number of consecutive periods without a success immediately before this one.
     pub missed: u32,
-    /// The latest success of an earlier period.
+    /// The most recent success in an earlier period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_success: Option<PastSuccess>,
     #[serde(flatten)]
     pub(crate) unknown: UnknownFields,
 }
 
-/// The success of an earlier period.
+/// A success in an earlier period.
 ///
-/// If a run lasts into the next period, that one can begin before the run's waiters have looked
-/// again. Without this, they could not tell that their work is done.
+/// If a run overruns its period, the next period can start before the run's waiters poll again.
+/// They need this to find out that their period's work was done.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PastSuccess {
-    /// The start of its period.
+    /// The start of the period that succeeded.
     pub start: WallTime,
-    /// What the field `done` had then, but without a large result.
+    /// That period's `done` field. A large result is omitted.
     pub done: OnceResult,
     #[serde(flatten)]
     pub(crate) unknown: UnknownFields,
 }
 
 impl PeriodEntry {
-    /// The time half-way between its start and its end.
+    /// Returns the midpoint of the period.
     pub fn middle(&self) -> WallTime {
         self.start.plus(self.end.since(self.start) / 2)
     }
 
-    /// Reads the field `period` of a record whose token is `counter`.
+    /// Decodes the `period` field. `counter` is the record's token counter.
     pub(super) fn decode(mut fields: Fields, counter: FencingToken) -> Decoded<Self> {
         let missed = fields.integer("missed", 0..=u32::MAX.into(), "0 to 4294967295")?;
         Ok(Self {
             start: fields.time("start")?,
             end: fields.time("end")?,
-            // Older clients accept any value here, so it must not make the record corrupt for us.
+            // Older clients accept any value here, so we mustn't treat a bad one as corruption.
             start_offset: fields.lenient("start_offset_s", offset),
             end_offset: fields.lenient("end_offset_s", offset),
             schedule: fields.free_text("schedule")?,

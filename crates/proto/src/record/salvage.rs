@@ -1,44 +1,44 @@
-//! Finds what can still be read in a corrupt record.
+//! Recovers what it can from a corrupt record.
 //!
-//! An operator can replace a corrupt record by a free one. Two things from the old record matter
-//! for that: its tokens, which must not be issued again, and the tickets of its holders. The bytes
-//! may not be JSON at all, so we search them as text.
+//! An operator can replace a corrupt record with a free one. Doing so requires two things from the
+//! old record: its fencing tokens, which must not be issued again, and the tickets that keep its
+//! holders alive. The bytes may not be valid JSON, so we search them as plain text.
 
 use crate::record::ticket::Ticket;
 use crate::types::token::FencingToken;
 
-/// What the replacement of a corrupt record needs to know. Any of it may be missing.
+/// The values needed to replace a corrupt record. Any of them may be missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SalvagedFields {
-    /// The largest token that was found. Later tokens must be larger.
+    /// The largest token found. Future tokens must be larger.
     pub token: Option<FencingToken>,
-    /// The tickets of the holders, which must be ended. These holders renew only their tickets,
-    /// so they would not notice that their entries are gone.
+    /// The holders' tickets, which must be ended. These holders renew only their tickets, so they
+    /// wouldn't otherwise notice that their entries are gone.
     pub tickets: Vec<Ticket>,
 }
 
 impl SalvagedFields {
-    /// Searches the `bytes` of a corrupt record.
+    /// Searches the `bytes` of a corrupt record for tokens and tickets.
     pub fn from_bytes(bytes: &[u8]) -> Self {
         let text = String::from_utf8_lossy(bytes);
 
-        // A token from anywhere in the text will do, since starting too high does no harm.
+        // Accept a token from anywhere in the text, since starting too high is harmless.
         let token = values(&text, "token").filter_map(token_at).max();
 
-        // Ending the wrong ticket does harm, because it ends all entries under it, and a user's
-        // payload may have a field `ticket` too. We write the holders before the payload, so we
-        // search only that far.
+        // Ending the wrong ticket is harmful, because it ends every entry under that ticket. A
+        // user's payload may have its own `ticket` field, so stop searching at the payload. The
+        // holders are always written before it.
         let holders = before(&text, "\"payload\"");
         Self { token, tickets: values(holders, "ticket").filter_map(ticket_at).collect() }
     }
 }
 
-/// The part of `text` before the first `marker`, or all of it if there is none.
+/// Returns the part of `text` before the first `marker`, or all of `text` if there is none.
 fn before<'a>(text: &'a str, marker: &str) -> &'a str {
     text.split(marker).next().unwrap_or_default()
 }
 
-/// For each field called `name` in `text`, the rest of the text from its value on.
+/// Finds each field called `name` in `text`, and yields a slice that starts at the field's value.
 fn values<'a>(text: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let after_keys: Vec<_> = text.split(&format!("\"{name}\"")).skip(1).collect();
     after_keys
@@ -48,14 +48,14 @@ fn values<'a>(text: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<
 
 /// Parses the token at the start of `rest`.
 fn token_at(rest: &str) -> Option<FencingToken> {
-    // Some other character must follow. A value at the very end may have been cut off, and the
-    // first digits of a token are a much smaller token.
+    // Require a non-digit after the digits. A value at the very end of the text may have been
+    // truncated, and would parse as a much smaller token.
     let rest = rest.strip_prefix('"').unwrap_or(rest);
     let (digits, _) = rest.split_once(|next: char| !next.is_ascii_digit())?;
     digits.parse().ok()
 }
 
-/// Parses the quoted name of a ticket at the start of `rest`.
+/// Parses the quoted ticket name at the start of `rest`.
 fn ticket_at(rest: &str) -> Option<Ticket> {
     let (name, _) = rest.strip_prefix('"')?.split_once('"')?;
     Ticket::from_name(name)
@@ -69,7 +69,7 @@ mod tests {
 
     const HELD: &str = include_str!("../../../../tests/it/format/golden/semaphore.json");
 
-    /// The tickets of its holders.
+    /// Returns the tickets of the holders in `HELD`.
     fn tickets() -> Vec<Ticket> {
         let record = Record::decode(HELD.as_bytes()).unwrap();
         record.holders.into_iter().map(|entry| entry.ticket.unwrap()).collect()

@@ -1,18 +1,19 @@
-//! A waiter's ticket: its place in the queue of a lock.
+//! Tickets, which hold a waiter's place in a lock's queue.
 //!
-//! The queue of a lock is a folder, and each ticket is one object in it. The *name* of the object
-//! says who waits, since when and for what, so that one listing shows the whole queue:
+//! A lock's queue is a folder with one object per ticket. The object's *name* encodes who is
+//! waiting, since when and for what access, so a single listing shows the whole queue:
 //!
 //! ```text
 //! <since>=<id>=<ttl_ms>=<access>=<pid>=<host>=<label>[=<note>]
 //! 1795227959644002=0b6f2f5e-6c0f-4a53-9d0e-3b0b6a1f7c21=30000=x1=4711=worker-7=nightly-etl
 //! ```
 //!
-//! The *body* of the object is a record with one lease, which the waiter renews. That is how others tell
-//! whether the waiter is still alive, and it keeps the waiter's entry alive after its admission.
+//! The object's *body* is a record with one lease, which the waiter renews. The lease shows other
+//! processes that the waiter is alive. Once the waiter is admitted as a holder, the same lease
+//! keeps its entry in the lock's record alive.
 //!
-//! A *priority ticket* has the access `x0`. Its owner does not wait for the lock, but for a pause in
-//! which it can write the record.
+//! A *priority ticket* has the access `x0`. Its owner isn't waiting for the lock, but is asking
+//! other processes to pause so that it can write the record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,41 +27,41 @@ use crate::record::limits::{MAX_PERMITS, MAX_TICKET_NAME, MAX_TTL, MIN_TTL};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 
-/// Separates the parts of a name. Host names have dots and hyphens, but never this character.
+/// Separates the parts of a name. Unlike dots and hyphens, it never occurs in a host name.
 const SEPARATOR: char = '=';
-/// How many parts of a name come before those that describe the owner.
+/// The number of parts in a name before those that describe the owner.
 const PARTS_BEFORE_OWNER: usize = 4;
 
-/// What the name of a ticket says.
+/// The parsed name of a ticket.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket {
-    /// When the waiter began to wait. This decides the order of the queue.
+    /// When the waiter began to wait. Determines the order of the queue.
     pub since: WallTime,
     /// The id of the ticket.
     pub id: HolderId,
-    /// The TTL of an entry that is made from it. The ticket itself has at most this TTL, and begins with
-    /// the [`waiting_ttl`](Self::waiting_ttl).
+    /// The TTL of the entry created when this ticket is admitted. The ticket's own TTL starts at
+    /// [`waiting_ttl`](Self::waiting_ttl), and never exceeds this value.
     pub ttl: Duration,
-    /// The mode that the waiter asks for.
+    /// The requested mode.
     pub mode: Mode,
-    /// The number of permits that the waiter asks for. It is 0 in a priority ticket.
+    /// The requested number of permits, or 0 for a priority ticket.
     pub permits: u32,
-    /// A listing may have thousands of tickets, and few of their owners are ever looked at. So the
-    /// owner stays encoded in the name until somebody asks for it.
+    /// The encoded name. The owner is decoded from it on demand, because a listing can have
+    /// thousands of tickets and few of their owners are ever needed.
     name: Arc<str>,
 }
 
 impl Ticket {
-    /// The longest TTL of a ticket while it waits. A dead waiter holds up the queue until its ticket
-    /// expires, which must not take hours just because it has asked for a long lease.
+    /// The maximum TTL of a waiting ticket. A dead waiter blocks the queue until its ticket
+    /// expires, which shouldn't take hours just because it asked for a long lease.
     pub const MAX_WAITING_TTL: Duration = Duration::from_secs(60);
 
-    /// Its own TTL, until its owner extends that in order to hold the lock under it.
+    /// Returns the ticket's own TTL, until its owner extends it to hold the lock under the ticket.
     pub fn waiting_ttl(&self) -> Duration {
         self.ttl.min(Self::MAX_WAITING_TTL)
     }
 
-    /// The ticket of a waiter. The texts of `owner` are cut if the name has no room for them.
+    /// Creates a waiter's ticket, truncating the strings in `owner` if they don't fit in the name.
     pub fn new(
         since: WallTime,
         id: HolderId,
@@ -80,7 +81,8 @@ impl Ticket {
         let mut texts = vec![owner.host.as_str(), owner.label.as_str()];
         texts.extend(owner.note.as_deref());
 
-        // All texts get the same limit, so only the longest are cut. Few names need a second try.
+        // Apply one limit to all strings, so only the longest are truncated. Lower it until the
+        // name fits, which usually happens on the first try.
         let mut limit = Owner::MAX_LABEL;
         loop {
             let mut name = start.clone();
@@ -95,22 +97,23 @@ impl Ticket {
         }
     }
 
-    /// A priority ticket. It never becomes an entry, so it describes no owner.
+    /// Creates a priority ticket. It never becomes an entry, so its owner is left blank.
     pub fn with_priority(since: WallTime, id: HolderId, ttl: Duration) -> Self {
         Self::new(since, id, ttl, Mode::Exclusive, 0, &Owner::default())
     }
 
-    /// A ticket like this one, but with another `id`.
+    /// Returns a copy of this ticket with a different `id`.
     pub fn with_id(&self, id: HolderId) -> Self {
         Self::new(self.since, id, self.ttl, self.mode, self.permits, &self.owner())
     }
 
-    /// Whether it only asks others to leave the record alone for a moment.
+    /// Whether this is a priority ticket, which only asks other processes to pause their writes.
     pub fn has_priority(&self) -> bool {
         self.permits == 0
     }
 
-    /// Parses the name of a ticket. Returns `None` if another version or program has chosen it.
+    /// Parses a ticket's name. Returns `None` if the name isn't valid, as when it comes from
+    /// another version or program.
     pub fn from_name(name: &str) -> Option<Self> {
         if !is_well_spelled(name) {
             return None;
@@ -126,7 +129,7 @@ impl Ticket {
         };
         let label = parts.nth(2)?;
 
-        // The ticket may become an entry, and such values would make the record unreadable.
+        // The ticket may become an entry, so reject values that would make the record unreadable.
         let least_permits = if mode == Mode::Exclusive { 0 } else { 1 };
         let fits_into_record = (MIN_TTL..=MAX_TTL).contains(&ttl)
             && (least_permits..=MAX_PERMITS).contains(&permits)
@@ -137,23 +140,24 @@ impl Ticket {
         Some(Self { since, id, ttl, mode, permits, name: name.into() })
     }
 
-    /// The name of the ticket's object, without the suffix that all tickets have.
+    /// Returns the name of the ticket's object, without the suffix common to all tickets.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its place in the queue. Of two tickets, the one with the smaller place goes first.
+    /// Returns the ticket's sort key in the queue. The smallest key goes first.
     pub fn place(&self) -> (WallTime, HolderId) {
         let since = if self.has_priority() { WallTime::from_micros(i64::MIN) } else { self.since };
         (since, self.id)
     }
 
-    /// A text that sorts before the names of all tickets from `since` on, and after all earlier ones.
+    /// Returns a string that sorts before the name of every ticket dated `since` or later, and
+    /// after the name of every earlier ticket.
     pub fn names_from(since: WallTime) -> String {
         format!("{:016}", since.micros())
     }
 
-    /// The waiter's description. A text that did not fit into the name ends with `…`.
+    /// Decodes the waiter's description. A string that was truncated to fit the name ends with `…`.
     pub fn owner(&self) -> Owner {
         let mut parts = self.name.split(SEPARATOR).skip(PARTS_BEFORE_OWNER);
         let pid = parts.next().and_then(|pid| pid.parse().ok());
@@ -162,10 +166,10 @@ impl Ticket {
         Owner { label, host, pid, note: parts.next().map(unescape) }
     }
 
-    /// Reads the name of a ticket from the field `key`.
+    /// Decodes the ticket name in the field `key`.
     ///
-    /// With a name that is none, contenders would look for the ticket in the wrong place. They would
-    /// find nothing there, and take the lock from a holder that is alive.
+    /// An invalid name must be an error. Otherwise contenders would look for the ticket in the
+    /// wrong place, find nothing, and take the lock from a live holder.
     pub(super) fn decode(fields: &mut Fields, key: &str) -> Decoded<Self> {
         let name = fields.text(key, MAX_TICKET_NAME)?;
         let fault = || unexpected("the name of a ticket", format!("{name:?}"));
@@ -180,21 +184,21 @@ impl Serialize for Ticket {
     }
 }
 
-/// Whether `name` is short enough for a ticket, and has only characters that every store keeps.
+/// Whether `name` is short enough for a ticket, and uses only characters that all stores preserve.
 fn is_well_spelled(name: &str) -> bool {
     let is_allowed = |character| is_kept(character) || character == '_' || character == SEPARATOR;
     name.len() <= MAX_TICKET_NAME && name.chars().all(is_allowed)
 }
 
-/// Whether `character` stands for itself in a name.
+/// Whether `character` can appear unescaped in a name.
 fn is_kept(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '-' | '.')
 }
 
-/// Spells `text` in at most `limit` bytes, without characters that a store would encode.
+/// Escapes `text` so that no store will encode it, using at most `limit` bytes.
 ///
-/// A text that needs more is cut, and then ends with [`Owner::CUT`] so that nobody takes it for the
-/// whole name of a host or a job.
+/// Longer text is truncated and ends with [`Owner::CUT`], so that it can't be mistaken for the full
+/// name of a host or job.
 fn escape(text: &str, limit: usize) -> String {
     let whole: String = text.chars().map(escape_char).collect();
     if whole.len() <= limit {
@@ -212,7 +216,7 @@ fn escape(text: &str, limit: usize) -> String {
     escaped + &mark
 }
 
-/// Each byte of a character that is not kept becomes `_` and two hexadecimal digits.
+/// Escapes `character` if necessary, as `_` and two hexadecimal digits for each UTF-8 byte.
 fn escape_char(character: char) -> String {
     if is_kept(character) {
         return character.to_string();

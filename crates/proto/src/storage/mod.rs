@@ -1,4 +1,4 @@
-//! What a store has answered, as plain data. The requests themselves are sent by the library.
+//! A store's responses, as plain data. The main library sends the requests.
 
 mod failure;
 mod outcome;
@@ -12,9 +12,9 @@ pub use outcome::{Read, RetryPolicy, WriteOutcome};
 pub use time::{StoreTimeBounds, max_drift};
 pub use version::Version;
 
-/// The time that we plan for one request. It is the first and the shortest timeout, and applies
-/// while responses take less than a third of it.
+/// The time budgeted for one request. This is both the initial and the minimum request timeout, and
+/// applies as long as responses take less than a third of it.
 ///
-/// The value is a judgment call. A shorter one gives up on requests that were only delayed, which
-/// for a write costs a read-back. A longer one notices a lost request later.
+/// The value is a trade-off. A shorter timeout would abandon requests that were merely slow, and an
+/// abandoned write costs a read-back. A longer one would be slower to detect a lost request.
 pub const USUAL_REQUEST: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
-//! The results of reads and conditional writes, and the limits within which we try to get them.
+//! The results of reads and conditional writes, and the retry policy for those requests.
 //!
-//! These are plain data. The state machine receives them as its input, and the model checker makes
-//! them up.
+//! These types are plain data. They're the state machine's input, so the model checker can generate
+//! them without a store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,35 +16,35 @@ use crate::types::time::{BootTime, WallTime};
 ///
 /// | the object is | `is_unchanged` | `version` | `record` | `corruption` |
 /// | --- | --- | --- | --- | --- |
-/// | as the reader knows it | true | | | |
+/// | unchanged | true | | | |
 /// | absent | false | | | |
 /// | a valid record | false | set | set | |
 /// | corrupt | false | set | | set |
 #[derive(Clone, Debug, Default)]
 pub struct Read {
-    /// Whether the object still has the version that the reader named.
+    /// Whether the object is still at the version that the reader supplied.
     pub is_unchanged: bool,
     /// The record, if the object has changed and is valid.
     pub record: Option<Arc<Record>>,
-    /// Why the object is not a valid record, and those of its fields that are still parseable.
+    /// Why the object isn't a valid record, and whatever fields could be salvaged from it.
     pub corruption: Option<Box<(RecordError, SalvagedFields)>>,
     /// The version of the object that was returned.
     pub version: Option<Version>,
-    /// When that version was written, by the store's clock. `None` if the store does not say.
+    /// When that version was written, by the store's clock. `None` if the store doesn't report it.
     pub last_modified: Option<WallTime>,
-    /// A timestamp of our monotonic clock, taken after the response had arrived.
+    /// A reading of our monotonic clock, taken after the response arrived.
     pub received: BootTime,
-    /// The store's time, if the response had a trustworthy date.
+    /// Bounds on the store's time, if the response had a trustworthy date.
     pub now: Option<StoreTimeBounds>,
 }
 
 impl Read {
-    /// The record still has the version that the reader named, so the reader keeps its own copy.
+    /// Creates the result for an unchanged record. The reader keeps using its own copy.
     pub fn unchanged(received: BootTime, now: Option<StoreTimeBounds>) -> Self {
         Self { is_unchanged: true, received, now, ..Self::default() }
     }
 
-    /// There is no object at the key: it was never written, or has been deleted.
+    /// Creates the result for an object that was never written or has been deleted.
     pub fn absent(received: BootTime, now: Option<StoreTimeBounds>) -> Self {
         Self { received, now, ..Self::default() }
     }
@@ -53,32 +53,32 @@ impl Read {
 /// The outcome of a conditional write. `Found` describes what the store holds after a conflict.
 #[derive(Clone, Debug)]
 pub enum WriteOutcome<Found = Box<Read>> {
-    /// The write has created this version.
+    /// The write was applied, and created this version.
     ///
-    /// We cannot tell which attempt did it, so a lease in it must be measured from before the
-    /// first. Measured from a later one, it could outlast the time that contenders wait.
+    /// We can't tell which attempt succeeded, so a lease in this write must be measured from before
+    /// the first attempt. If measured from a later attempt, the lease could outlast the time that
+    /// contenders wait.
     Applied(Version),
-    /// The object is not as the write expects (it has another version, or is gone), so the write
-    /// can no longer be applied. It may have been applied earlier, though, and have been
-    /// overwritten since.
+    /// The precondition failed because the object has a different version or is gone, so the write
+    /// can no longer be applied. However, it may have been applied earlier and then overwritten.
     Conflict(Found),
-    /// The write may have been applied, or may still be.
+    /// The write may have been applied, or may be applied later.
     Unknown(Error),
     /// The write was not applied, and never will be.
     Failed(Error),
 }
 
-/// Limits for the attempts of one read or write.
+/// Timeouts and retry limits for one read or write.
 #[derive(Clone, Copy, Debug)]
 pub struct RetryPolicy {
     /// The timeout of each request.
     pub request: Duration,
-    /// No retry begins after this time. A request that has begun may end later.
+    /// No retry starts after this deadline. A request already in flight may finish later.
     pub until: BootTime,
-    /// The largest number of attempts, including the first. The read-back of a write counts its own
-    /// attempts.
+    /// The maximum number of attempts, including the first. A write's read-back counts its attempts
+    /// separately.
     pub attempts: u32,
-    /// For this long after the first failure, an attempt that the store has throttled is followed by
-    /// another, even beyond `attempts`.
+    /// How long after the first failure to keep retrying throttled attempts, even beyond
+    /// `attempts`.
     pub throttling_retry_timeout: Duration,
 }

@@ -1,48 +1,51 @@
-//! What this process knows of the store's clock.
+//! Estimates the store's clock as a lower and an upper bound.
 
 use std::time::Duration;
 
 use crate::types::time::{BootTime, WallTime};
 
-/// How long bounds may be extrapolated before the caller has to ask the store again. They get wider
-/// with every second, so old ones would delay takeovers, and would miss that the store's clock was
-/// set. The value trades that against the requests for new bounds.
+/// How long bounds can be extrapolated before the caller must ask the store for new ones.
+///
+/// Bounds widen over time, so old ones would delay takeovers. They would also miss an adjustment of
+/// the store's clock. This value balances those costs against the extra requests.
 const MAX_EXTRAPOLATION: Duration = Duration::from_secs(30);
 
-/// How much another clock may gain on ours while ours advances by `elapsed`. The protocol assumes
-/// that the rates of two clocks differ by 13 % at most, and a seventh is a little more than that.
+/// Returns the most that another clock can gain on ours while ours advances by `elapsed`.
+///
+/// The protocol assumes that clock rates differ by at most 13%, and one seventh is slightly more.
 pub fn max_drift(elapsed: Duration) -> Duration {
     elapsed / 7
 }
 
-/// Bounds of the store's time at one timestamp of our monotonic clock.
+/// Lower and upper bounds on the store's time at one instant of our monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreTimeBounds {
-    /// The store's time was at least this. Expiry goes by it, so that no lease ends early.
+    /// The lower bound. Used for expiry, so that no lease ends early.
     pub at_least: WallTime,
-    /// The store's time was at most this. First tokens go by it, so that they exceed earlier ones.
+    /// The upper bound. Used for a new record's first token, so that it exceeds earlier tokens.
     pub at_most: WallTime,
-    /// The timestamp of our clock at which the bounds held.
+    /// The reading of our clock at which the bounds held.
     pub at: BootTime,
 }
 
 impl StoreTimeBounds {
-    /// The bounds that follow from a `date` which the store made between `sent` and `received`, and
-    /// which may be up to `margin` behind its time.
+    /// Computes bounds from a `date` that the store generated between `sent` and `received`. The
+    /// date may lag the store's true time by up to `margin`.
     pub fn from_date(date: WallTime, margin: Duration, sent: BootTime, received: BootTime) -> Self {
-        // The date may have been made as early as `sent`, and the clock has run on since.
+        // The date may have been generated as early as `sent`, so add the whole round trip.
         let at_most = date.plus(margin).plus(received.since(sent));
         Self { at_least: date, at_most, at: received }
     }
 
-    /// Moves the bounds forward to `now` by our own clock. `None` if they are too old for that.
+    /// Advances the bounds to `now` using our own clock.
     ///
-    /// The upper bound gains [`max_drift`] on our clock. For the same difference of rates, the lower
-    /// bound advances an eighth slower than our clock. At our own rate, it could get ahead of the
-    /// store's time, and leases would end early.
+    /// To allow for drift, the upper bound advances by an extra [`max_drift`], and the lower bound
+    /// advances an eighth slower than our clock, which covers the same difference in rates. If the
+    /// lower bound kept pace with our clock, it could overtake the store's time and end leases
+    /// early.
     ///
-    /// Bounds that are too old have grown wide, and would miss that the store's clock was set, so
-    /// the caller asks the store again.
+    /// Returns `None` if the bounds are older than `MAX_EXTRAPOLATION`. The caller then has to ask
+    /// the store again.
     pub fn extrapolate_to(self, now: BootTime) -> Option<Self> {
         let elapsed = now.since(self.at);
         if elapsed >= MAX_EXTRAPOLATION {
@@ -51,7 +54,7 @@ impl StoreTimeBounds {
         Some(Self {
             at_least: self.at_least.plus(elapsed - elapsed / 8),
             at_most: self.at_most.plus(elapsed + max_drift(elapsed)),
-            // If `now` is earlier than `at`, the bounds have not moved, and hold at `at` only.
+            // If `now` is before `at`, the bounds haven't moved, and still hold only at `at`.
             at: now.max(self.at),
         })
     }

@@ -1,12 +1,14 @@
-//! The version by which a store identifies one write of an object.
+//! Object versions, which a store uses to identify each write.
 
 use serde::{Deserialize, Serialize};
 
-/// Identifies one write of an object. A conditional write names the version that it replaces.
+/// Identifies one write of an object. A conditional write specifies the version that it replaces.
 ///
-/// Stores have two ways to identify a write. Google's compare a version number, and all others the
-/// ETag, so we keep both and send both. Compare versions with `is`, because `==` also tells apart
-/// two descriptions of one write if only one of them has the number.
+/// Google Cloud Storage identifies a write by a version number, and all other stores by the ETag,
+/// so we keep and send both.
+///
+/// Compare versions with `is`, not `==`. Two responses can describe the same write even though only
+/// one includes the number, and `==` would treat them as different.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
     e_tag: Option<String>,
@@ -14,12 +16,12 @@ pub struct Version {
 }
 
 impl Version {
-    /// The version with this ETag and this number. It is empty if a response named neither.
+    /// Creates a version from an ETag and a version number. It's empty if the response had neither.
     pub fn new(e_tag: Option<String>, number: Option<String>) -> Self {
         Self { e_tag, version: number }
     }
 
-    /// The number, which only some stores give.
+    /// Returns the version number, which only some stores provide.
     pub fn number(&self) -> Option<&str> {
         self.version.as_deref()
     }
@@ -29,62 +31,67 @@ impl Version {
         Self { e_tag: Some(e_tag.to_owned()), version: None }
     }
 
-    /// The ETag, for the `If-None-Match` of a poll. `None` if the store gave none, and a poll then
-    /// downloads the whole record.
+    /// Returns the ETag, which a poll sends as `If-None-Match`. If the store provided none, each
+    /// poll downloads the whole record.
     pub fn e_tag(&self) -> Option<&str> {
         self.e_tag.as_deref()
     }
 
-    /// Whether the store gave neither an ETag nor a number, so that no condition can name this
-    /// write. The transport then reports the write as unclear, because its writer could never renew
-    /// or release what it wrote.
+    /// Whether the store provided neither an ETag nor a number, so no precondition can refer to
+    /// this write. The transport then reports the write as unclear, because the writer could never
+    /// renew or release what it wrote.
     pub fn is_empty(&self) -> bool {
         self.e_tag.is_none() && self.version.is_none()
     }
 
-    /// Whether the write went to a bucket that keeps old versions. Google's always seem to. Some
-    /// servers ignore conditions once versioning is on, so a cached check of the store only counts
-    /// while this agrees with it (hazard H52).
+    /// Whether the write went to a bucket with versioning enabled. Google's buckets always look
+    /// versioned.
+    ///
+    /// Some servers ignore preconditions once versioning is on, so a cached store check is trusted
+    /// only while it agrees with this value (hazard H52).
     pub fn shows_versioning(&self) -> bool {
-        // S3 calls the version "null" if versioning is off. If that counted, such a write would
-        // contradict a cached check of the unversioned bucket, and cause a needless new check.
+        // S3 reports the version "null" when versioning is off. Counting that as versioned would
+        // contradict the bucket's cached store check, and trigger a needless new check.
         self.version.as_ref().is_some_and(|version| version != "null")
     }
 
-    /// Whether the ETag is weak. No `If-Match` matches such an ETag (RFC 9110, 13.1.1). A proxy may
-    /// weaken the ETags of a good server, so a check that has passed without that proxy must not
-    /// count for the way through it. The check cache therefore keeps the two apart.
+    /// Whether the ETag is weak, in which case `If-Match` never matches it (RFC 9110, 13.1.1).
+    ///
+    /// A proxy can weaken the ETags of an otherwise good server, so a store check that passed
+    /// without the proxy must not count for requests through it. The check cache therefore keeps
+    /// the two cases separate.
     pub fn is_weak(&self) -> bool {
         self.e_tag.as_ref().is_some_and(|e_tag| e_tag.starts_with("W/"))
     }
 
-    /// Whether both identify the same write.
+    /// Whether both versions identify the same write.
     ///
-    /// Some stores send the version number in one kind of response only, so we compare the parts
-    /// that both sides have. Otherwise a read of our own write could look like a foreign change.
+    /// Some stores include the version number in only one kind of response, so this compares just
+    /// the parts that both sides have. Otherwise reading back our own write could look like a
+    /// change by another process.
     pub fn is(&self, other: &Self) -> bool {
         match (compare(&self.e_tag, &other.e_tag), compare(&self.version, &other.version)) {
-            // One difference is enough. On S3, two writes of equal bodies have equal ETags, and
-            // only their numbers tell them apart.
+            // Any difference is decisive. On S3, two writes of the same body have the same ETag,
+            // and differ only in their version numbers.
             (Part::Differs, _) | (_, Part::Differs) => false,
-            // Nothing shows that they are the same. A wrong "same" is the dangerous mistake: a
-            // reader would miss a renewal, and take a live holder for silent.
+            // With nothing to compare, assume that they differ. A false match is the dangerous
+            // error: a reader would miss a renewal, and think that a live holder had stopped.
             (Part::Missing, Part::Missing) => false,
             (Part::Equal, _) | (_, Part::Equal) => true,
         }
     }
 }
 
-/// How the ETags, or the numbers, of two versions compare.
+/// The result of comparing one part of two versions: their ETags or their numbers.
 enum Part {
     Equal,
     Differs,
-    /// At least one side lacks it.
+    /// At least one version lacks this part.
     Missing,
 }
 
-/// Compares the ETags, or the numbers, of two versions. Two absent values are `Missing` and not
-/// `Equal`, or any two writes of a store without numbers would seem to share one.
+/// Compares one part of two versions. Two absent values are `Missing` rather than `Equal`, or any
+/// two writes to a store without version numbers would appear to have the same number.
 fn compare(ours: &Option<String>, theirs: &Option<String>) -> Part {
     match (ours, theirs) {
         (Some(ours), Some(theirs)) if ours == theirs => Part::Equal,

@@ -1,4 +1,4 @@
-//! How long to wait before trying again: capped exponential backoff with full jitter.
+//! Retry delays: capped exponential backoff with full jitter.
 //!
 //! The algorithm is "Full Jitter" from Marc Brooker, [Exponential Backoff And Jitter][source] (AWS
 //! Architecture Blog, 2015). After `n` earlier delays, the next one is
@@ -7,17 +7,20 @@
 //! uniform(0, min(cap, first × 2^n))
 //! ```
 //!
-//! The growing bound relieves a store that is overloaded (hazard H13). The jitter separates
-//! processes that failed at the same moment, such as the losers of one compare-and-swap. With equal
-//! delays they would collide again.
+//! The growing upper bound reduces the load on an overloaded store (hazard H13). The jitter spreads
+//! out processes that failed at the same moment, such as the losers of a compare-and-swap, which
+//! would collide again if they waited equally long.
 //!
 //! # Why not a crate
 //!
-//! `backoff` is unmaintained (RUSTSEC-2025-0012). `backon` (1.7) has another algorithm: its jitter
-//! *adds* up to 100 % to each delay. It also draws from a generator of its own, inside an iterator
-//! that cannot be cloned. We need every draw to come from the injected [`Randomness`], so that a
-//! simulation can be repeated. And the state machine of a record must be plain data that the model
-//! checker can clone, so it only keeps a count and calls [`BackoffRange::pause`].
+//! `backoff` is unmaintained (RUSTSEC-2025-0012). `backon` (1.7) uses a different algorithm, whose
+//! jitter *adds* up to 100% to each delay. It also uses its own random number generator, inside an
+//! iterator that can't be cloned. That conflicts with two requirements:
+//!
+//! - Every random number must come from the injected [`Randomness`], so that simulations are
+//!   reproducible.
+//! - A record's state machine must be plain data that the model checker can clone. It therefore
+//!   stores only a count, and calls [`BackoffRange::pause`].
 //!
 //! [source]: https://aws.amazon.com/blogs/architecture/exponential-backoff-and-jitter/
 
@@ -29,44 +32,46 @@ use crate::types::rng::Randomness;
 /// The parameters of a backoff.
 #[derive(Clone, Copy, Debug)]
 pub struct BackoffRange {
-    /// The upper bound of the first delay.
+    /// The upper bound on the first delay.
     first: Duration,
-    /// The upper bound of all delays.
+    /// The upper bound on every delay.
     cap: Duration,
 }
 
-/// Between the polls of a quorum, and of a lock that is being observed.
+/// Backoff for polling a quorum, or a lock that is being observed.
 pub const POLLING: BackoffRange =
     BackoffRange { first: Duration::from_millis(100), cap: Duration::from_secs(3) };
 
-/// Between the attempts of a request that has failed.
+/// Backoff for retrying a failed request.
 pub const RETRYING: BackoffRange =
     BackoffRange { first: Duration::from_millis(50), cap: Duration::from_secs(2) };
 
-/// For how long a request that the store throttles is repeated, however few attempts it would get
-/// otherwise. Some stores accept one write a second to an object, and several quick attempts would all
-/// fall into that second. Even with the longest pause of [`RETRYING`], one comes after two seconds.
+/// How long to keep retrying a throttled request, regardless of its usual limit on attempts.
+///
+/// Some stores accept only one write per second to an object, and a few quick attempts could all
+/// fall within the same second. This is long enough for a retry even after the longest [`RETRYING`]
+/// delay, which is two seconds.
 pub const THROTTLING_RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl BackoffRange {
-    /// Raises the bound of the first delay to `first`, but not above the cap.
+    /// Raises the upper bound on the first delay to `first`, but not above the cap.
     ///
-    /// Callers pass the store's round-trip time. Delays much shorter than that would not separate
-    /// the attempts of two processes.
+    /// Callers pass the store's round-trip time, because much shorter delays wouldn't keep two
+    /// processes' attempts from overlapping.
     pub fn at_least(self, first: Duration) -> Self {
         Self { first: first.clamp(self.first, self.cap), ..self }
     }
 
-    /// Draws the delay that follows `earlier_delays` others, with exactly one draw from `rng`.
+    /// Returns a random delay, given the number of earlier delays. Draws from `rng` exactly once.
     pub fn pause(self, earlier_delays: u32, rng: &dyn Randomness) -> Duration {
-        // The arithmetic saturates because a long outage can take any number of attempts.
+        // Saturate, because a long outage can cause any number of attempts.
         let factor = 2_u32.saturating_pow(earlier_delays);
         let bound = self.first.saturating_mul(factor).min(self.cap);
         rng.up_to(bound)
     }
 }
 
-/// An endless sequence of delays, for a retry loop. The loop decides when to give up.
+/// An endless sequence of delays for a retry loop. The loop decides when to give up.
 #[derive(Debug)]
 pub struct Backoff {
     range: BackoffRange,
@@ -75,19 +80,19 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// A backoff before its first delay.
+    /// Creates a backoff that starts at its first delay.
     pub fn new(range: BackoffRange, rng: Arc<dyn Randomness>) -> Self {
         Self { range, earlier_delays: 0, rng }
     }
 
-    /// Draws the next delay.
+    /// Returns the next random delay.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.range.pause(self.earlier_delays, &*self.rng);
         self.earlier_delays = self.earlier_delays.saturating_add(1);
         delay
     }
 
-    /// Starts again with the bound of the first delay.
+    /// Restarts the sequence from the first delay.
     pub fn reset(&mut self) {
         self.earlier_delays = 0;
     }

@@ -1,9 +1,8 @@
-//! The error type of the library.
+//! The library's error type.
 //!
-//! There is one [`Error`] for all operations. Its [`ErrorKind`] is for programs, and there is a
-//! kind of its own only where a caller would react differently. Its message, its causes and its
-//! hint are for people. An error can be cloned, because one failed request may be the answer to
-//! several callers.
+//! All operations return the same [`Error`] type. Programs match on its [`ErrorKind`], and we add a
+//! kind only where a caller would react differently. The message, causes and hint are for people.
+//! Errors can be cloned, because one failed request may have to be reported to several callers.
 
 use std::any::Any;
 use std::error::Error as StdError;
@@ -20,9 +19,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The lock's name cannot be a key on every store.
+    /// The lock's name isn't a valid object key on every store.
     InvalidName,
-    /// An option is out of its range, contradicts another, or cannot work for this kind of lock.
+    /// An option is out of range, conflicts with another, or can't work with this kind of lock.
     InvalidOptions,
     /// The store's URL or one of its options is invalid.
     InvalidUrl,
@@ -30,76 +29,88 @@ pub enum ErrorKind {
     MissingCredentials,
     /// The bucket or container does not exist.
     StoreNotFound,
-    /// The store refuses the request, and will do so until a person acts. Usually the credentials
-    /// are wrong or do not permit it. The account or its encryption key may also be disabled, or the
-    /// object archived or immutable. The [hint](Error::hint) says what to do.
-    PermissionDenied,
-    /// The store did not respond, or responded with errors until the timeout. A later attempt may
-    /// succeed, unless the store is full: see [`Error::is_transient`].
-    Unavailable,
-    /// The store does not honour conditional writes, so a lock on it could have several holders.
-    /// For work with a schedule, also: the store's clock and the host's disagree about the period,
-    /// or two hosts do, because they have different rules for the time zone.
-    UnfitStore,
-    /// The lock's record is corrupt, too large, or from a newer version. The lock counts as held,
-    /// and the record stays unchanged. A `Break` can replace it, so first make sure that no newer
-    /// version and no other tool holds it.
+    /// The store refused the request, and will keep refusing until someone intervenes.
     ///
-    /// For work with a schedule, also: the record's period lies in the future. A break does not fix
-    /// that, and the error's hint says what does.
+    /// Usually the credentials are wrong or lack permission. It's also possible that the account or
+    /// its encryption key is disabled, or that the object is archived or immutable. The
+    /// [hint](Error::hint) says what to do.
+    PermissionDenied,
+    /// The store didn't respond, or kept returning errors until the timeout.
+    ///
+    /// A later attempt may succeed, unless the store is full. See [`Error::is_transient`].
+    Unavailable,
+    /// The store doesn't honour conditional writes, so a lock on it could have several holders.
+    ///
+    /// Scheduled work also fails with this kind if the store's clock and the host's clock disagree
+    /// about the period, or if two hosts disagree because their time zone rules differ.
+    UnfitStore,
+    /// The lock's record is corrupt, too large, or from a newer version.
+    ///
+    /// The lock counts as held, and the record is left unchanged. A `Break` can replace the record,
+    /// but first make sure that no newer version or other tool holds the lock.
+    ///
+    /// Scheduled work also fails with this kind if the record's period is in the future. A break
+    /// doesn't fix that, so follow the error's hint instead.
     UnreadableRecord,
-    /// The name belongs to another primitive, for example if a lock was opened as a semaphore.
+    /// The name belongs to a different kind of primitive, as when a lock is opened as a semaphore.
     /// Nothing was changed.
     WrongKind,
-    /// A semaphore has a different limit than the caller expects. Nothing was changed.
+    /// A semaphore's limit differs from the one that the caller expects. Nothing was changed.
     LimitMismatch,
-    /// A symbolic link or a mount leads out of the directory of a `file://` store.
+    /// A symbolic link or mount leads outside the root directory of a `file://` store.
     OutsideRoot,
-    /// The call gave up waiting: somebody else holds the lock, another process runs the work of a
-    /// `Once`, or it is too early for its next attempt. Only calls that
-    /// do not wait, or wait for a limited time or for a period of a schedule, fail in this way.
-    /// [`Error::holder`] says who was in the way.
+    /// The call gave up waiting for a lock or key.
+    ///
+    /// Either the lock has another holder, another process is running the work of a `Once`, or it's
+    /// too early for that work's next attempt. [`Error::holder`] says who was in the way.
+    ///
+    /// A call can fail this way only if it doesn't wait, or if its wait is limited by a timeout or
+    /// by a schedule's period.
     Busy,
-    /// Work that holds a lock or a key has asked for the same name again, and would wait for itself
-    /// forever.
+    /// Work that holds a lock or key tried to acquire the same name again, and would have waited
+    /// for itself forever.
     Deadlock,
-    /// The work of a `Once` **is done** and will not run again, but its result could
-    /// not be stored, or does not fit the caller's type.
+    /// The work of a `Once` **is done** and won't run again, but its result couldn't be stored or
+    /// can't be deserialised as the caller's type.
     ResultMissing,
-    /// The work of a `Once` was done for a request with a different fingerprint, so its result is
-    /// not the answer to this one.
+    /// The work of a `Once` was done for a request with a different fingerprint, so its result
+    /// doesn't apply to this request.
     FingerprintMismatch,
-    /// The work of a `Once` has gone wrong as often as
-    /// `max_attempts` allows, and was not run again.
+    /// The work of a `Once` has used up its `max_attempts` without success, and wasn't run again.
     /// [`Error::lock_info`] has the number of attempts and the last failure.
     ///
-    /// For a batch: some of its items have failed, and [`Error::find`] returns its `Report`.
+    /// For a batch, this means that some items failed. Use [`Error::find`] to get its `Report`.
     GaveUp,
-    /// The lease was lost while the work ran, or before its release.
+    /// The lease was lost while the work was running, or before it was released.
     Lost,
-    /// The store refused a fenced write: a holder with a larger token has claimed the object.
+    /// The store rejected a fenced write, because a holder with a larger token claimed the object.
     Fenced,
-    /// A writer without a fence has changed or deleted the object. For an optimistic update: other
-    /// writers were faster each time.
+    /// A writer without a fence changed or deleted the object.
+    ///
+    /// For an optimistic update, this means that every attempt lost the race to another writer.
     Conflict,
     /// The object to create already exists.
     AlreadyExists,
-    /// The outcome of a write is unknown: the store did not respond, or later writes have removed
-    /// its traces. The write may have been applied. Without a later write, it may still be applied.
+    /// The outcome of a write is unknown, so it may have been applied.
+    ///
+    /// Either the store didn't respond, or later writes removed the evidence. If there has been no
+    /// later write, this one may still be applied in the future.
     Unconfirmed,
-    /// The holder has a different fencing token than the break expected.
+    /// The holder's fencing token differs from the one that the break expected.
     TokenMismatch,
     /// There is no holder to break, or no result or failed attempt to forget.
     NotHeld,
-    /// The store handle was shut down, or the program itself has released the lock under its work.
+    /// The store handle was shut down, or the program itself released the lock while work was still
+    /// running under it.
     ShutDown,
     /// A bug in this library.
     Internal,
 }
 
 impl ErrorKind {
-    /// The machine-readable name, such as `limit_mismatch`. Unlike the output of `Debug`, it is
-    /// stable.
+    /// Returns the machine-readable name, such as `limit_mismatch`.
+    ///
+    /// Unlike the `Debug` output, this name is stable.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::InvalidName => "invalid_name",
@@ -132,29 +143,33 @@ impl ErrorKind {
     }
 }
 
-/// An error of the library, with a [kind](Error::kind), a message, and the cause as
-/// [`source`](StdError::source). `{error}` shows the message, and `{error:#}` its causes too. Both end
-/// with the [hint](Error::hint), if there is one.
+/// An error from this library.
+///
+/// It has a [kind](Error::kind) and a message, and exposes its cause as
+/// [`source`](StdError::source). `{error}` prints the message, and `{error:#}` adds the causes.
+/// Both end with the [hint](Error::hint), if there is one.
 #[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
     message: String,
     hint: Option<String>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
-    /// What the failed operation saw, such as the record of a busy lock. The type is erased because
-    /// it belongs to a higher layer, which also defines the public method that returns it.
+    /// Context from the failed operation, such as the record of a busy lock. It's type-erased
+    /// because the type belongs to a higher layer, which also defines the public accessor.
     detail: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Error {
-    /// Creates an error of this kind, without a cause or a hint.
+    /// Creates an error with no cause or hint.
     ///
-    /// Use it when your own code reports failures in the library's terms, such as a supervisor that
-    /// wraps a guard, or a test double. Like the library's messages, `message` should begin in
-    /// lower case and end without a full stop. Control characters in it are replaced.
+    /// Use this when your own code needs to report a failure as a library error, for example in a
+    /// test double or a supervisor that wraps a guard. To match the library's style, start
+    /// `message` in lower case and omit the full stop. Control characters in the message are
+    /// replaced.
     ///
-    /// The error has no details, whatever its kind: [`loss_reason`](Self::loss_reason),
-    /// [`holder`](Self::holder) and [`lock_info`](Self::lock_info) return `None`.
+    /// The error carries no details, so [`loss_reason`](Self::loss_reason),
+    /// [`holder`](Self::holder) and [`lock_info`](Self::lock_info) return `None` regardless of its
+    /// kind.
     ///
     /// ```
     /// # use leaselock_proto as leaselock;
@@ -169,32 +184,32 @@ impl Error {
         Self { kind, message, hint: None, source: None, detail: None }
     }
 
-    /// The kind, which tells the caller how to react.
+    /// Returns the error's kind, which tells the caller how to react.
     pub fn kind(&self) -> ErrorKind {
         self.kind
     }
 
-    /// What went wrong, without the causes and the hint.
+    /// Returns the message, without the causes or the hint.
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// The message and the causes, for those who show the hint elsewhere or not at all.
+    /// Returns the message and causes, for callers that show the hint separately or not at all.
     #[doc(hidden)]
     pub fn without_hint(&self) -> String {
         printable(&with_causes(self))
     }
 
-    /// The suggested fix, if the library knows the cause: a full disk, a wrong clock, a missing
-    /// option.
+    /// Returns a suggested fix if the library knows the cause, such as a full disk, a wrong clock
+    /// or a missing option.
     pub fn hint(&self) -> Option<&str> {
-        // The layer that knows the remedy is often a low one, whose error has been wrapped since.
+        // Search the causes too: the hint often comes from a lower layer whose error was wrapped.
         chain(self).find_map(|error| error.downcast_ref::<Self>()?.hint.as_deref())
     }
 
-    /// The first cause of type `E`, such as the error of your store's client.
+    /// Returns the first cause of type `E`, such as an error from your store's client.
     pub fn find<E: StdError + 'static>(&self) -> Option<&E> {
-        // A summary hides its original error from `source`, so we have to look behind it ourselves.
+        // A `Summary` hides its original error from `source`, so search those errors separately.
         let summaries = chain(self).filter_map(|error| error.downcast_ref::<Summary>());
         let hidden = summaries.flat_map(|summary| chain(&*summary.whole));
 
@@ -207,13 +222,13 @@ impl Error {
         Self { detail: Some(Arc::new(detail)), ..self }
     }
 
-    /// The attached value, if it is a `T`. Values that are attached to a cause do not count.
+    /// Returns the attached value if it's a `T`. Values attached to a cause are ignored.
     #[doc(hidden)]
     pub fn detail<T: Any>(&self) -> Option<&T> {
         self.detail.as_deref()?.downcast_ref()
     }
 
-    /// Attaches the suggested fix for [`hint`](Self::hint).
+    /// Sets the suggested fix, which [`hint`](Self::hint) returns.
     #[must_use]
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(printable(&hint.into())), ..self }
@@ -223,19 +238,20 @@ impl Error {
     #[must_use]
     pub fn caused_by(self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         let mut source = source.into();
-        // Otherwise a reporter that prints each cause, such as anyhow, would show the hint twice.
+        // Take the hint from the cause, or a reporter that prints every cause, such as anyhow,
+        // would show it twice.
         let inner_hint = source.downcast_mut::<Self>().and_then(|inner| inner.hint.take());
         Self { hint: self.hint.or(inner_hint), source: Some(Arc::from(source)), ..self }
     }
 
-    /// What `Display` ends with.
+    /// Returns the hint as `Display` appends it, or an empty string if there is none.
     fn hint_suffix(&self) -> String {
         self.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default()
     }
 }
 
-// `unwrap`, and a `main` that returns an error, show this form to people. So it is a sentence, and
-// not a list of fields.
+// People see this output when `unwrap` panics or `main` returns an error, so print a sentence
+// rather than a list of fields.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {self:#}", self.kind)
@@ -244,7 +260,8 @@ impl fmt::Debug for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Most programs show only this form, and their users would never learn the remedy.
+        // Always include the hint. Most programs print only `Display`, so their users would
+        // otherwise never see it.
         if f.alternate() {
             write!(f, "{}{}", self.without_hint(), self.hint_suffix())
         } else {
@@ -253,8 +270,8 @@ impl fmt::Display for Error {
     }
 }
 
-/// Lets work that returns [`std::io::Result`] run under a lock. [`std::io::Error::downcast`] gives the
-/// original back.
+/// Allows work that returns [`std::io::Result`] to run under a lock. Use
+/// [`std::io::Error::downcast`] to recover the original error.
 impl From<Error> for std::io::Error {
     fn from(error: Error) -> Self {
         Self::other(error)
@@ -267,29 +284,29 @@ impl StdError for Error {
     }
 }
 
-/// A cause that shows a short text in place of a long error.
+/// A cause that displays a short summary in place of a long error.
 ///
-/// The original is deliberately not its `source`, or every printed chain of causes would include
-/// it. Only [`Error::find`] reaches it.
+/// The original error is deliberately not exposed as `source`, because it would then appear in
+/// every printed chain of causes. Only [`Error::find`] can reach it.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct Summary {
-    /// The short text.
+    /// The summary to display.
     pub text: String,
     /// The original error.
     pub whole: Box<dyn StdError + Send + Sync>,
 }
 
-/// Iterates over an error, its cause, the cause of that, and so on.
+/// Iterates over an error and its chain of causes.
 pub fn chain<'a>(
     error: &'a (dyn StdError + 'static),
 ) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-/// The messages of an error and of its causes, joined by colons, and without hints.
+/// Joins the messages of an error and its causes with colons, leaving out hints.
 pub fn with_causes(error: &(dyn StdError + 'static)) -> String {
-    // An error of another crate may have quoted one of ours with its hint.
+    // Another crate's error may quote one of ours, including its hint.
     let ours = chain(error).filter_map(|cause| cause.downcast_ref::<Error>());
     let suffixes: Vec<_> = ours.map(Error::hint_suffix).collect();
     let message_of = |cause: &dyn StdError| {
@@ -298,7 +315,7 @@ pub fn with_causes(error: &(dyn StdError + 'static)) -> String {
 
     let mut text = message_of(error);
     for cause in chain(error).skip(1) {
-        // Many errors include the message of their cause in their own, and we say it only once.
+        // Many errors repeat their cause's message in their own, so skip duplicates.
         let message = message_of(cause);
         if !text.contains(&message) {
             text = format!("{text}: {message}");
@@ -307,25 +324,26 @@ pub fn with_causes(error: &(dyn StdError + 'static)) -> String {
     text
 }
 
-/// `text` on one line, and without other control characters. Messages quote what other clients have
-/// stored and what servers have answered, which could otherwise forge a line of a log, or control a terminal.
+/// Returns `text` on a single line, with control characters replaced.
+///
+/// Messages quote server responses and data stored by other clients, which could otherwise forge
+/// log lines or control the terminal.
 pub fn printable(text: &str) -> String {
     text.replace(['\n', '\r', '\t'], " ").replace(char::is_control, "\u{fffd}")
 }
 
-/// The error for a caller whose reply channel was closed without a reply. The task behind it has
-/// panicked, or its runtime has shut down.
+/// Returns the error for a reply channel that closed without a reply, which means that the replying
+/// task panicked or its runtime shut down.
 pub fn ended_early() -> Error {
     Error::new(ErrorKind::Internal, "an internal task ended early")
 }
 
-/// The error for an operation that `Store::shutdown` has ended or
-/// refused.
+/// Returns the error for an operation that was ended or refused because of `Store::shutdown`.
 pub fn shut_down() -> Error {
     Error::new(ErrorKind::ShutDown, "the store handle was shut down")
 }
 
-// This is here and not beside the type, because errors contain tokens and so come after them.
+// Defined here rather than next to the type, because this module already depends on `token`.
 impl FromStr for FencingToken {
     type Err = Error;
 

@@ -1,8 +1,8 @@
-//! The values by which a record says who holds a lock, and who wrote it.
+//! The types that identify a lock's holders and a record's writes.
 //!
-//! - A [`HolderId`] names one acquisition. It alone decides whether an entry is ours.
-//! - An [`Owner`] describes the holder to people.
-//! - A [`Nonce`] names one write.
+//! - A [`HolderId`] identifies one acquisition. It alone determines whether an entry is ours.
+//! - An [`Owner`] is a human-readable description of the holder.
+//! - A [`Nonce`] identifies one write.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,8 +15,8 @@ use crate::types::token::FencingToken;
 
 /// The id of one acquisition: a random UUID.
 ///
-/// Every acquisition gets a new one, even within one process. So a holder that has lost its lease
-/// can never mistake its successor's entry for its own, and release it.
+/// Every acquisition gets a new id, even within one process. A holder that has lost its lease
+/// therefore can't mistake its successor's entry for its own and release it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HolderId(Uuid);
 
@@ -24,17 +24,18 @@ impl HolderId {
     /// An id that sorts after all others.
     pub(crate) const LAST: Self = Self(Uuid::from_u128(u128::MAX));
 
-    /// An id from these random bits. Six of them are replaced to make it a UUID of version 4.
+    /// Creates an id from random bits. Six bits are overwritten to make it a version 4 UUID.
     #[doc(hidden)]
     pub const fn from_random(bits: u128) -> Self {
         Self(uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid())
     }
 
-    /// Makes another id for the same acquisition, from these random bits.
+    /// Creates another id for the same acquisition from random bits.
     ///
-    /// An acquisition needs one for each store of a quorum, and whenever its entry may have been
-    /// removed, because an id that has left a record must never return to it. The new id keeps the
-    /// first half of this one, which shows that both belong together.
+    /// An acquisition needs a separate id for each store of a quorum. It also needs a new one
+    /// whenever its entry may have been removed, because an id must never return to a record that
+    /// it has left. The new id shares its first half with this one, which shows that they're
+    /// related.
     #[doc(hidden)]
     pub fn next_incarnation(self, bits: u128) -> Self {
         let Self(random) = Self::from_random(bits);
@@ -42,14 +43,16 @@ impl HolderId {
         Self(Uuid::from_u64_pair(self.first_half(), second_half))
     }
 
-    /// The id of the entry that the ticket with this id gets if it is admitted with `token`.
+    /// Returns the entry id that the ticket with this id gets when admitted with `token`.
     ///
-    /// An old listing can show a ticket that has had its turn, so one ticket may be admitted twice.
-    /// Tokens never repeat, so its two entries have different ids, and an id still never returns to
-    /// a record (hazard H41). The same call also leads back from an entry's id to its ticket's.
+    /// An outdated listing can show a ticket that has already had its turn, so a ticket may be
+    /// admitted twice. Tokens never repeat, so the two entries get different ids, which preserves
+    /// the rule that an id never returns to a record (hazard H41).
+    ///
+    /// The function is its own inverse, so it also maps an entry's id back to its ticket's id.
     #[doc(hidden)]
     pub fn at_token(self, token: FencingToken) -> Self {
-        // A token has at most 53 bits, so the bits that mark a UUID's version stay as they are.
+        // A token has at most 53 bits, so the UUID's version bits are unaffected.
         Self(Uuid::from_u128(self.0.as_u128() ^ u128::from(token.get())))
     }
 
@@ -83,14 +86,14 @@ impl FromStr for HolderId {
 
 /// 128 random bits that make every write's body unique.
 ///
-/// On S3, equal bodies have equal ETags. A conditional update would then miss a record that was
-/// changed and changed back (hazard H3). A writer that got no response also recognises its own
-/// write by the nonce (hazard H1).
+/// On S3, identical bodies have identical ETags, so without a nonce a conditional update would miss
+/// that a record had been changed and changed back (hazard H3). A writer that got no response also
+/// uses the nonce to recognise its own write (hazard H1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Nonce(u128);
 
 impl Nonce {
-    /// A nonce from these random bits.
+    /// Creates a nonce from random bits.
     pub const fn from_random(bits: u128) -> Self {
         Self(bits)
     }
@@ -121,28 +124,28 @@ impl FromStr for Nonce {
     }
 }
 
-/// A holder's description of itself, for people who read the record, and for `dead_if`.
+/// A holder's description of itself, used by `dead_if` and by people who inspect the lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Owner {
     /// A name for the work, such as `nightly-etl`. At most 128 bytes.
     pub label: String,
-    /// The holder's host. At most 255 bytes.
+    /// The holder's host name. At most 255 bytes.
     pub host: String,
-    /// The process id on that host. `None` if the record does not name one.
+    /// The process id on that host, or `None` if the record doesn't include one.
     pub pid: Option<u32>,
-    /// Free text. At most 1,024 bytes.
+    /// Free-form text. At most 1,024 bytes.
     pub note: Option<String>,
 }
 
 impl Owner {
-    /// The longest label in bytes.
+    /// The maximum length of a label, in bytes.
     pub const MAX_LABEL: usize = 128;
-    /// The longest host name in bytes.
+    /// The maximum length of a host name, in bytes.
     pub const MAX_HOST: usize = 255;
-    /// The longest note in bytes.
+    /// The maximum length of a note, in bytes.
     pub const MAX_NOTE: usize = 1024;
-    /// The last character of a text that was shortened to fit into the name of a ticket.
+    /// Marks the end of a string that was truncated to fit in a ticket's name.
     pub(crate) const CUT: char = '…';
 }
 

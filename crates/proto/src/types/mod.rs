@@ -1,5 +1,5 @@
-//! The plain values that every other module uses: errors, ids, timestamps, fencing tokens, and the
-//! rules for random pauses.
+//! Basic types used by every other module: errors, ids, timestamps, fencing tokens, randomness and
+//! backoff.
 //!
 //! This is the lowest layer, so it imports nothing from the rest of the crate.
 

@@ -1,26 +1,26 @@
-//! Random numbers, from a source that the caller supplies.
+//! Random numbers from a caller-supplied source.
 //!
-//! The library needs them for ids and nonces, which must never repeat, and for the jitter of
-//! delays. A store draws them all from one [`Randomness`]. That is the operating system in
-//! production, and [`SeededRandomness`] in a simulation that has to be repeatable.
+//! The library needs randomness for ids and nonces, which must never repeat, and for jitter. Each
+//! store handle draws all its random numbers from one [`Randomness`]: the operating system in
+//! production, or [`SeededRandomness`] in a reproducible simulation.
 
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// A source of random numbers. It is injected, so that a simulation can be repeated.
+/// A source of random numbers, injected so that simulations are reproducible.
 pub trait Randomness: Send + Sync + fmt::Debug + 'static {
-    /// Draws 128 fresh random bits.
+    /// Returns 128 fresh random bits.
     fn bits(&self) -> u128;
 
-    /// Draws a uniform duration from zero to `max`, both included, with one call of
-    /// [`bits`](Self::bits).
+    /// Returns a uniformly distributed duration from zero to `max` inclusive. Calls
+    /// [`bits`](Self::bits) once.
     fn up_to(&self, max: Duration) -> Duration {
         let max_nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
 
-        // We read 64 random bits as a fraction in [0, 1), and multiply it by the number of possible
-        // results. The product fits into 128 bits, and its upper half is the whole part. The bias
-        // is at most 2^-64 for each result.
+        // Treat 64 random bits as a fraction in [0, 1), and multiply it by the number of possible
+        // results. The product fits in 128 bits, and its upper half is the integer part. The bias
+        // is at most 2^-64 per result.
         let fraction = u128::from(self.bits() as u64);
         let possible_results = u128::from(max_nanos) + 1;
         let nanos = (fraction * possible_results) >> 64;
@@ -28,14 +28,14 @@ pub trait Randomness: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-/// A repeatable sequence: SplitMix64 (Steele, Lea and Flood 2014). For simulations only.
+/// A deterministic generator, using SplitMix64 (Steele, Lea and Flood 2014). For simulations only.
 #[derive(Debug)]
 pub struct SeededRandomness {
     state: Mutex<u64>,
 }
 
 impl SeededRandomness {
-    /// The sequence that follows from `seed`.
+    /// Creates a generator whose output is determined by `seed`.
     pub fn new(seed: u64) -> Self {
         Self { state: Mutex::new(seed) }
     }
@@ -50,8 +50,8 @@ impl Randomness for SeededRandomness {
     }
 }
 
-/// Advances `state` by one step of SplitMix64, and returns the next 64 bits. The constants are
-/// those of the published algorithm.
+/// Advances `state` by one SplitMix64 step, and returns the next 64 bits. The constants come from
+/// the published algorithm.
 fn split_mix_64(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
 
@@ -61,7 +61,7 @@ fn split_mix_64(state: &mut u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Always the same bits: 0 gives the shortest delay, and `u128::MAX` the longest.
+/// Always returns the same bits. 0 gives the shortest delay, and `u128::MAX` the longest.
 #[cfg(test)]
 #[derive(Debug)]
 pub(crate) struct Always(pub(crate) u128);

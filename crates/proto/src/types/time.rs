@@ -1,87 +1,88 @@
-//! Timestamps as plain values. This crate reads no clock.
+//! Timestamps as plain values. This crate never reads a clock.
 //!
-//! The monotonic clock and the wall clock have a type each, so that they cannot be mixed up. The
-//! protocol's specification calls them *B* and *W*.
+//! Monotonic and wall-clock timestamps have separate types, so they can't be mixed up. The protocol
+//! specification calls the two clocks *B* and *W*.
 //!
-//! All arithmetic saturates. A timestamp may come from a record that a host with a very wrong clock
-//! has written, and callers use `Duration::MAX` for "forever". Neither may cause a panic.
+//! All arithmetic saturates. A timestamp may come from a record written by a host with a wildly
+//! wrong clock, and callers use `Duration::MAX` to mean "forever". Neither may cause a panic.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// A timestamp of the monotonic clock that also counts while the host is suspended
-/// (`CLOCK_BOOTTIME` on Linux). Each host has its own origin, so timestamps of two hosts cannot be
-/// compared.
+/// A timestamp from a monotonic clock that keeps running while the host is suspended
+/// (`CLOCK_BOOTTIME` on Linux).
+///
+/// Each host has its own origin, so timestamps from different hosts can't be compared.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct BootTime(Duration);
 
 impl BootTime {
-    /// The timestamp at `since_origin` after the clock's origin.
+    /// Creates a timestamp from the time elapsed since the clock's origin.
     pub const fn new(since_origin: Duration) -> Self {
         Self(since_origin)
     }
 
-    /// The time since the clock's origin.
+    /// Returns the time elapsed since the clock's origin.
     pub const fn since_origin(self) -> Duration {
         self.0
     }
 
-    /// This timestamp, later by `by`. Saturates.
+    /// Adds a duration, saturating on overflow.
     #[must_use]
     pub const fn plus(self, by: Duration) -> Self {
         Self(self.0.saturating_add(by))
     }
 
-    /// The time from `earlier` to this timestamp. Zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub const fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// A timestamp of a wall clock, in microseconds since 1970-01-01T00:00:00Z. Its text is RFC 3339.
+/// A wall-clock timestamp, in microseconds since 1970-01-01T00:00:00Z. Serialised as RFC 3339.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct WallTime(i64);
 
 impl WallTime {
-    /// The timestamp `micros` microseconds after the Unix epoch.
+    /// Creates a timestamp from microseconds since the Unix epoch.
     pub const fn from_micros(micros: i64) -> Self {
         Self(micros)
     }
 
-    /// Microseconds since the Unix epoch. Negative before it.
+    /// Returns the microseconds since the Unix epoch, which are negative for earlier times.
     pub const fn micros(self) -> i64 {
         self.0
     }
 
-    /// This timestamp, later by `by`. Saturates.
+    /// Adds a duration, saturating on overflow.
     #[must_use]
     pub fn plus(self, by: Duration) -> Self {
         Self(self.0.saturating_add(micros(by)))
     }
 
-    /// This timestamp, earlier by `by`. Saturates.
+    /// Subtracts a duration, saturating on overflow.
     #[must_use]
     pub fn minus(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(micros(by)))
     }
 
-    /// The time from `earlier` to this timestamp. Zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Self) -> Duration {
         let difference = self.micros().saturating_sub(earlier.micros());
         Duration::from_micros(u64::try_from(difference).unwrap_or(0))
     }
 
-    /// The nearest time that RFC 3339 can express, whose years have four digits.
+    /// Clamps the timestamp to the four-digit years that RFC 3339 can express.
     fn clamp_to_rfc3339(self) -> Self {
         self.clamp(START_OF_YEAR_0, END_OF_YEAR_9999)
     }
 }
 
-/// A duration in whole microseconds. Saturates.
+/// Converts a duration to whole microseconds, saturating on overflow.
 pub fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
@@ -91,8 +92,8 @@ const END_OF_YEAR_9999: WallTime = WallTime(253_402_300_799_999_999);
 
 impl Serialize for WallTime {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Without the clamp, a host with a very wrong clock would write a time that nobody can
-        // parse. The record would then be corrupt, and its lock would count as held.
+        // Without clamping, a host with a wildly wrong clock would write an unparseable time. That
+        // would corrupt the record, and its lock would count as held.
         let micros = self.clamp_to_rfc3339().micros();
         let time = DateTime::from_timestamp_micros(micros).unwrap_or_default();
         serializer.serialize_str(&time.to_rfc3339_opts(SecondsFormat::Micros, true))
@@ -104,8 +105,8 @@ impl<'de> Deserialize<'de> for WallTime {
         let text = String::deserialize(deserializer)?;
         let time = DateTime::parse_from_rfc3339(&text).map_err(de::Error::custom)?;
 
-        // An offset can put a valid text outside the range, as in `9999-12-31T23:59:59-23:59`. We
-        // clamp here too, so that the value does not change when the record is written back.
+        // A UTC offset can push a valid string out of range, as in `9999-12-31T23:59:59-23:59`.
+        // Clamp here too, so that the value doesn't change when the record is written back.
         Ok(Self(time.timestamp_micros()).clamp_to_rfc3339())
     }
 }
@@ -132,7 +133,7 @@ impl From<WallTime> for SystemTime {
     }
 }
 
-/// The timestamps of both clocks at one moment.
+/// Readings of the monotonic and wall clocks, taken at the same moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClockReading {
     /// The monotonic clock.
@@ -142,12 +143,11 @@ pub struct ClockReading {
 }
 
 impl ClockReading {
-    /// The time from `earlier` to this moment, by the clock that moved further.
+    /// Returns the time elapsed since `earlier`, according to whichever clock advanced more.
     ///
-    /// Either clock alone can show too little, which would let a holder trust its lease for too
-    /// long. The monotonic clock may stand still while a virtual machine is frozen, and
-    /// the wall clock may be set back. A clock that shows too much only ends a lease
-    /// early.
+    /// Either clock can underestimate, which would let a holder trust its lease for too long: the
+    /// monotonic clock may stop while a virtual machine is frozen, and the wall clock may be set
+    /// back. An overestimate is safe, since it only ends a lease early.
     pub fn since(self, earlier: Self) -> Duration {
         self.boot.since(earlier.boot).max(self.wall.since(earlier.wall))
     }

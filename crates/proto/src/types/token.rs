@@ -1,9 +1,9 @@
 //! Fencing tokens.
 //!
-//! A token has two upper bounds. [`FencingToken::MAX`] is the bound of the type, and
-//! [`FencingToken::LAST`] the lower one of a valid record. Arithmetic saturates at the former, so a
-//! counter that has run out never wraps around. It yields a token that no record may contain, and
-//! the write is refused.
+//! Tokens have two upper bounds. [`FencingToken::MAX`] is the largest value of the type, and the
+//! smaller [`FencingToken::LAST`] is the largest allowed in a record. Arithmetic saturates at
+//! `MAX`, so an exhausted counter never wraps around. Instead it produces a token that no record
+//! may contain, and the write is refused.
 
 use std::fmt;
 
@@ -12,51 +12,54 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 /// A fencing token: a number that increases with every acquisition of a lock.
 ///
-/// The tokens of one lock are strictly increasing, across releases, crashes, takeovers and breaks.
-/// They also increase after somebody deletes the record, because a new record starts at the store's
-/// time in microseconds.
+/// A lock's tokens are strictly increasing across releases, crashes, takeovers and breaks. They
+/// keep increasing even if the record is deleted, because a new record starts at the store's time
+/// in microseconds.
 ///
-/// Pass the token along with every write that the lock protects. The receiver must reject a token
-/// that is smaller than the largest one so far. Only that check stops a process that paused between
-/// the check of its guard and its write.
+/// Pass the token with every write that the lock protects. The receiver must reject any token
+/// smaller than the largest that it has seen. Only this check can stop a process that froze between
+/// checking its guard and writing.
 ///
-/// The value fits into 53 bits, so JSON and JavaScript keep it exactly.
+/// The value fits in 53 bits, so JSON and JavaScript represent it exactly.
 ///
-/// The idea is Chubby's *sequencer* (Burrows 2006). The name is from Kleppmann (2016).
+/// The idea comes from Chubby's *sequencer* (Burrows 2006), and the name from Kleppmann (2016).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct FencingToken(u64);
 
 impl FencingToken {
-    /// The largest value: 2^53 − 1, the last integer that every JSON reader keeps. No lock issues
-    /// it.
+    /// The largest value of this type, which no lock ever issues.
+    ///
+    /// It's 2^53 − 1, the largest integer that every JSON parser represents exactly.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// The largest token that a lock issues: 2^52, which is the year 2112 in microseconds. No clock
-    /// shows a later time, so a record with a larger token counts as corrupt.
+    /// The largest token that a lock can issue.
+    ///
+    /// It's 2^52, which is in the year 2112 when read as a time in microseconds. No clock shows a
+    /// later time, so a record with a larger token is treated as corrupt.
     pub const LAST: Self = Self(1 << 52);
 
-    /// Smaller than every issued token.
+    /// A token smaller than any that a lock issues.
     #[doc(hidden)]
     pub const ZERO: Self = Self(0);
 
-    /// The token with this value, or `None` above [`FencingToken::MAX`].
+    /// Creates a token, or returns `None` if `value` exceeds [`FencingToken::MAX`].
     pub const fn new(value: u64) -> Option<Self> {
         if value <= Self::MAX.0 { Some(Self(value)) } else { None }
     }
 
-    /// The value.
+    /// Returns the token as an integer.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The next larger token, at most [`FencingToken::MAX`]. A token after [`FencingToken::LAST`]
-    /// is never written, and so never issued.
+    /// Returns the next token, saturating at [`FencingToken::MAX`]. A token above
+    /// [`FencingToken::LAST`] is never written, and so never issued.
     #[doc(hidden)]
     pub const fn next(self) -> Self {
         self.plus(1)
     }
 
-    /// The token larger by `count`, at most [`FencingToken::MAX`].
+    /// Adds `count`, saturating at [`FencingToken::MAX`].
     #[doc(hidden)]
     pub const fn plus(self, count: u64) -> Self {
         let sum = self.0.saturating_add(count);
