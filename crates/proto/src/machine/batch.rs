@@ -1,11 +1,11 @@
-//! One write of the record that serves several tasks.
+//! Combines several tasks' changes to the record into one write.
 //!
-//! A process sends only one write per record at a time. So that a hundred readers of one lock do
-//! not need a hundred round trips, each adds its change, a *mutation*, to a common batch. A
-//! mutation is computed by a pure function of [`crate::protocol`] from the record as the mutations
-//! before it have left it.
+//! A process has only one write per record in flight. To save a hundred readers of one lock from
+//! needing a hundred round trips, each task adds its change, a *mutation*, to a shared write batch.
+//! Each mutation is computed by a pure function in [`crate::protocol`], from the record with all
+//! earlier mutations applied.
 //!
-//! Nobody is ever answered from a batch, because its write may fail.
+//! No reply is ever based on a write batch, because the write may fail.
 
 use crate::machine::op::OpId;
 use crate::machine::snapshot::Snapshot;
@@ -14,51 +14,51 @@ use crate::record::Record;
 use crate::types::holder::HolderId;
 use crate::types::time::BootTime;
 
-/// What a write does for one id in the record. When the outcome of the write is known, this tells
-/// the owner of that id what has succeeded or failed.
+/// What a write does for one id in the record. Once the write completes, this tells the id's owner
+/// what succeeded or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mutation {
-    /// Adds the entry of an acquisition, or renews it before its first guard is made.
+    /// Adds an acquisition's entry, or renews the entry before its first guard is made.
     Acquire,
-    /// Notes in the record that somebody is waiting.
+    /// Sets `wanted_since`, to show that there is a waiter.
     SetWantedSince,
-    /// Removes the expired entries of others, for a waiter whose own turn has not come.
+    /// Removes other holders' expired entries, on behalf of a waiter whose turn hasn't come.
     RemoveExpired,
     /// An automatic renewal.
     Renew,
     /// A renewal that also reserves fencing tokens for hand-offs.
     ReserveTokens(u64),
-    /// A renewal or a downgrade that a guard has asked for.
+    /// A renewal or downgrade requested by a guard.
     LeaseOp(OpId),
     /// Copies a break from the ticket's record, so that the entry expires.
     RecordBreak,
     /// Removes the entry of a guard that has ended.
     Release,
-    /// Removes an entry that nobody uses, or clears the `wanted_since` of a waiter that has left.
+    /// Removes an unused entry, or clears the `wanted_since` of a waiter that has left.
     Cleanup,
 }
 
-/// The next write, while it is being put together.
+/// The next write, under construction.
 #[derive(Debug, Default)]
 pub(super) struct WriteBatch {
     /// `None` until the first mutation.
     contents: Option<BatchContents>,
 }
 
-/// A batch that has something to write.
+/// The contents of a non-empty write batch.
 #[derive(Debug)]
 pub(super) struct BatchContents {
-    /// The record after all mutations. It still lacks its new nonce.
+    /// The record with all mutations applied, but without its new nonce.
     pub(super) record: Box<Record>,
     pub(super) mutations: Vec<(HolderId, Mutation)>,
-    /// The driver begins no retry of the write after this time.
+    /// The driver doesn't start a retry of the write after this time.
     pub(super) deadline: BootTime,
-    /// The rule by which a holder that this write replaces has expired.
+    /// If this write replaces an expired holder, the rule that proved the expiry.
     pub(super) takeover: Option<ExpiryRule>,
 }
 
 impl WriteBatch {
-    /// A write that belongs to no id, which is how an update is sent.
+    /// Creates a write that belongs to no id. Updates are sent this way.
     pub(super) fn replacing(record: Record, deadline: BootTime) -> Self {
         let record = Box::new(record);
         let contents = BatchContents { record, mutations: Vec::new(), deadline, takeover: None };
@@ -69,8 +69,8 @@ impl WriteBatch {
         self.contents.is_none()
     }
 
-    /// The record as the mutations so far leave it. The next mutation has to start from this, or it
-    /// would undo the earlier ones.
+    /// Returns the record with all mutations so far applied. The next mutation must start from this
+    /// record, or it would undo the earlier ones.
     pub(super) fn current<'a>(&'a self, snapshot: &'a Snapshot) -> Option<&'a Record> {
         match &self.contents {
             Some(contents) => Some(&contents.record),
@@ -78,10 +78,10 @@ impl WriteBatch {
         }
     }
 
-    /// Adds a mutation for `id`. `record` is [`current`](Self::current) with that mutation made.
+    /// Adds a mutation for `id`. `record` is [`current`](Self::current) with that mutation applied.
     ///
-    /// After `deadline` the mutation is of no more use to its owner. The batch keeps the earliest
-    /// deadline, so that no owner has to wait for the retries of a more patient one.
+    /// `deadline` is when the mutation stops being useful to its owner. The batch keeps the
+    /// earliest deadline, so that no owner waits through retries that only a later deadline allows.
     pub(super) fn push(
         &mut self,
         record: Box<Record>,
@@ -102,8 +102,8 @@ impl WriteBatch {
         }
     }
 
-    /// Notes that the last mutation has replaced an expired holder. This only feeds logs and
-    /// metrics, which get the first takeover of each batch.
+    /// Notes that the last mutation replaced an expired holder. This is only for logs and metrics,
+    /// which report the first takeover in each write batch.
     pub(super) fn on_takeover(&mut self, rule: ExpiryRule) {
         debug_assert!(!self.is_empty(), "a takeover is part of a mutation");
         if let Some(contents) = &mut self.contents {
@@ -111,16 +111,17 @@ impl WriteBatch {
         }
     }
 
-    /// The record so far, if there is a mutation.
+    /// Returns the record so far, or `None` if the write batch is empty.
     pub(super) fn record_mut(&mut self) -> Option<&mut Record> {
         Some(&mut self.contents.as_mut()?.record)
     }
 
-    /// The record so far, if a mutation has added or removed a holder of ours. Such a write is the
-    /// occasion to admit waiters too.
+    /// Returns the record so far, if a mutation has added or removed one of our holders. Such a
+    /// write also admits waiters from the queue.
     ///
-    /// [`Mutation::RemoveExpired`] admits nobody, because the first waiter has just failed to act, and may
-    /// be dead. Its ticket can soon be passed over, but an entry might have to be watched for another TTL.
+    /// [`Mutation::RemoveExpired`] admits nobody, because the first waiter just failed to act and
+    /// may be dead. We can soon skip a dead waiter's ticket, but if we admitted it, we might have
+    /// to watch its entry for another TTL.
     pub(super) fn record_with_new_holders(&mut self) -> Option<&mut Record> {
         let contents = self.contents.as_mut()?;
         let changes_holders = |(_, mutation): &(HolderId, Mutation)| {
@@ -133,7 +134,7 @@ impl WriteBatch {
         }
     }
 
-    /// What there is to write, if anything.
+    /// Returns the contents to write, if any.
     pub(super) fn finish(self) -> Option<BatchContents> {
         self.contents
     }

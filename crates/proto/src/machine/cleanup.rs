@@ -1,13 +1,13 @@
-//! Removes from the record what this process has put there, but no longer uses.
+//! Removes entries that this process wrote to the record but no longer uses.
 //!
-//! A caller can stop waiting at any moment, for example because its future is dropped. By then its
-//! entry may be in the record, or in a write that has timed out and may still be applied. If we did
-//! nothing, the entry would block the lock for a whole TTL with nobody behind it (hazard H2). Under
-//! a ticket it would block it for as long as the process lives (hazard H26).
+//! A caller can stop waiting at any time, for example by dropping its future. By then its entry may
+//! be in the record, or in a write that timed out but may still be applied. Left alone, the unused
+//! entry would block the lock for a whole TTL (hazard H2). An entry under a ticket, which lasts as
+//! long as that ticket is renewed, would block the lock for the life of the process (hazard H26).
 //!
-//! So each such id gets a [`Cleanup`], which outlives the caller. It is done when the store shows
-//! that the id is not in the record and cannot arrive there, or when its lease or its ticket is
-//! over anyway.
+//! Each such id therefore gets a [`Cleanup`], which outlives the caller. A cleanup is done once the
+//! store shows that the id is absent from the record and can't arrive later, or once the entry's
+//! lease or ticket has ended anyway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use crate::record::{EndReason, Explanation, HolderEntry, Kind, Record};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 
-/// All cleanups of one record.
+/// The pending cleanups for one record.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cleanups {
     cleanups: Vec<Cleanup>,
 }
 
-/// One id that has to leave the record.
+/// One id that must be removed from the record.
 #[derive(Clone, Debug)]
 pub(super) struct Cleanup {
     id: HolderId,
@@ -41,36 +41,36 @@ pub(super) struct Cleanup {
     /// When the id was given up.
     since: BootTime,
     origin: Origin,
-    /// What the history has to say about the work under a lease, if that did not end well.
+    /// What to record in the history if the work under the lease didn't end well.
     explanation: Option<Box<Explanation>>,
 }
 
-/// What has left the id behind.
+/// What left the id behind.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
     /// An acquisition that ended without a guard.
     Acquisition {
-        /// The kind and the permits of the record that its write may still create.
+        /// The kind and limit of the record that the acquisition's write may still create.
         kind: Kind,
         limit: u32,
         side_effects: SideEffects,
     },
-    /// A lease under a ticket, which was lost or could not be released in time.
+    /// A lease that was lost, or couldn't be released in time, while under a ticket.
     Lease,
 }
 
-/// What an abandoned acquisition has done that others can see, beside writing its own id.
+/// An abandoned acquisition's effects that other processes can see, apart from writing its own id.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SideEffects {
-    /// Its ticket, from which its entry may have got another id.
+    /// The acquisition's ticket. Its entry may have a different id, derived from this one.
     pub(super) ticket: Option<HolderId>,
-    /// Whether it had sent its entry with a lease of its own before it sent one under a ticket. That
-    /// earlier write may still arrive, and its entry would not end with the ticket.
+    /// Whether the acquisition sent an entry with its own lease before sending one under a ticket.
+    /// The earlier write may still arrive, and that entry wouldn't end with the ticket.
     pub(super) has_sent_own_lease: bool,
-    /// The value of the record's `wanted_since` that stands for it. That field carries no id, so we
-    /// recognise ours by its time.
+    /// The record's `wanted_since` value if it refers to this acquisition. The field has no id, so
+    /// we recognise ours by its time.
     pub(super) wanted_since: Option<WallTime>,
-    /// Since when the next waiter has waited, if we know of one.
+    /// When the next waiter began waiting, if we know of one.
     pub(super) next_waiter: Option<WallTime>,
 }
 
@@ -80,8 +80,8 @@ impl Cleanups {
         cleanups.is_empty()
     }
 
-    /// The timeouts that the callers behind these cleanups had chosen. The machine gives a request
-    /// the shortest of all that may have to wait for it.
+    /// Returns the request timeouts chosen by the original callers. The machine gives each request
+    /// the shortest timeout of everything that may have to wait behind it.
     pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
         self.cleanups.iter().map(|cleanup| cleanup.config.request_timeout)
     }
@@ -90,9 +90,10 @@ impl Cleanups {
         self.cleanups.extend(cleanups);
     }
 
-    /// Notes that the cleanups in `write` have cleared their `wanted_since`. If the record still has the
-    /// same time, it now stands for another waiter. We would otherwise remove it again and again, and each
-    /// of those writes would put it back from the listing.
+    /// Notes that the cleanups in `write` have cleared their `wanted_since`.
+    ///
+    /// If the record still has the same time, that time now refers to another waiter. We must stop
+    /// clearing it, or we would loop: each of our writes would restore it from the listing.
     pub(super) fn on_write_applied(&mut self, write: &PendingWrite) {
         for cleanup in &mut self.cleanups {
             if write.mutation_for(cleanup.id) == Some(Mutation::Cleanup) {
@@ -101,7 +102,7 @@ impl Cleanups {
         }
     }
 
-    /// Forgets the cleanups that are done, and sets the timer for the others.
+    /// Drops finished cleanups, and sets the timer for the rest.
     pub(super) fn advance(
         &mut self,
         snapshot: &Snapshot,
@@ -116,11 +117,11 @@ impl Cleanups {
         }
     }
 
-    /// Whether a cleanup cannot write until we have asked for an initial fencing token.
+    /// Whether a cleanup needs an initial fencing token before it can write.
     ///
-    /// An abandoned acquisition has sent a creation that may still arrive. The only way to make
-    /// that fail is to create the record ourselves, without a holder. Like any new record, this one
-    /// needs an initial token from the store's clock (hazards H2, H9).
+    /// This happens when an abandoned acquisition's write to create the record may still arrive.
+    /// The only way to make that write fail is to create the record ourselves, without a holder.
+    /// Like any new record, ours needs an initial token from the store's clock (hazards H2, H9).
     pub(super) fn need_initial_token(&self, snapshot: &Snapshot, in_flight: &InFlight) -> bool {
         let creation_may_arrive = snapshot.version().is_none() && in_flight.has_ambiguous_write();
         !self.is_empty() && creation_may_arrive && !snapshot.has_initial_token()
@@ -134,13 +135,13 @@ impl Cleanups {
         self.cleanups.iter().any(clears)
     }
 
-    /// Whether the cleanup of `id` has an entry to remove from `record`. If others have admitted its
-    /// ticket, that entry has another id.
+    /// Whether the cleanup for `id` has an entry to remove from `record`. The entry has a different
+    /// id if another process admitted the acquisition's ticket.
     pub(super) fn has_entry_in(&self, id: HolderId, record: &Record) -> bool {
         self.cleanups.iter().any(|cleanup| cleanup.id == id && cleanup.entry_in(record).is_some())
     }
 
-    /// As [`has_entry_in`](Self::has_entry_in), for any cleanup.
+    /// Like [`has_entry_in`](Self::has_entry_in), but for any cleanup.
     pub(super) fn has_any_entry_in(&self, record: &Record) -> bool {
         self.cleanups.iter().any(|cleanup| cleanup.entry_in(record).is_some())
     }
@@ -154,7 +155,7 @@ impl Cleanups {
     ) -> bool {
         let mut needs_read = false;
         for cleanup in &self.cleanups {
-            // We have no version to write over.
+            // A compare-and-swap needs a known version.
             if snapshot.is_unknown() {
                 needs_read = true;
                 continue;
@@ -170,8 +171,8 @@ impl Cleanups {
 }
 
 impl Cleanup {
-    /// For an acquisition that has ended without a guard. `under_ticket` is the one under which it may
-    /// have written its entry.
+    /// Creates the cleanup for an acquisition that ended without a guard. `under_ticket` is the
+    /// ticket that its entry may have been written under.
     pub(super) fn for_acquisition(
         request: &AcquireRequest,
         under_ticket: Option<HolderId>,
@@ -184,8 +185,8 @@ impl Cleanup {
         Self { id: request.id, config, under_ticket, since: now, origin, explanation: None }
     }
 
-    /// For the entry `id` of a lease that has ended, while its `ticket` goes on. The ticket would
-    /// keep that entry alive.
+    /// Creates the cleanup for entry `id`, whose lease has ended while its `ticket` lives on. The
+    /// ticket would otherwise keep the entry alive.
     pub(super) fn for_lease(
         id: HolderId,
         config: Arc<LeaseConfig>,
@@ -197,14 +198,14 @@ impl Cleanup {
         Self { id, config, under_ticket, since: now, origin: Origin::Lease, explanation }
     }
 
-    /// Leaves the record's `wanted_since` alone from now on.
+    /// Stops this cleanup from changing the record's `wanted_since`.
     pub(super) fn forget_wanted_since(&mut self) {
         if let Origin::Acquisition { side_effects, .. } = &mut self.origin {
             side_effects.wanted_since = None;
         }
     }
 
-    /// Whether there is nothing more to do.
+    /// Whether the cleanup is complete or no longer worthwhile.
     fn poll_is_done(
         &self,
         snapshot: &Snapshot,
@@ -217,20 +218,21 @@ impl Cleanup {
             return true;
         }
 
-        // A record without the id proves nothing while a write of ours may still be applied, and an
-        // unknown snapshot proves nothing at all. Stopping then could leave the entry behind.
+        // The id's absence proves nothing while one of our writes may still be applied, or while
+        // the snapshot is unknown. Stopping then could leave the entry behind.
         !(is_in_record || in_flight.has_ambiguous_write() || snapshot.is_unknown())
     }
 
-    /// Whether removing the id would still help anybody. This also bounds how long we keep trying
-    /// while the store is down.
+    /// Whether removing the id is still useful. This also limits how long we keep retrying while
+    /// the store is down.
     fn poll_is_worthwhile(
         &self,
         is_in_record: bool,
         retry: &RetryState,
         cx: &mut Context<'_>,
     ) -> bool {
-        // After this time, others may take over from an entry with its own lease without our help.
+        // After the takeover delay, contenders can replace an entry with its own lease by
+        // themselves.
         let may_have_own_lease =
             self.under_ticket.is_none() || self.side_effects().has_sent_own_lease;
         if may_have_own_lease && !cx.poll_deadline(self.since.plus(takeover_delay(self.config.ttl)))
@@ -239,22 +241,23 @@ impl Cleanup {
         }
         let Some(ticket) = self.under_ticket else { return false };
 
-        // The id stays valid for as long as its ticket does. An overdue ticket counts too,
-        // because a late renewal may continue it.
+        // The entry lasts as long as its ticket. An overdue ticket counts too, because a late
+        // renewal may still continue it.
         if cx.env.ticket_end(ticket).is_some() {
             return true;
         }
 
-        // The ticket has ended for good. That happens in a shutdown, for example, while its
-        // acquisitions are still being undone. Others would find out that their entries are dead,
-        // but only after a delay. So we remove them, for as long as the store answers. The entry of
-        // a lease is not worth that: its release has failed or it was lost, and it ends with the
-        // ticket.
+        // The ticket has ended for good, for example during a shutdown while its acquisitions are
+        // still being undone. Other processes would discover that the entries are dead, but only
+        // after a delay, so we keep removing them as long as the store responds.
+        //
+        // A lease's entry isn't worth that effort: the lease was lost or its release already
+        // failed, and the entry ends with the ticket.
         let is_acquisition = matches!(self.origin, Origin::Acquisition { .. });
         is_acquisition && is_in_record && retry.failures() == 0
     }
 
-    /// The record to write over `current`, or `None` if we cannot write one yet.
+    /// Returns the record to write over `current`, or `None` if we can't write one yet.
     fn cleaned(
         &self,
         current: Option<&Record>,
@@ -264,46 +267,46 @@ impl Cleanup {
         let mut record = match (current, self.origin) {
             (Some(current), _) => match self.entry_in(current) {
                 Some(entry) => self.without_entry(current, entry.id, cx.now.wall),
-                // The id is not there, but an ambiguous write may still bring it. Writing the same
-                // record again changes its version, so the store will reject that write.
+                // The id is absent, but an ambiguous write may still add it. Rewriting the record
+                // changes its version, so the store will reject that write.
                 None => current.clone(),
             },
 
-            // The same for an ambiguous creation. The tokens of a ticket need not rise, so it can
-            // do without an initial token.
+            // Likewise, creating the record makes an ambiguous creation fail. A ticket needs no
+            // initial token, because its tokens don't have to increase.
             (None, Origin::Acquisition { kind, limit, .. })
                 if snapshot.has_initial_token() || kind == Kind::Ticket =>
             {
                 Record::free(kind, limit, snapshot.token_floor())
             }
-            // We still lack the initial token, which the machine then queries. Or this is the
-            // cleanup of a lease, whose entry has gone with the record.
+            // Either we have no initial token yet, and the machine will query one, or this is a
+            // lease's cleanup and the entry disappeared with the record.
             (None, _) => return None,
         };
 
-        // `wanted_since` stays, unless it stands for us.
+        // Change `wanted_since` only if it refers to us.
         if self.owns_wanted_since_in(&record) {
             record.wanted_since = self.side_effects().next_waiter;
         }
         Some(record)
     }
 
-    /// Whether the record has something of ours to remove.
+    /// Whether `record` still contains our entry or our `wanted_since`.
     fn is_in(&self, record: &Record) -> bool {
         self.entry_in(record).is_some() || self.owns_wanted_since_in(record)
     }
 
-    /// Our entry in `record`.
+    /// Returns our entry in `record`, under either our own id or one derived from our ticket.
     fn entry_in<'r>(&self, record: &'r Record) -> Option<&'r HolderEntry> {
         let from_ticket = || record.entry_from_ticket(self.side_effects().ticket?);
         record.entry(self.id).or_else(from_ticket)
     }
 
-    /// Whether the record still says that we are the first waiter. Its holders would feel wanted in
-    /// vain, and the next waiter would not learn that it has moved up.
+    /// Whether `record` still names us as the first waiter. If it stayed that way, holders would
+    /// wrongly believe that we're waiting, and the next waiter wouldn't learn that it has moved up.
     fn owns_wanted_since_in(&self, record: &Record) -> bool {
         let SideEffects { wanted_since, next_waiter, .. } = self.side_effects();
-        // If the next waiter has the same time, the value stands for it just as well.
+        // If the next waiter has the same time, the value is equally correct for that waiter.
         wanted_since.is_some() && wanted_since != next_waiter && record.wanted_since == wanted_since
     }
 
@@ -314,8 +317,10 @@ impl Cleanup {
         }
     }
 
-    /// `current` after our entry `id` has moved to the history. The next holder skips abandoned holds
-    /// when it asks how the last one ended, because no work has run under them.
+    /// Returns `current` with our entry `id` moved to the history.
+    ///
+    /// An acquisition's entry is recorded as abandoned. No work ran under it, so the next holder
+    /// skips it when checking how the previous hold ended.
     fn without_entry(&self, current: &Record, id: HolderId, now: WallTime) -> Record {
         match self.origin {
             Origin::Acquisition { .. } => remove(current, id, EndReason::Abandoned, now),

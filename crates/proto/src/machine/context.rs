@@ -1,8 +1,8 @@
-//! What the machine may know about the world outside its record.
+//! The machine's view of the world outside its record.
 //!
-//! The machine reads no clock and draws no random numbers itself. Every call into it gets a
-//! [`Context`] with the time and with an [`Environment`], which the driver implements for real and
-//! the model checker by small stand-ins. That is why the same code can run in both.
+//! The machine never reads a clock or generates random numbers itself. Instead, every call gets a
+//! [`Context`] with the current time and an [`Environment`]. The driver provides the real
+//! environment and the model checker provides small stand-ins, so both can run the same code.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use crate::types::time::{BootTime, ClockReading};
 /// A time that never comes.
 pub const NEVER: BootTime = BootTime::new(Duration::MAX);
 
-/// Passed to every call into the machine. It supplies the current time and the environment, and it
-/// collects the earliest time at which the driver has to call again.
+/// Passed to every call into the machine. Supplies the current time and the environment, and
+/// collects the earliest time at which the driver must call again.
 #[allow(missing_debug_implementations, reason = "it only borrows the environment")]
 pub struct Context<'a> {
     /// The time of this call. It does not advance during the call.
@@ -29,21 +29,24 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// The context for one call at the time `now`.
+    /// Creates the context for one call at time `now`.
     pub fn new(now: ClockReading, env: &'a mut dyn Environment) -> Self {
         Self { now, env, timeout: None }
     }
 
-    /// When to call `poll_action` again, unless another input arrives before. Ask after
-    /// `poll_action` has returned `None`. A time that is not in the future means "at once".
+    /// Returns when to call `poll_action` again, if no other input arrives first.
+    ///
+    /// Call this after `poll_action` has returned `None`. A time that isn't in the future means
+    /// "immediately".
     pub fn poll_timeout(&self) -> Option<BootTime> {
         self.timeout
     }
 
-    /// Returns whether `deadline` has come. If it has not, the driver is asked to call again then.
+    /// Returns whether `deadline` has been reached. If not, asks the driver to call again at
+    /// `deadline`.
     ///
-    /// Like polling a future, the question and the wake-up are one step. A decision that depends on
-    /// time therefore cannot forget to set its timer.
+    /// As with polling a future, checking and registering the wake-up are one step, so a decision
+    /// that depends on time can't forget to set its timer.
     pub(super) fn poll_deadline(&mut self, deadline: BootTime) -> bool {
         let has_come = self.now.boot >= deadline;
         if !has_come {
@@ -57,51 +60,54 @@ impl<'a> Context<'a> {
         self.timeout = Some(self.timeout.map_or(time, |timeout| timeout.min(time)));
     }
 
-    /// Forgets the wake-ups that were asked for so far. Each `poll_action` begins with this and
-    /// asks again for those that still matter, or a time that has passed would wake the driver for
-    /// nothing.
+    /// Clears the wake-ups requested so far.
+    ///
+    /// `poll_action` calls this first, and then requests the wake-ups that still matter. Otherwise
+    /// a time that has already passed would wake the driver needlessly.
     pub(super) fn clear_timeout(&mut self) {
         self.timeout = None;
     }
 
-    /// The time that lies `delay` in the future.
+    /// Returns the time `delay` from now.
     pub(super) fn after(&self, delay: Duration) -> BootTime {
         self.now.boot.plus(delay)
     }
 
-    /// Whether this process may trust the ticket now. An overdue ticket does not count. Nor does
-    /// one that has ended, or one of another process.
+    /// Whether this process may trust `ticket` right now. Returns `false` if the ticket is overdue,
+    /// has ended, or belongs to another process.
     pub(super) fn is_ticket_held(&self, ticket: HolderId) -> bool {
         self.env.ticket_end(ticket).is_some_and(|end| self.now.boot < end)
     }
 }
 
-/// What the machine asks of the process in which it runs. No method waits or sends a request.
+/// The services that the machine needs from its process. No method waits or sends a request.
 pub trait Environment {
-    /// The source of ids, nonces and jitter.
+    /// Returns the source of randomness for ids, nonces and jitter.
     fn rng(&self) -> &dyn Randomness;
 
-    /// What the process has learned about the store.
+    /// Returns what the process has learned about the store.
     fn store(&self) -> StoreProfile;
 
-    /// Why this guard has lost its lease, if it has.
+    /// Returns why `guard` lost its lease, if it has.
     ///
-    /// The guard watches its own deadline, because it has to notice an expiry even while the
-    /// machine does not run. The machine asks, so that the two can never disagree.
+    /// The guard tracks its own deadline, because it must notice an expiry even while the machine
+    /// isn't running. The machine asks the guard, so that the two can never disagree.
     fn loss(&self, guard: OpId) -> Option<LossReason>;
 
-    /// Until when this process may trust one of its own tickets.
+    /// Returns the time until which this process may trust one of its own tickets.
     ///
-    /// The time is in the past for an overdue ticket, which a late renewal may still continue. The
-    /// answer is `None` once the ticket has ended for good, and for a ticket of another process.
+    /// The time is in the past for an overdue ticket, which a late renewal may still continue.
+    /// Returns `None` if the ticket has ended for good, or belongs to another process.
     fn ticket_end(&self, ticket: HolderId) -> Option<BootTime>;
 
-    /// When the last acknowledged write of one of our own tickets was sent. Nobody can end the
-    /// ticket sooner than a TTL after that. `None` as for [`ticket_end`](Self::ticket_end).
+    /// Returns when the last acknowledged write of one of our own tickets was sent. No other
+    /// process can end the ticket until a TTL after that.
+    ///
+    /// Returns `None` in the same cases as [`ticket_end`](Self::ticket_end).
     fn ticket_valid_from(&self, ticket: HolderId) -> Option<ClockReading>;
 
-    /// Decides the update `op`: returns the record to write over `snapshot`, or `None` to leave the
-    /// record as it is. It is called again after each conflict.
+    /// Runs update `op` on `snapshot`. Returns the record to write, or `None` to leave the record
+    /// unchanged. Called again after each conflict.
     fn apply_update(
         &mut self,
         op: OpId,
@@ -117,8 +123,8 @@ pub struct StoreProfile {
     pub round_trip: Duration,
     /// How long a write usually takes.
     pub write_time: Duration,
-    /// By how much its `Last-Modified` times may be off.
+    /// The maximum error of the store's `Last-Modified` times.
     pub margin: Duration,
-    /// Whether it has passed the check that its conditional writes are atomic.
+    /// Whether the store passed the store check, which tests that conditional writes are atomic.
     pub is_verified: bool,
 }

@@ -1,19 +1,19 @@
-//! The errors about a record that the machine reports. The primitives that change a record without
-//! a lease report the same ones, so each message is worded once.
+//! Errors that the machine reports about a record. Primitives that change a record without a lease
+//! report the same errors, so each message is defined once, here.
 
 use crate::record::{Kind, RecordError};
 use crate::types::error::{Error, ErrorKind};
 
-/// The error after a long run of lost compare-and-swaps. It is `Unavailable`, and so counts as
-/// transient, because another attempt may find the record quiet.
+/// The error after many consecutive compare-and-swap conflicts. It's `Unavailable`, and therefore
+/// transient, because the record may be quiet on the next attempt.
 pub fn too_many_conflicts(name: &str) -> Error {
     let message = format!("other processes kept changing the record of {name:?}");
     Error::new(ErrorKind::Unavailable, message)
 }
 
-/// The caller has `wanted` one kind of record under `name`, and has `found` another.
+/// The error when the caller `wanted` one kind of record under `name`, but `found` another.
 pub fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
-    // Only a quorum asks for a lock and cannot make do with a key.
+    // A key normally also works as a lock, so this caller must be a quorum, which can't hold keys.
     if found.accepts(wanted) {
         let message = format!("{name:?} is {}, which a quorum cannot hold", found.described());
         return Error::new(ErrorKind::WrongKind, message)
@@ -21,13 +21,14 @@ pub fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
     }
 
     let message = format!("{name:?} is {}, not {}", found.described(), wanted.described());
-    // With a new name alone, old and new programs would overlap.
+    // If a program only switched to a new name, its old and new versions could run concurrently.
     let hint = "choose another name; if both are for the same work, hold both until no program uses \
                 only the old one";
     Error::new(ErrorKind::WrongKind, message).with_hint(hint)
 }
 
-/// The caller has asked for a semaphore with `limit` permits, but its record says `stored`.
+/// The error when the caller asked for a semaphore with `limit` permits, but the record has
+/// `stored`.
 pub fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     let message = format!("the semaphore {name:?} has {stored} permits, not {limit}");
     Error::new(ErrorKind::LimitMismatch, message).with_detail(stored).with_hint(format!(
@@ -36,14 +37,15 @@ pub fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     ))
 }
 
-/// It is `Unavailable`, and so counts as transient, because a ticket with a new id may fare better.
+/// The error when a ticket ended before its creation was confirmed. It's `Unavailable`, and
+/// therefore transient, because a ticket with a new id may succeed.
 pub(crate) fn ticket_ended_while_opening(ticket: &str) -> Error {
     let message = format!("the ticket {ticket} ended before its creation was confirmed");
     Error::new(ErrorKind::Unavailable, message)
 }
 
-/// The error of an acquisition that needs the queue of `name`, if a listing or the creation of a
-/// ticket has failed with `error`.
+/// The error for an acquisition that needs the queue of `name`, when listing the queue or creating
+/// a ticket failed with `error`.
 pub(crate) fn queue_failed(name: &str, error: &Error) -> Error {
     if error.kind() != ErrorKind::PermissionDenied {
         return error.clone();
@@ -55,8 +57,8 @@ pub(crate) fn queue_failed(name: &str, error: &Error) -> Error {
     )
 }
 
-/// The object is corrupt, or in a format that this version does not know. It may describe a live
-/// holder, which is why we do not overwrite it.
+/// The error for a record that is corrupt, or in a format that this version doesn't know. We don't
+/// overwrite such a record, because it may describe a live holder.
 pub fn unreadable(name: &str, error: RecordError) -> Error {
     let message = format!("the record of {name:?} cannot be parsed; it is left untouched");
     Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint()).caused_by(error)

@@ -1,18 +1,20 @@
-//! Hand-off: a lease passes from one guard to the next without a request to the store.
+//! Hand-off: passing a lease from one guard to the next without a request to the store.
 //!
-//! If a hundred tasks of one process want the same lock, racing each other at the store would cost
-//! two round trips for every turn. Instead, acquisitions with an equal config wait in a queue in
-//! memory, behind a *predecessor*: a lease that we hold, or the one acquisition that contends at
-//! the store for them all. When a guard ends, its lease goes to the first in the queue. To the
-//! store this looks like one long hold.
+//! If a hundred tasks in one process raced for the same lock at the store, every turn would cost
+//! two round trips. Instead, acquisitions with equal configs wait in an in-memory queue behind a
+//! *predecessor*: either a lease that we hold, or the one acquisition that contends at the store
+//! for all of them. When a guard ends, its lease passes to the first waiter. The store sees one
+//! long hold.
 //!
-//! This is for speed, but three rules make it safe (hazard H28). A lease passes only after its
-//! guard has ended, and never after a write that may end it. It keeps its deadline. And each guard
-//! gets a new fencing token that an acknowledged write has reserved.
+//! Hand-off is an optimisation, and three rules keep it safe (hazard H28):
 //!
-//! Hand-offs come in a *batch* of limited length, after which we release the lock and stay away
-//! from it for a moment. Otherwise a busy process would keep it from all others for ever
-//! (hazard H29).
+//! - A lease is handed off only after its guard has ended, and never after a write that may end the
+//!   lease.
+//! - The lease keeps its deadline.
+//! - Each guard gets a new fencing token, reserved by an acknowledged write.
+//!
+//! Consecutive hand-offs form a *hand-off batch* of limited length. After each batch we release the
+//! lock and pause briefly. Otherwise a busy process would starve all others (hazard H29).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,43 +28,45 @@ use crate::machine::op::OpId;
 use crate::protocol::admission::handoff::{HandoffBatch, HandoffDecision};
 use crate::types::time::BootTime;
 
-/// How long we leave the lock to others after a batch, on average. The jitter is half of it. A
-/// longer pause gives the polls of others a better chance, but the lock is idle if nobody wants it.
+/// The average pause after a hand-off batch, with jitter of up to half this in either direction. A
+/// longer pause gives other processes' polls a better chance, but leaves the lock idle if nobody
+/// else wants it.
 const YIELD_TIME: Duration = Duration::from_millis(50);
 
-/// The acquisitions that wait for a hand-off, in one queue for each config.
+/// The acquisitions waiting for a hand-off, in one queue per config.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HandoffQueues {
     queues: Vec<HandoffQueue>,
-    /// Until then we do not contend, so that other processes can get the lock.
+    /// We don't contend before this time, so that other processes can get the lock.
     yield_until: BootTime,
-    /// How many tokens the last batch needed, as a guess for the next one. It is zero until a guard
-    /// has ended, so the very first hand-off takes a write to reserve tokens.
+    /// How many tokens to reserve, estimated from the last hand-off batch. Zero until a guard has
+    /// ended, so the very first hand-off needs a write to reserve tokens.
     tokens_needed: u64,
 }
 
 #[derive(Clone, Debug)]
 struct HandoffQueue {
     config: Arc<LeaseConfig>,
-    /// In the order of their ids.
+    /// Sorted by operation id.
     waiters: VecDeque<LocalWaiter>,
-    /// No wait in this queue ends earlier. It saves looking at every waiter after every input.
+    /// A lower bound on the waiters' deadlines, which avoids scanning the queue after every input.
     earliest_deadline: BootTime,
 }
 
-/// An acquisition in a queue. It has sent nothing, so dropping it needs no cleanup.
+/// An acquisition in a hand-off queue. It has sent nothing, so dropping it needs no cleanup.
 #[derive(Clone, Debug)]
 pub(super) struct LocalWaiter {
     pub(super) op: OpId,
     pub(super) request: AcquireRequest,
 }
 
-/// How a lease whose guard has ended passes to the first waiter.
+/// The plan for handing a lease to the first waiter, after its guard has ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Successor {
-    /// The batch after this hand-off. Unless it `needs_tokens`, its last token is the successor's.
+    /// The hand-off batch after this hand-off. Unless `needs_tokens` is set, the batch's last token
+    /// is the successor's.
     pub(super) batch: HandoffBatch,
-    /// Whether the reserved tokens are used up, so that a renewal has to reserve more first.
+    /// Whether the reserved tokens are used up, so a renewal must reserve more first.
     pub(super) needs_tokens: bool,
 }
 
@@ -75,28 +79,28 @@ impl HandoffQueues {
         self.queues.is_empty()
     }
 
-    /// The config of the queue at `index`.
+    /// Returns the config of the queue at `index`.
     pub(super) fn config(&self, index: usize) -> &Arc<LeaseConfig> {
         &self.queues[index].config
     }
 
-    /// How many fencing tokens to reserve for the coming hand-offs, judging by the last batch.
+    /// Returns how many fencing tokens to reserve for upcoming hand-offs, based on the last batch.
     pub(super) fn tokens_needed(&self) -> u64 {
         self.tokens_needed
     }
 
-    /// Until when acquisitions that can hand off must not contend.
+    /// Returns the time before which acquisitions that can hand off must not contend.
     pub(super) fn yield_until(&self) -> BootTime {
         self.yield_until
     }
 
-    /// Whether a task of this process waits in memory for a lease with this config. Acquisitions
-    /// that contend at the store are not counted.
+    /// Whether any task is waiting in memory for a lease with `config`. Acquisitions that contend
+    /// at the store don't count.
     pub(super) fn has_waiters(&self, config: &Arc<LeaseConfig>) -> bool {
         self.index_of(config).is_some()
     }
 
-    /// The requests that wait with this config.
+    /// Returns the requests waiting with `config`.
     pub(super) fn waiters(
         &self,
         config: &Arc<LeaseConfig>,
@@ -105,8 +109,8 @@ impl HandoffQueues {
         queue.into_iter().flatten().map(|waiter| &waiter.request)
     }
 
-    /// Whether `op` is the last in its queue, and others wait ahead of it. The driver then skips
-    /// running the machine. The first in a queue does not qualify, since it may have to go to the
+    /// Whether `op` is last in its queue, behind at least one other waiter. If so, the driver skips
+    /// running the machine. It can't skip for the first waiter, which may need to contend at the
     /// store.
     pub(super) fn is_queued_behind_another(&self, op: OpId) -> bool {
         self.queues.iter().any(|queue| {
@@ -114,18 +118,20 @@ impl HandoffQueues {
         })
     }
 
-    /// How many tokens an acquisition should reserve with its entry. Without anybody to hand off
-    /// to, it reserves none, so that the tokens of an uncontended lock rise one by one.
+    /// Returns how many tokens an acquisition should reserve along with its entry. This is zero if
+    /// no task is waiting for a hand-off, so that an uncontended lock's tokens increase by one.
     pub(super) fn tokens_to_reserve(&self, request: &AcquireRequest) -> u64 {
-        // Its lease never passes on, and a quorum's vote must raise the counter by exactly one.
+        // This lease is never handed off, and a quorum's vote must raise the counter by exactly
+        // one.
         if !request.can_hand_off() {
             return 0;
         }
-        // If a task waits, reserving now saves a write before the first hand-off.
+        // If a task is waiting, reserving now saves a write before the first hand-off.
         if self.has_waiters(&request.config) { self.tokens_needed } else { 0 }
     }
 
-    /// The queue that has waiters with this config. An empty one is about to be removed.
+    /// Returns the index of the queue for `config`. Skips empty queues, which are about to be
+    /// removed.
     fn index_of(&self, config: &Arc<LeaseConfig>) -> Option<usize> {
         let has_waiters = |queue: &HandoffQueue| {
             is_same_config(&queue.config, config) && !queue.waiters.is_empty()
@@ -133,8 +139,8 @@ impl HandoffQueues {
         self.queues.iter().position(has_waiters)
     }
 
-    /// Puts an acquisition at the end of the queue for its config, which is created if nobody waits
-    /// with that config. If its wait has a deadline, the queue's timer must not be later than that.
+    /// Appends an acquisition to the queue for its config, creating the queue if necessary. Lowers
+    /// `earliest_deadline` if the acquisition's deadline is earlier.
     pub(super) fn enqueue(&mut self, op: OpId, request: AcquireRequest) {
         let index = match self.index_of(&request.config) {
             Some(index) => index,
@@ -152,9 +158,10 @@ impl HandoffQueues {
         queue.waiters.push_back(LocalWaiter { op, request });
     }
 
-    /// Drops the waiter `op` without a reply, because its caller has gone. It is in no queue if it
-    /// has been answered already. `earliest_deadline` may now be too early, which only costs a
-    /// wake-up.
+    /// Drops waiter `op` without a reply, because its caller is gone. Does nothing if the waiter
+    /// has already been answered.
+    ///
+    /// This may leave `earliest_deadline` too early, which only costs a wake-up.
     pub(super) fn cancel(&mut self, op: OpId) {
         for queue in &mut self.queues {
             if let Ok(index) = queue.waiters.binary_search_by_key(&op, |waiter| waiter.op) {
@@ -163,22 +170,22 @@ impl HandoffQueues {
         }
     }
 
-    /// The store has passed a check that began at `began`, which does not count as waiting. As after
-    /// `cancel`, `earliest_deadline` may now be too early.
+    /// Called when the store passes a check that started at `began`. The check's duration doesn't
+    /// count as waiting. Like `cancel`, this may leave `earliest_deadline` too early.
     pub(super) fn on_store_checked(&mut self, began: BootTime, now: BootTime) {
         for waiter in self.queues.iter_mut().flat_map(|queue| &mut queue.waiters) {
             waiter.request.exclude_from_wait(began, now);
         }
     }
 
-    /// Takes out the task that has waited longest with this config, to give it a lease. `None` if
-    /// there is none. A queue that this empties stays until `remove_empty_queues`.
+    /// Removes and returns the longest-waiting task with `config`, so that it can be given a lease.
+    /// If that empties the queue, the queue stays until `remove_empty_queues`.
     pub(super) fn pop_first(&mut self, config: &Arc<LeaseConfig>) -> Option<LocalWaiter> {
         let index = self.index_of(config)?;
         self.queues[index].waiters.pop_front()
     }
 
-    /// Takes those waiters out of the queue at `index` that now have to go to the store themselves.
+    /// Removes and returns the waiters in the queue at `index` that must now contend at the store.
     pub(super) fn take_contenders(
         &mut self,
         index: usize,
@@ -187,35 +194,37 @@ impl HandoffQueues {
     ) -> VecDeque<LocalWaiter> {
         let queue = &mut self.queues[index];
 
-        // A wait that has reached its deadline ends with one attempt at the store, so that "busy"
-        // is what the store says, and can name the holder.
+        // A waiter that reaches its deadline makes one attempt at the store, so that a "busy" reply
+        // comes from the store and can name the holder.
         let mut contenders = VecDeque::new();
         if cx.poll_deadline(queue.earliest_deadline) {
             contenders = queue.take(|request| request.wait.is_over(cx.now.boot));
-            // `take` has moved this on to the earliest deadline among those who stay.
+            // `take` has recomputed `earliest_deadline` for the remaining waiters.
             cx.wake_at(queue.earliest_deadline);
         }
 
-        // Without a predecessor, nobody would ever hand off to this queue. So the first waiter
-        // contends for all, unless one is going to the store anyway and becomes their predecessor.
+        // A queue without a predecessor would never get a hand-off, so its first waiter contends
+        // for all of them. If another waiter is going to the store anyway, that one becomes the
+        // predecessor.
         if !has_predecessor && contenders.is_empty() {
             contenders.extend(queue.waiters.pop_front());
         }
         contenders
     }
 
-    /// Takes the waiters out that fail together with their `predecessor`, as far as `gives_up`
-    /// says.
+    /// Removes and returns the waiters that fail along with their `predecessor`, as selected by
+    /// `gives_up`.
     ///
-    /// They have waited through the same outage. If each became the next contender and began to
-    /// count from the start, the last of a long queue would hear of it only hours later. A
-    /// predecessor with a deadline of its own proves no long outage, so then nobody fails with it.
+    /// These waiters have sat through the same outage. If each became the next contender and timed
+    /// the outage afresh, the last in a long queue wouldn't get its error for hours. No waiter
+    /// fails with a predecessor that has a deadline, because that failure doesn't prove a long
+    /// outage.
     pub(super) fn take_failed(
         &mut self,
         predecessor: &AcquireRequest,
         gives_up: impl Fn(&AcquireRequest) -> bool,
     ) -> VecDeque<LocalWaiter> {
-        // Nobody waits behind an acquisition that cannot hand off, even if the config is the same.
+        // No task waits behind an acquisition that can't hand off, even with the same config.
         if !predecessor.can_hand_off() || predecessor.wait != Wait::Forever {
             return VecDeque::new();
         }
@@ -225,22 +234,23 @@ impl HandoffQueues {
         }
     }
 
-    /// Drops the queues whose last waiter has left. That is a step of its own, so that indexes stay
-    /// valid while the machine goes through the queues. Without it, `is_empty` would go on
-    /// reporting waiters.
+    /// Drops empty queues, which `is_empty` would otherwise count as having waiters. This is a
+    /// separate step so that indexes stay valid while the machine iterates over the queues.
     pub(super) fn remove_empty_queues(&mut self) {
         self.queues.retain(|queue| !queue.waiters.is_empty());
     }
 
-    /// Chooses who gets a `lease` whose guard has ended. `None` means that it is released at the
-    /// store; if that ends a batch, this also begins the time in which we yield to others.
+    /// Chooses the successor for `lease`, whose guard has ended.
+    ///
+    /// Returns `None` if the lease should be released at the store. If that's because the hand-off
+    /// batch is over, this also starts the pause for other processes.
     pub(super) fn choose_successor(
         &mut self,
         lease: &HeldLease,
         cx: &Context<'_>,
     ) -> Option<Successor> {
-        // A lease that is broken or at risk, or whose release has something to write, is not passed
-        // on.
+        // Don't hand off a lease that is broken or at risk, or whose release has something to
+        // write.
         let mut batch = lease.batch_for_handoff(cx)?;
         self.tokens_needed = batch.reservation_size();
         if !self.has_waiters(lease.config()) {
@@ -249,12 +259,12 @@ impl HandoffQueues {
 
         match batch.advance(cx.now.boot) {
             HandoffDecision::HandOff(_) => Some(Successor { batch, needs_tokens: false }),
-            // The batch may go on, but its tokens are used up. The machine reserves more by a
-            // renewal, and then asks again.
+            // The batch may continue, but is out of tokens. The machine reserves more with a
+            // renewal, and then calls this again.
             HandoffDecision::Reserve(_) => Some(Successor { batch, needs_tokens: true }),
             HandoffDecision::Release => {
-                // The batch is over. Our next waiter knows of the release first, and would win
-                // every race against other processes, so we pause.
+                // The batch is over. Pause, because our next waiter learns of the release first,
+                // and would win every race against other processes.
                 self.yield_until = cx.after(YIELD_TIME / 2 + cx.env.rng().up_to(YIELD_TIME));
                 None
             }
@@ -263,9 +273,10 @@ impl HandoffQueues {
 }
 
 impl HandoffQueue {
-    /// Takes out the waiters that are `chosen`, and keeps the others in their order. It also
-    /// computes `earliest_deadline` anew from those who stay. With the deadline of one that has
-    /// left, we would search the queue again after every input.
+    /// Removes and returns the `chosen` waiters, keeping the rest in order.
+    ///
+    /// Also recomputes `earliest_deadline`. If it kept a removed waiter's deadline, we would scan
+    /// the queue again after every input.
     fn take(&mut self, chosen: impl Fn(&AcquireRequest) -> bool) -> VecDeque<LocalWaiter> {
         let waiters = std::mem::take(&mut self.waiters);
         let (taken, kept) = waiters.into_iter().partition(|waiter| chosen(&waiter.request));
@@ -286,7 +297,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A queue of a waiter without a deadline, and behind it one that waits for a second.
+    /// Builds a queue of two waiters: the first has no deadline, and the second waits for a second.
     fn two_waiters() -> (HandoffQueues, [OpId; 2]) {
         let ops = [OpId::FIRST, OpId::FIRST.next()];
         let mut queues = HandoffQueues::default();

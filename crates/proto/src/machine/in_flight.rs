@@ -1,9 +1,11 @@
-//! Tracks the requests for one record that the store has not answered yet.
+//! Tracks the requests in flight for one record.
 //!
-//! We send one write at a time, because each write is a compare-and-swap on the version that we
-//! last saw: of two concurrent writes, one would be certain to fail (hazard H12). A write does not
-//! wait for a read or a query, though, since a slow poll must never delay a renewal. They can
-//! therefore overlap, and the store may answer them in either order. This module makes that safe.
+//! We send one write at a time. Each write is a compare-and-swap on the last version we saw, so one
+//! of two concurrent writes would be certain to fail (hazard H12).
+//!
+//! A write doesn't wait for a read or a query, though, because a slow poll must never delay a
+//! renewal. Requests can therefore overlap, and their responses can arrive in either order. This
+//! module makes that safe by discarding the response to any read that a write has overtaken.
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use crate::storage::Version;
 use crate::types::holder::HolderId;
 use crate::types::time::ClockReading;
 
-/// At most one read, one write and one query.
+/// The requests in flight: at most one read, one write and one query.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InFlight {
     read: ReadState,
@@ -25,9 +27,9 @@ pub(super) struct InFlight {
     query: Option<Box<PendingQuery>>,
     /// The precondition of an earlier write whose outcome we never learned.
     ///
-    /// A write that timed out may still be on its way, and the store will apply it for as long as
-    /// its precondition holds. During that time, a record without our entry does not prove that
-    /// the write has failed (hazard H2).
+    /// A write that timed out may still be on its way, and the store will apply it as long as its
+    /// precondition holds. Until that changes, a record without our entry doesn't prove that the
+    /// write failed (hazard H2).
     ambiguous_write: Option<Precondition>,
 }
 
@@ -35,17 +37,18 @@ pub(super) struct InFlight {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequestStart {
     pub(super) at: ClockReading,
-    /// The newest operation that existed then. The response may be stale for later operations, so
-    /// its result, or its failure, applies only to operations up to this one.
+    /// The newest operation at that time. The response may be stale for later operations, so its
+    /// result or error applies only to operations up to this one.
     pub(super) last_op: OpId,
 }
 
 /// Whether a read may be answered with "not modified".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadMode {
-    /// The store sends the record and its `Last-Modified` time in any case.
+    /// The store always returns the record and its `Last-Modified` time.
     Full,
-    /// The store sends them only if the record has changed since the snapshot.
+    /// The store returns the record and that time only if the record has changed since the
+    /// snapshot.
     IfChanged,
 }
 
@@ -54,25 +57,25 @@ enum ReadState {
     #[default]
     Idle,
     Pending(RequestStart),
-    /// The read is still on its way, but the record may have changed since it was sent.
+    /// The read is still in flight, but the record may have changed since it was sent.
     ///
-    /// We discard its response. Otherwise a slow read could replace the record that we have just
-    /// written with an older one, and a holder would conclude that it had lost its lease.
+    /// We discard the response. Otherwise a slow read could replace the record we just wrote with
+    /// an older one, and a holder would conclude that it had lost its lease.
     Superseded(RequestStart),
 }
 
-/// A write that has been sent.
+/// A write in flight.
 #[derive(Clone, Debug)]
 pub(super) struct PendingWrite {
     pub(super) start: RequestStart,
     pub(super) source: WriteSource,
     pub(super) record: Arc<Record>,
     pub(super) mutations: Vec<(HolderId, Mutation)>,
-    /// The rule by which a holder that it replaces has expired.
+    /// If this write replaces an expired holder, the rule that proved the expiry.
     pub(super) takeover: Option<ExpiryRule>,
 }
 
-/// The part of the machine that has made a write, and has to learn its outcome.
+/// The part of the machine that made a write, and must be told its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteSource {
     /// Held leases and cleanups, which share their writes.
@@ -81,7 +84,7 @@ pub(super) enum WriteSource {
     Update,
 }
 
-/// A query that has been sent.
+/// A query in flight.
 #[derive(Clone, Debug)]
 pub(super) struct PendingQuery {
     pub(super) start: RequestStart,
@@ -89,7 +92,7 @@ pub(super) struct PendingQuery {
     pub(super) query: Query,
 }
 
-/// On whose behalf a query is sent.
+/// The part of the machine that a query is sent for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requester {
     Acquire(OpId),
@@ -106,8 +109,8 @@ enum Precondition {
 }
 
 impl InFlight {
-    /// Whether a read has no response yet. A superseded one counts too: responses carry no id, so
-    /// we would take its stale response for that of a second read.
+    /// Whether a read is in flight. A superseded read counts too: responses carry no id, so if we
+    /// sent a second read, we would mistake the first one's stale response for it.
     pub(super) fn is_reading(&self) -> bool {
         !matches!(self.read, ReadState::Idle)
     }
@@ -116,9 +119,9 @@ impl InFlight {
         self.write.is_some()
     }
 
-    /// Whether the write in flight changes the entry of `id`. The snapshot is then
-    /// about to be out of date for `id`, so its owner waits for the outcome before it concludes
-    /// anything.
+    /// Whether the write in flight changes the entry for `id`. If so, the snapshot is about to be
+    /// outdated for `id`, and its owner waits for the write's outcome before drawing any
+    /// conclusion.
     pub(super) fn is_writing_for(&self, id: HolderId) -> bool {
         self.write.as_ref().is_some_and(|write| write.mutation_for(id).is_some())
     }
@@ -131,22 +134,24 @@ impl InFlight {
         matches!(self.query.as_deref(), Some(PendingQuery { query: Query::CheckStore, .. }))
     }
 
-    /// Whether a write that we have given up on may still be applied.
+    /// Whether a write that we gave up on may still be applied.
     pub(super) fn has_ambiguous_write(&self) -> bool {
         self.ambiguous_write.is_some()
     }
 
-    /// When the request was sent that keeps acquisitions from sending their own, if there is one.
-    /// They give up if it takes too long. If several are in flight, we name the write before the
-    /// read and the read before the query, and the next one's turn comes when that has ended.
+    /// Returns the start of the request that is blocking acquisitions, if any. Acquisitions give up
+    /// if that request takes too long.
     ///
-    /// The check of the store does not count. It can take longer than a caller's timeout, and a
-    /// program with short timeouts would otherwise never get its first lock.
+    /// If several requests are in flight, this reports the write until it completes, then the read,
+    /// and then the query.
+    ///
+    /// The store check doesn't count. It can take longer than a caller's timeout, so a program with
+    /// short timeouts would never get its first lock.
     pub(super) fn blocking_request(&self) -> Option<RequestStart> {
         if let Some(write) = &self.write {
             return Some(write.start);
         }
-        // A superseded read blocks too: acquisitions send nothing until its response has arrived.
+        // A superseded read also blocks: acquisitions send nothing until its response arrives.
         if let ReadState::Pending(start) | ReadState::Superseded(start) = self.read {
             return Some(start);
         }
@@ -162,8 +167,8 @@ impl InFlight {
         self.read = ReadState::Pending(start);
     }
 
-    /// Returns when the read was sent, or `None` if its response must be discarded. `Idle` is
-    /// merely defensive, since each read is answered once.
+    /// Returns when the read was sent, or `None` if its response must be discarded. The `Idle` case
+    /// is only defensive, because each read gets exactly one response.
     pub(super) fn on_read_finished(&mut self) -> Option<RequestStart> {
         match std::mem::take(&mut self.read) {
             ReadState::Pending(start) => Some(start),
@@ -171,31 +176,32 @@ impl InFlight {
         }
     }
 
-    /// Marks the read in flight as stale, because we are about to know a newer record than it may
-    /// return. With no read in flight, or one that is marked already, there is nothing to do.
+    /// Marks any read in flight as superseded, because we're about to learn of a newer record than
+    /// that read may return.
     fn supersede_read(&mut self) {
         if let ReadState::Pending(start) = self.read {
             self.read = ReadState::Superseded(start);
         }
     }
 
-    /// Notes the write. A read that is still in flight may now return the record from before it, so
-    /// that read's response will be discarded.
+    /// Tracks a new write. A read that is still in flight could return the record from before this
+    /// write, so its response will be discarded.
     pub(super) fn on_write_sent(&mut self, write: PendingWrite) {
         debug_assert!(!self.is_writing(), "only one write may be in flight");
         self.supersede_read();
         self.write = Some(Box::new(write));
     }
 
-    /// Returns the write that has been answered, which frees the way for the next. `None` would be
-    /// a response without a write, which the driver never gives.
+    /// Returns the completed write, which allows the next one to be sent. `None` would mean a
+    /// response without a write, which the driver never delivers.
     pub(super) fn on_write_finished(&mut self) -> Option<Box<PendingWrite>> {
         self.write.take()
     }
 
-    /// Remembers that a write over `expected` (`None` for a creation) may still be applied. One
-    /// slot is enough: an earlier ambiguous write either has the same precondition, or was settled
-    /// by the snapshot that showed another version.
+    /// Remembers that a write over `expected` (`None` for a creation) may still be applied.
+    ///
+    /// One slot is enough. An earlier ambiguous write either has the same precondition, or was
+    /// settled when a snapshot showed a different version.
     pub(super) fn on_write_ambiguous(&mut self, expected: Option<&Version>) {
         self.ambiguous_write = Some(match expected {
             Some(version) => Precondition::Matches(version.clone()),
@@ -203,12 +209,12 @@ impl InFlight {
         });
     }
 
-    /// Forgets the ambiguous write once the store has shown that its precondition no longer holds.
+    /// Forgets the ambiguous write once a snapshot shows that its precondition no longer holds.
     ///
-    /// Either that write has been applied, in which case the record shows it, or another one came
-    /// first and the store will reject ours whenever it arrives. Forgetting it sooner would end
-    /// cleanups while their entries can still appear. Keeping it longer would make them rewrite the
-    /// record for nothing.
+    /// By then, either the write was applied and the record shows it, or another write won and the
+    /// store will reject ours whenever it arrives. Forgetting it sooner would end cleanups while
+    /// their entries could still appear. Keeping it longer would make cleanups rewrite the record
+    /// needlessly.
     pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot) {
         let may_still_apply = match &self.ambiguous_write {
             Some(Precondition::Absent) => snapshot.has_version(None),
@@ -225,19 +231,19 @@ impl InFlight {
         self.query = Some(Box::new(query));
     }
 
-    /// Returns the query that has been answered. As with writes, there always is one.
+    /// Returns the completed query. As with writes, this is never `None` in practice.
     pub(super) fn on_query_finished(&mut self) -> Option<PendingQuery> {
         self.query.take().map(|query| *query)
     }
 }
 
 impl PendingWrite {
-    /// What this write does for `id`, if anything.
+    /// Returns this write's mutation for `id`, if any.
     pub(super) fn mutation_for(&self, id: HolderId) -> Option<Mutation> {
         self.mutations.iter().find(|(owner, _)| *owner == id).map(|(_, mutation)| *mutation)
     }
 
-    /// Whether it has a mutation of this kind, for any id.
+    /// Whether this write contains the `wanted` mutation for any id.
     pub(super) fn contains(&self, wanted: Mutation) -> bool {
         self.mutations.iter().any(|(_, mutation)| *mutation == wanted)
     }

@@ -1,4 +1,7 @@
-//! What goes into the machine, and what comes out of it.
+//! The machine's inputs and outputs.
+//!
+//! Several of these involve a *ticket*: a waiter's place in the queue, which is also a lease that
+//! can keep an entry alive. See "Vocabulary" in `ARCHITECTURE.md`.
 //!
 //! ```text
 //!           AcquireRequest, LeaseOp, Update                       Action
@@ -26,84 +29,98 @@ use crate::types::token::FencingToken;
 /// A caller's request for a lease.
 #[derive(Clone, Debug)]
 pub struct AcquireRequest {
-    /// The id under which it appears in the record. No earlier acquisition may have used it.
+    /// The id of the acquisition's entry in the record. No earlier acquisition may have used it.
     pub id: HolderId,
     /// The primitive that the caller expects under this name.
     pub kind: Kind,
-    /// The mode and permits that it asks for, and whether it queues.
+    /// The requested mode and permits, and whether the acquisition queues.
     pub access: Access,
     /// The caller's options.
     pub config: Arc<LeaseConfig>,
-    /// Its part in a quorum, if any.
+    /// The acquisition's role in a quorum, if any.
     pub role: Role,
     /// When the caller began to wait.
     pub since: ClockReading,
     /// How long the caller waits.
     pub wait: Wait,
-    /// Whether the same call has just read the record through this machine. The snapshot is then
-    /// fresh enough to answer it.
+    /// Whether the same call has just read the record through this machine.
+    ///
+    /// A reply without a write, such as "busy", normally needs a snapshot that was requested after
+    /// the acquisition began. With this flag, the acquisition counts as older than every request
+    /// (its `started_op` is `OpId::FIRST`), so the current snapshot can answer it without a second
+    /// read.
+    ///
+    /// `once` sets the flag. A [`Role::Vote`] is always treated as if it were set, because its
+    /// pre-vote has just read the record.
     pub has_just_read: bool,
 }
 
 impl AcquireRequest {
-    /// Moves its deadline by as much of the time from `start` to `end` as the caller has waited through.
+    /// Extends the deadline by however much of the period from `start` to `end` the caller spent
+    /// waiting.
     pub(super) fn exclude_from_wait(&mut self, start: BootTime, end: BootTime) {
         self.wait = self.wait.extended_by(end.since(start.max(self.since.boot)));
     }
 
-    /// Whether its caller wants to run the work of a key.
+    /// Whether the caller wants to run a key's work.
     pub(super) fn is_run(&self) -> bool {
         self.kind == Kind::Once
     }
 
-    /// Whether it may have a place in a queue. The callers of a key all want the same result, so their
-    /// order does not matter, and none of them may wait behind a plain waiter for that result.
+    /// Whether this request may join a queue.
+    ///
+    /// Runs never do. All callers of a key want the same result, so their order doesn't matter, and
+    /// none should have to wait behind a waiter for a plain hold to get that result.
     pub(super) fn is_for_queue(&self) -> bool {
         self.kind.has_queue() && !self.is_run()
     }
 
-    /// Whether it may hold a record of this `kind`. A quorum cannot hold a key, because it can do
-    /// without any one of its stores, and the work would run there meanwhile.
+    /// Whether this request may hold a record of `kind`.
+    ///
+    /// A quorum can't hold a key. It can be held without any one of its stores, and the key's work
+    /// could meanwhile run on that store.
     pub(super) fn may_hold(&self, kind: Kind) -> bool {
         if self.role == Role::Single { kind.accepts(self.kind) } else { kind == self.kind }
     }
 
-    /// Whether it asks for an ordinary exclusive lock: not fair, and not a member of a quorum.
+    /// Whether this request is for an ordinary exclusive lock: not fair, and not part of a quorum.
     pub(super) fn is_simple_lock(&self) -> bool {
         self.kind == Kind::Lock && self.access == Access::EXCLUSIVE && self.role == Role::Single
     }
 
-    /// Whether its lease may pass between acquisitions with an equal config. In any other lock that
-    /// would overtake a fair queue, or issue a token that the rest of a quorum does not know.
+    /// Whether the lease may be handed off between acquisitions with equal configs.
+    ///
+    /// Only an ordinary exclusive lock allows this. In other locks, a hand-off would overtake a
+    /// fair queue, or issue a token that the rest of a quorum doesn't know about.
     pub fn can_hand_off(&self) -> bool {
         self.is_simple_lock() && self.config.local_handoff
     }
 }
 
-/// How long an acquisition waits while somebody else holds the lock.
+/// How long an acquisition waits for a busy lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Not at all: it reads once, and writes if the lock is free.
+    /// Don't wait: read once, and write if the lock is free.
     Try,
-    /// Until this deadline.
+    /// Wait until this deadline.
     Until(BootTime),
-    /// Without a deadline. Only a long outage of the store ends the wait.
+    /// Wait without a deadline. A long store outage still ends the wait.
     Forever,
 }
 
 impl Wait {
-    /// A wait of at most `timeout` from `now`. Zero does not wait, and `None` waits forever.
+    /// Creates a wait of at most `timeout` from `now`. Zero doesn't wait, and `None` waits forever.
     pub fn from_timeout(timeout: Option<Duration>, now: BootTime) -> Self {
         match timeout {
-            // A deadline that has already passed would not leave time for even one attempt, so the
-            // caller could not get a free lock.
+            // A deadline that has already passed would leave no time for even one attempt, so the
+            // caller couldn't get a free lock.
             Some(Duration::ZERO) => Self::Try,
             Some(timeout) => Self::Until(now.plus(timeout)),
             None => Self::Forever,
         }
     }
 
-    /// The same wait, but its deadline, if it has one, is later by `time`.
+    /// Returns this wait with its deadline, if any, extended by `time`.
     #[must_use]
     pub fn extended_by(self, time: Duration) -> Self {
         match self {
@@ -112,8 +129,8 @@ impl Wait {
         }
     }
 
-    /// Returns `time`, or the deadline of the wait if that is earlier. A `Try` has no deadline: it
-    /// does not wait for a holder, but its requests get their full time.
+    /// Returns the earlier of `time` and the wait's deadline. `Try` has no deadline: it doesn't
+    /// wait for a holder, but its requests get their full timeout.
     pub fn clamp_to_deadline(self, time: BootTime) -> BootTime {
         match self {
             Self::Until(deadline) => time.min(deadline),
@@ -121,7 +138,7 @@ impl Wait {
         }
     }
 
-    /// Whether the caller has stopped waiting by the time `now`.
+    /// Whether the caller has stopped waiting by `now`.
     pub fn is_over(self, now: BootTime) -> bool {
         match self {
             Self::Try => true,
@@ -131,43 +148,43 @@ impl Wait {
     }
 }
 
-/// The part of an acquisition in a quorum, which is one lock over several stores.
+/// An acquisition's role in a quorum, which is one lock across several stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The lock has a single store.
     Single,
-    /// It writes nothing, and only finds out whether it could acquire, like Raft's pre-vote.
+    /// Only checks whether the lock could be acquired, without writing, like Raft's pre-vote.
     PreVote,
-    /// It acquires with exactly the token after this one, or not at all.
+    /// Acquires with exactly the next token after this one, or not at all.
     Vote(FencingToken),
-    /// It acquires with this token, which a majority of the stores has already issued.
+    /// Acquires with this token, which a majority of the stores has already issued.
     Join(FencingToken),
 }
 
 /// A read-modify-write of the record that needs no lease, such as a break.
 ///
-/// The change itself is a closure of the caller. The environment keeps it, so that the machine
-/// stays plain data.
+/// The change itself is the caller's closure. The environment stores the closure, so that the
+/// machine remains plain data.
 #[derive(Clone, Copy, Debug)]
 pub struct Update {
-    /// Whether it has to be decided on the response to a request that was sent after it. That is
-    /// needed if it may decide to write nothing, because then no compare-and-swap would reveal that
-    /// the snapshot was stale.
+    /// Whether the update needs a snapshot that was requested after it began. Required if the
+    /// update may decide not to write, because no compare-and-swap would then detect a stale
+    /// snapshot.
     pub needs_fresh_read: bool,
-    /// As in [`Action::Read`]. It is false only if the caller creates the record when it finds none,
-    /// since the store then judges whether it was absent.
+    /// See [`Action::Read`]. False only if the caller creates a missing record, because the store
+    /// then verifies that it was absent.
     pub doubts_bare_404: bool,
-    /// Whether it asks the users of a lock to pause, by a priority ticket, if its write keeps
-    /// conflicting with theirs.
+    /// Whether the update may take a priority ticket if its write keeps conflicting. That ticket
+    /// asks the lock's users to pause.
     pub may_take_priority: bool,
     /// The timeout of each request.
     pub request_timeout: Duration,
-    /// The time for all attempts of one write.
+    /// The total timeout for all attempts at one write.
     pub total_timeout: Duration,
 }
 
 impl Update {
-    /// Generous timeouts, for an update that has no lease's deadline to meet.
+    /// Generous timeouts, for an update that has no lease deadline to meet.
     pub const DEFAULT: Self = Self {
         needs_fresh_read: true,
         doubts_bare_404: true,
@@ -177,36 +194,37 @@ impl Update {
     };
 }
 
-/// I/O that the driver has to perform for the machine. Each `Duration` is a timeout.
+/// I/O that the driver must perform for the machine. Every `Duration` is a timeout.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Read the record, and answer with [`Response::Read`].
     Read {
         /// If the record still has this version, the store need not send it again.
         if_none_match: Option<Version>,
-        /// If set, a 404 is only believed if it looks like one from the store. A *bare* 404 does not,
-        /// and may come from a proxy or a captive portal (hazard H30).
+        /// Whether to trust a 404 only if it looks like it came from the store. A *bare* 404
+        /// doesn't, and may come from a proxy or a captive portal (hazard H30).
         doubts_bare_404: bool,
         /// The timeout of the request.
         timeout: Duration,
     },
     /// Compare-and-swap the record, and answer with [`Response::Write`].
     Write(Write),
-    /// Look something up, and answer with [`Response::Query`].
+    /// Run a query, and answer with [`Response::Query`].
     Query(Query, Duration),
     /// Create this ticket, and keep renewing it. Answer with [`Response::TicketOpened`].
     OpenTicket(Ticket),
-    /// Stop renewing a ticket of ours, and answer with [`Response::TicketClosed`].
+    /// Stop renewing one of our tickets, and answer with [`Response::TicketClosed`].
     CloseTicket {
-        /// The ticket. Its [`Action::OpenTicket`] has been answered, perhaps with an error.
+        /// The ticket to close. Its [`Action::OpenTicket`] has completed, possibly with an error.
         ticket: Ticket,
-        /// Whether to delete it too. Otherwise it is left to expire.
+        /// Whether to also delete the ticket, instead of leaving it to expire.
         deletes: bool,
     },
-    /// List the queue, and answer with [`Response::Tickets`]. It carries the store's time, if that
-    /// is known, and the time before which tickets may be left out.
+    /// List the queue, and answer with [`Response::Tickets`]. The fields are the store's time, if
+    /// known, and the time before which tickets may be omitted.
     ListTickets(Option<StoreTimeBounds>, Option<WallTime>),
-    /// End these tickets of others if they have expired, and then delete them. There is no answer.
+    /// End these tickets of other processes if they have expired, and then delete them. This action
+    /// has no response.
     RemoveTickets(Vec<Ticket>, Duration),
 }
 
@@ -217,30 +235,30 @@ pub struct Write {
     pub record: Arc<Record>,
     /// The version that the store must still have, or `None` if the record must be absent.
     pub expected: Option<Version>,
-    /// How often and for how long to try.
+    /// How many times to try, and for how long.
     pub policy: RetryPolicy,
-    /// Whether it releases a ticket. Nobody uses a ticket's name again, so its record can then be
-    /// deleted. The record of a lock must stay, because it holds the counter of the tokens.
+    /// Whether this write releases a ticket. Ticket names are never reused, so the ticket's record
+    /// can then be deleted. A lock's record must stay, because it holds the token counter.
     pub closes_ticket: bool,
 }
 
-/// Something other than the record that the machine needs to know.
+/// A request for something that the machine needs besides the record.
 #[derive(Clone, Debug)]
 pub enum Query {
     /// Check that the store's conditional writes are atomic.
     CheckStore,
-    /// What time is it at the store?
+    /// Get the store's current time.
     StoreTime,
-    /// Where do the tokens of a new record start? It carries the store's time, if that is known.
+    /// Get the initial token for a new record. Carries the store's time, if known.
     InitialToken(Option<StoreTimeBounds>),
-    /// Renew this ticket of ours with the whole TTL in its name, since a guard is to rely on it.
+    /// Renew one of our tickets with the full TTL from its name, because a guard will rely on it.
     ExtendTicket(Ticket),
-    /// Are these tickets alive? If one has expired, the driver ends it in its record before it
-    /// answers, so that no late renewal can revive it (hazard H25).
+    /// Check whether tickets are alive. If one has expired, the driver ends it in the ticket's
+    /// record before responding, so that a late renewal can't revive it (hazard H25).
     CheckTickets {
-        /// The tickets.
+        /// The tickets to check.
         tickets: Vec<Ticket>,
-        /// Whether the store's clock may prove that one has expired.
+        /// Whether the store's clock may be used to prove an expiry.
         store_clock: bool,
     },
 }
@@ -248,119 +266,123 @@ pub enum Query {
 /// The result of an [`Action`].
 #[derive(Clone, Debug)]
 pub enum Response {
-    /// What a read has found.
+    /// The result of a read.
     Read(Result<Box<Read>>),
-    /// What became of a write.
+    /// The outcome of a write.
     Write(WriteOutcome),
     /// The answer to a query.
     Query(Result<QueryResult>),
-    /// Whether the ticket with this id was created. After an error its object may exist all the
-    /// same.
+    /// Whether the ticket with this id was created. Its object may exist even after an error.
     TicketOpened(HolderId, Result<()>),
-    /// We no longer renew the ticket with this id, and it has ended if the flag says so.
+    /// We have stopped renewing the ticket with this id. The flag is `true` if the ticket has
+    /// ended.
     TicketClosed(HolderId, bool),
-    /// The tickets that a listing has shown, in any order.
+    /// The tickets in a listing, in any order.
     Tickets(Result<Vec<ListedTicket>>),
 }
 
 /// The answer to a [`Query`].
 #[derive(Clone, Debug)]
 pub enum QueryResult {
-    /// The store has passed its check.
+    /// The store check passed.
     StoreChecked,
-    /// The store's time, or `None` if it cannot be found out.
+    /// The store's time, or `None` if it can't be determined.
     StoreTime(Option<StoreTimeBounds>),
-    /// A token that is larger than all that an earlier record of this name has issued.
+    /// A token larger than any issued by an earlier record with this name.
     InitialToken(FencingToken),
-    /// The store has acknowledged the extension of the ticket with this id.
+    /// The store acknowledged the extension of the ticket with this id.
     TicketExtended(HolderId),
-    /// The state of each ticket that was asked about.
+    /// The state of each requested ticket.
     TicketsChecked(Vec<(Ticket, TicketState)>),
 }
 
-/// What a read of a ticket has shown. Both kinds of end are final.
+/// A ticket's state, as shown by a read. `Ended` and `Closed` are final.
 #[derive(Clone, Copy, Debug)]
 pub enum TicketState {
-    /// It may be alive.
+    /// The ticket may be alive.
     Open(TicketLiveness),
-    /// It has expired, and somebody has ended it.
+    /// The ticket expired, and a process has ended it.
     Ended,
-    /// Its owner has ended it.
+    /// The ticket's owner ended it.
     Closed,
 }
 
-/// What is known of a ticket that has not ended.
+/// The deadlines of a ticket that hasn't ended.
 #[derive(Clone, Copy, Debug)]
 pub struct TicketLiveness {
-    /// It expires then, unless its owner renews it.
+    /// When the ticket expires, unless its owner renews it.
     pub until: BootTime,
-    /// A live owner will have renewed it by then.
+    /// When a live owner will have renewed the ticket.
     pub renewed_by: BootTime,
 }
 
-/// Output for callers and guards. The driver has to deliver events in their order.
+/// Output for callers and guards. The driver must deliver events in order.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The result of this operation. No operation gets more than one.
+    /// The result of this operation. Each operation gets at most one reply.
     Reply(OpId, Result<Reply>),
-    /// The store has acknowledged a renewal for this guard. The lease is now measured from this
+    /// The store acknowledged a renewal for this guard. The lease is now measured from this
     /// timestamp, which was taken before the renewal was sent.
     Renewed(OpId, ClockReading),
-    /// A write for this guard has failed. The lease goes on until its deadline.
+    /// A write for this guard failed. The lease continues until its deadline.
     RenewalFailed(OpId, Error),
     /// This guard has lost its lease.
     Lost(OpId, LossReason),
     /// The machine has forgotten this guard, and will not mention it again.
     Ended(OpId),
-    /// For all guards: since when another process has been waiting, if one is.
+    /// For all guards: when another process began waiting, or `None` if none is waiting.
     WaitersSeen(Option<WallTime>),
-    /// For the guard of a ticket: an operator has broken these entries under it (hazard H48).
+    /// For a ticket's guard: an operator has broken these entries under the ticket (hazard H48).
     BreaksSeen(Vec<PendingBreak>),
-    /// For logs and metrics: we have replaced a holder that had expired by this rule.
+    /// For logs and metrics: we replaced a holder, whose expiry was proved by this rule.
     TookOver(ExpiryRule),
-    /// For logs: several requests in a row have failed, but acquisitions keep trying.
+    /// For logs: several consecutive requests failed, but acquisitions are still retrying.
     Outage(Error),
 }
 
-/// The result of an operation that has not failed.
+/// The result of an operation that didn't fail.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    /// An acquisition has got its lease.
+    /// The acquisition got its lease.
     Granted(Grant),
-    /// An acquisition has not got the lock. With a time, others hold it until then unless they
-    /// renew. Without one the lock is free, and this was a pre-vote or a vote for a used token.
+    /// The acquisition didn't get the lock.
+    ///
+    /// With a time, the lock is held until then, or longer if its holders renew. Without a time,
+    /// the lock is free, and this was either a pre-vote or a vote for a token that was already
+    /// issued.
     Busy(Box<Snapshot>, Option<BootTime>),
-    /// An acquisition for work that runs once has found that the work has a result.
+    /// The acquisition was for a key whose work already has this result.
     Done(Box<OnceResult>),
-    /// An operation of a guard is complete.
+    /// A guard's operation is complete.
     Executed,
     /// A release is complete.
     Released(ReleaseOutcome),
-    /// An update is complete. This is the record after it and, if it has written, a timestamp from
-    /// before that write.
+    /// An update is complete. Carries the resulting record and, if the update wrote, a timestamp
+    /// from before that write.
     Updated(Box<Snapshot>, Option<ClockReading>),
 }
 
-/// All that the driver needs to make a guard.
+/// Everything the driver needs to create a guard.
 #[derive(Clone, Debug)]
 pub struct Grant {
-    /// The request that is granted.
+    /// The request being granted.
     pub request: AcquireRequest,
-    /// The id of the entry in the record. After a hand-off, it is that of an earlier request.
+    /// The id of the entry in the record. After a hand-off, this is an earlier request's id.
     pub entry: HolderId,
     /// The guard's fencing token.
     pub token: FencingToken,
-    /// The time from which the lease's validity is measured: before the write that made it was
-    /// sent, because the store may have applied that write at any moment afterwards.
+    /// The time that the lease is measured from. It's taken before the entry's write was sent,
+    /// because the store may have applied that write at any moment afterwards.
     pub valid_from: ClockReading,
-    /// How often the entry has been renewed.
+    /// How many times the entry has been renewed.
     pub renewals: u64,
-    /// The ticket that keeps the entry alive, if it has no renewals of its own.
+    /// The ticket that keeps the entry alive, if the entry isn't renewed itself.
     pub ticket: Option<HolderId>,
-    /// When the hold began, if that was before this grant: with our own write of the entry.
+    /// When the hold began, which can be before this grant if we wrote the entry ourselves. `None`
+    /// after a hand-off.
     pub held_since: Option<ClockReading>,
-    /// The last hold before this one, so that the holder can learn whether it ended in a crash.
+    /// The previous hold, which tells the holder whether that hold ended in a crash.
     pub previous: Option<SharedHistoryEntry>,
-    /// The record's count of failed attempts at work that runs once.
+    /// The record's count of failed attempts at a key's work.
     pub failed_attempts: u32,
 }

@@ -1,11 +1,14 @@
-//! The acquisitions of this process that contend at the store for one record.
+//! This process's acquisitions that contend for one record at the store.
 //!
-//! They share their requests: one read serves all of them, and all that can acquire do so
-//! in one write. They also share one backoff and one schedule of polls. An acquisition goes through
-//! two functions again and again until it ends:
+//! The acquisitions share their requests: one read serves them all, and all that can acquire do so
+//! in one write. They also share a backoff and a poll schedule. Until an acquisition ends, the
+//! machine repeatedly calls two functions for it:
 //!
-//! - [`Acquirers::decide`] says which request it needs next (`decide/`).
-//! - [`PendingAcquire::resolve`] says whether it has been granted or has failed (`pending.rs`).
+//! - [`Acquirers::decide`] returns the request that it needs next (`decide/`).
+//! - [`PendingAcquire::resolve`] checks whether it has been granted or has failed (`pending.rs`).
+//!
+//! A waiter takes a *ticket* to get a place in the lock's queue. Another process can then *admit*
+//! the waiter by writing its entry for it. See "Vocabulary" in `ARCHITECTURE.md`.
 //!
 //! ```text
 //!  polling ── it sees a queue, loses a race, has waited for half a TTL, or is fair and blocked
@@ -20,12 +23,12 @@
 //!  HeldLease ◄── renew it
 //! ```
 //!
-//! In any state, a cancellation, a timeout or an error deletes its ticket, and leaves a [`Cleanup`] if
-//! the record may contain our id or our `wanted_since`. If its ticket is lost, or its entry is broken
-//! before it has a guard, it starts again under a new id.
+//! In any state, a cancellation, timeout or error deletes the acquisition's ticket. It also leaves
+//! a [`Cleanup`] if the record may contain our id or our `wanted_since`. An acquisition restarts
+//! under a new id if its ticket is lost, or if its entry is broken before it has a guard.
 //!
-//! The machine addresses acquisitions by their index, which is their order of arrival. It is only
-//! valid until one is added or removed.
+//! The machine addresses acquisitions by index, in order of arrival. An index is valid only until
+//! an acquisition is added or removed.
 
 mod decide;
 mod outage;
@@ -62,39 +65,40 @@ use crate::types::error::Error;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
 
-/// The longest backoff if somebody's wait is about to be over, unless two round trips take longer. That
-/// caller expects its answer within moments.
+/// The maximum backoff when an acquisition is near its deadline, because that caller expects an
+/// answer soon. On a slow store this is raised to two round trips.
 const BRIEF_BACKOFF: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Acquirers {
-    /// In the order of their operation ids.
+    /// Sorted by operation id.
     pending: Vec<PendingAcquire>,
     retry: RetryState,
     ticket_cache: TicketCache,
-    /// Set while somebody polls.
+    /// Set while any acquisition is polling.
     polls: Option<Box<PollSchedule>>,
-    /// When they last asked for a read.
+    /// When the acquisitions last requested a read.
     polled_at: BootTime,
-    /// If set, nobody decides before the response to a request that was sent after this point.
+    /// If set, decisions wait for a snapshot that was requested after this id.
     must_read_after: Option<OpId>,
 }
 
-/// The acquisitions for which a failed request was sent. A permanent error ends only these.
+/// The acquisitions that a failed request was sent for. A permanent error fails only these.
 #[derive(Clone, Copy)]
 pub(super) enum SentFor<'a> {
-    /// A read, or the check of the store. It serves all that existed when it was sent, which are
-    /// those up to this id. Later ones deserve a request of their own before they fail.
+    /// A read or the store check, which serves every acquisition that existed when it was sent
+    /// (those up to this id). Later acquisitions get a request of their own before they fail.
     AllUpTo(OpId),
     /// Any other query, which only this acquisition needed.
     One(OpId),
-    /// Those with a mutation in this write.
+    /// A write, which serves the acquisitions that have a mutation in it.
     Write(&'a PendingWrite),
-    /// A listing or a ticket. It serves those up to this id that wait for it and cannot do without.
+    /// A listing or a ticket's creation, which serves the acquisitions up to this id that are
+    /// waiting for it and can't continue without the queue.
     QueueUpTo(OpId),
 }
 
-/// What acquisitions change besides their own state when they decide.
+/// The shared state that acquisitions may change during a round of decisions.
 pub(super) struct Round<'a> {
     pub(super) batch: &'a mut WriteBatch,
     pub(super) queue: &'a mut Queue,
@@ -102,7 +106,7 @@ pub(super) struct Round<'a> {
     pub(super) outbox: &'a mut Outbox,
 }
 
-/// An acquisition that has to fail after a failed request.
+/// An acquisition that must give up after a failed request.
 pub(super) struct GivingUp {
     pub(super) index: usize,
     pub(super) streak: FailureStreak,
@@ -127,7 +131,7 @@ impl Acquirers {
         self.pending[index].request()
     }
 
-    /// Whether the ticket `id` has to stay for the sake of one of them.
+    /// Whether any acquisition still needs ticket `id`.
     pub(super) fn uses_ticket(&self, id: HolderId) -> bool {
         self.pending.iter().any(|acquire| acquire.uses_ticket(id))
     }
@@ -138,13 +142,16 @@ impl Acquirers {
         acquire.keeps_its_place() || acquire.waiter().awaits_queue()
     }
 
-    /// Whether one of them cannot go on without a listing or a ticket.
+    /// Whether any acquisition is waiting for a listing or a ticket.
     pub(super) fn awaits_queue(&self) -> bool {
         self.pending.iter().any(|acquire| acquire.waiter().awaits_queue())
     }
 
-    /// Since when the first of them has waited that keeps its place, is no holder in `record`, and
-    /// is not in the listing. A write of ours must not admit later waiters before it.
+    /// Returns when our first unlisted waiter began waiting. Our writes must not admit later
+    /// waiters ahead of it.
+    ///
+    /// An unlisted waiter is an acquisition that keeps its place, but is neither in the listing nor
+    /// a holder in `record`.
     pub(super) fn first_unlisted(
         &self,
         record: &Record,
@@ -164,31 +171,32 @@ impl Acquirers {
         Some(first.waiter().next_since(first.request(), snapshot, cx))
     }
 
-    /// Whether one of them has sent its id in a write, so that the record may
-    /// contain it even if the snapshot does not.
+    /// Whether any acquisition has sent its id in a write. The record may then contain that id even
+    /// if the snapshot doesn't.
     pub(super) fn may_be_in_record(&self) -> bool {
         self.pending.iter().any(PendingAcquire::may_be_in_record)
     }
 
-    /// Whether `record` has the entry of one of them.
+    /// Whether `record` contains any acquisition's entry.
     pub(super) fn has_any_entry_in(&self, record: &Record) -> bool {
         self.pending.iter().any(|acquire| record.entry(acquire.id()).is_some())
     }
 
-    /// Whether one of them gives up at a deadline.
+    /// Whether any acquisition has a deadline.
     pub(super) fn has_deadline(&self) -> bool {
         self.pending.iter().any(|acquire| matches!(acquire.request().wait, Wait::Until(_)))
     }
 
-    /// The timeout that each one's options allow a request. The machine takes the shortest, because
-    /// they all wait behind the same request.
+    /// Returns each acquisition's request timeout. The machine uses the shortest, because they all
+    /// wait behind the same request.
     pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
         self.pending.iter().map(|acquire| acquire.request().config.request_timeout)
     }
 
-    /// Shortens the `timeout` of a read if all acquisitions will have given up before it ends. Each
-    /// still gets the usual time of one request, or the last attempt of a wait would always time
-    /// out. Without acquisitions the timeout stays as it is.
+    /// Shortens a read's `timeout` if every acquisition will have given up before it elapses.
+    ///
+    /// Each acquisition still gets the usual time for one request, or its last attempt would always
+    /// time out. Returns `timeout` unchanged if there are no acquisitions.
     pub(super) fn shorten_timeout(&self, timeout: Duration, cx: &Context<'_>) -> Duration {
         let needed = self.pending.iter().map(|acquire| {
             let request = acquire.request();
@@ -198,7 +206,8 @@ impl Acquirers {
         needed.max().map_or(timeout, |needed| needed.min(timeout))
     }
 
-    /// Whether one of them contends for a lease that will then pass to waiters with this config.
+    /// Whether any acquisition contends for a lease that can be handed off to waiters with
+    /// `config`.
     pub(super) fn will_hand_off_to(&self, config: &Arc<LeaseConfig>) -> bool {
         self.pending.iter().any(|acquire| {
             acquire.request().can_hand_off() && is_same_config(&acquire.request().config, config)
@@ -207,7 +216,7 @@ impl Acquirers {
 
     // Arrivals and departures
 
-    /// Lets an acquisition contend. One that is restarted keeps its `op`, and so its place.
+    /// Adds an acquisition. A restarted acquisition keeps its `op`, and therefore its position.
     pub(super) fn insert(
         &mut self,
         op: OpId,
@@ -217,24 +226,23 @@ impl Acquirers {
     ) {
         debug_assert!(self.index_of(op).is_none(), "an acquisition contends once at a time");
 
-        // A new caller should not have to wait because the request of an earlier one has failed.
+        // Don't make a new caller wait because an earlier caller's request failed.
         self.retry.cancel_backoff();
 
-        // A quorum has always just read the record, for its pre-vote. Dating the acquisition before
-        // every response lets it use that snapshot, where a new id would cost it a second read.
+        // `OpId::FIRST` precedes every request, so the current snapshot counts as fresh. See
+        // `AcquireRequest::has_just_read`.
         let has_just_read = request.has_just_read || matches!(request.role, Role::Vote(_));
         let started_op = if has_just_read { OpId::FIRST } else { outbox.next_op() };
         let index = self.pending.partition_point(|other| other.op() < op);
         self.pending.insert(index, PendingAcquire::new(op, started_op, request, cx));
     }
 
-    /// The acquisition at `index`, to ask what the snapshot means for it. `None` after the last
-    /// one.
+    /// Returns the acquisition at `index`, or `None` past the last one.
     pub(super) fn get(&self, index: usize) -> Option<&PendingAcquire> {
         self.pending.get(index)
     }
 
-    /// Takes out an acquisition that has been granted, answers it, and returns its lease.
+    /// Removes a granted acquisition, replies to its caller, and returns its lease.
     pub(super) fn grant(
         &mut self,
         index: usize,
@@ -242,17 +250,17 @@ impl Acquirers {
         outbox: &mut Outbox,
         cx: &Context<'_>,
     ) -> HeldLease {
-        // Our next waiter begins with a fresh schedule of polls.
+        // Our next waiter starts with a fresh poll schedule.
         self.polls = None;
         self.pending.remove(index).grant(own, outbox, cx)
     }
 
-    /// Takes out an acquisition that has not been granted. It has not been answered.
+    /// Removes an acquisition that wasn't granted, without replying to its caller.
     pub(super) fn withdraw(&mut self, index: usize, queue: &Queue, now: BootTime) -> Withdrawn {
         self.pending.remove(index).withdraw(queue, now)
     }
 
-    /// Starts the acquisition at `index` again under a new id. Returns the cleanup of the old one.
+    /// Restarts the acquisition at `index` under a new id. Returns the old id's cleanup, if any.
     pub(super) fn restart(
         &mut self,
         index: usize,
@@ -267,10 +275,11 @@ impl Acquirers {
 
         request.id = request.id.next_incarnation(cx.env.rng().bits());
         self.insert(op, request, outbox, cx);
-        // An outage is the usual reason for a lost ticket, and must not begin to count anew.
+        // A ticket is usually lost because of an outage, so keep counting the same failure streak.
         self.pending[index].continue_streak(failures);
 
-        // It still waits since the same time, so its `wanted_since` in the record stays true.
+        // The wait's start time hasn't changed, so our `wanted_since` in the record is still
+        // correct.
         let (waiter, _) = self.pending[index].waiter_mut();
         waiter.inherit_wanted_since(wanted_since);
         if let Some(cleanup) = &mut cleanup {
@@ -279,11 +288,11 @@ impl Acquirers {
         cleanup
     }
 
-    /// Forgets what the acquisitions have shared, once none is left. The next one may come hours
-    /// later, and must not inherit a backoff or trust what we knew of tickets.
+    /// Resets the shared state once no acquisition is left. The next one may come hours later, and
+    /// must not inherit a backoff or cached ticket states.
     pub(super) fn reset_if_empty(&mut self) {
         if self.is_empty() {
-            // Its capacity would be a third of the memory of a held lease.
+            // Free the buffer, which would otherwise make up a third of a held lease's memory.
             self.pending = Vec::new();
             self.retry.reset();
             self.ticket_cache = TicketCache::default();
@@ -294,16 +303,16 @@ impl Acquirers {
 
     // Decisions
 
-    /// Prepares a round of decisions. Returns `false` if there is to be none now.
+    /// Prepares a round of decisions. Returns `false` if no round should run now.
     pub(super) fn begin_round(
         &mut self,
         snapshot: &Snapshot,
         in_flight: &InFlight,
         cx: &mut Context<'_>,
     ) -> bool {
-        // Only one query may be in flight, and a round may need another. Waiting for its answer
-        // also keeps later acquisitions from overtaking the one that has asked. During a backoff
-        // they send nothing, or they would hammer a store that is failing.
+        // Wait for a query in flight: only one is allowed at a time, and this round may need
+        // another. Waiting also stops later acquisitions from overtaking the one that sent the
+        // query. Wait out a backoff too, so that we don't hammer a failing store.
         if self.is_empty() || in_flight.is_querying() || !self.retry.poll_ready(cx) {
             return false;
         }
@@ -311,15 +320,16 @@ impl Acquirers {
         true
     }
 
-    /// Whether another acquisition may add its mutation to `batch`. It may not while batching is
-    /// off, after a write that one of its mutations may have made invalid. Each then writes alone,
-    /// so that only the culprit gets the error.
+    /// Whether another acquisition may add its mutation to `batch`.
+    ///
+    /// Batching is turned off after a write that a single mutation may have made invalid. Each
+    /// acquisition then writes alone, so that only the culprit gets the error.
     pub(super) fn has_room_in(&self, batch: &WriteBatch) -> bool {
         batch.is_empty() || !self.retry.is_unbatched()
     }
 
-    /// Decides what the acquisition at `index` needs next. A write that it needs goes into the
-    /// batch.
+    /// Returns the next step of the acquisition at `index`. If the step is a write, also adds it to
+    /// the write batch.
     pub(super) fn decide(
         &mut self,
         index: usize,
@@ -347,24 +357,23 @@ impl Acquirers {
         decider.decide(cx)
     }
 
-    /// After a round that has produced no request: returns whether it is time to read the record
-    /// again, and otherwise sets the timer. `first_blocked` is the first acquisition that has to
-    /// poll.
+    /// Returns whether the next poll is due, and otherwise sets the timer. Called after a round
+    /// that produced no request. `first_blocked` is the first acquisition that needs to poll.
     pub(super) fn poll_next_read(
         &mut self,
         first_blocked: Option<usize>,
         cx: &mut Context<'_>,
     ) -> bool {
-        // Nobody waits for a holder. Those that sleep have timers of their own, so a poll is
-        // wasted.
+        // No acquisition is blocked, so a poll would be wasted. Sleeping ones have their own
+        // timers.
         let Some(first_blocked) = first_blocked else { return false };
 
-        // The store has answered, and all that remains is to wait. A failure much later must not
-        // continue the backoff of earlier ones.
+        // The store has responded, and we're now just waiting. Reset the backoff, so that a much
+        // later failure doesn't continue it.
         self.retry.reset();
 
-        // One read serves all of them, so it has to come as early as the one with the least
-        // patience would want it. If that one has come or gone, the old schedule no longer fits.
+        // One read serves every acquisition, so poll as often as the most demanding one requires.
+        // Rebuild the schedule if an arrival or departure has changed that policy.
         let policies = self.pending.iter().map(|acquire| acquire.request().config.polling);
         let Some(policy) = policies.reduce(PollPolicy::as_often_as_both) else { return false };
         if self.polls.as_ref().is_some_and(|polls| polls.policy() != policy) {
@@ -387,30 +396,31 @@ impl Acquirers {
         is_due
     }
 
-    /// Makes their next poll come by `time`, if they are polling.
+    /// Schedules the next poll no later than `time`, if any acquisition is polling.
     pub(super) fn poll_by(&mut self, time: BootTime) {
         if let Some(polls) = &mut self.polls {
             polls.poll_by(time);
         }
     }
 
-    /// Notes that they are about to get a newer record, so that what they know of tickets is old.
+    /// Called when the acquisitions poll the record, which makes cached ticket states outdated.
     pub(super) fn on_poll(&mut self, snapshot: &Snapshot, now: BootTime) {
         self.polled_at = now;
         self.ticket_cache.on_poll(snapshot, now);
     }
 
-    /// Makes all acquisitions read the record before they decide again. We do that by drawing a new
-    /// operation id: only a response to a request that is sent from now on is newer, so a read that
-    /// is already in flight does not count.
+    /// Makes every acquisition read the record before deciding again.
+    ///
+    /// This takes a new operation id, and only requests sent from now on are newer than that id. A
+    /// read that is already in flight therefore doesn't count.
     fn require_read(&mut self, outbox: &mut Outbox) {
         self.must_read_after = Some(outbox.next_op());
     }
 
     // Responses
 
-    /// Lets each acquisition find out from a new snapshot what has become of its writes and its
-    /// ticket. The request for it was sent at `requested`.
+    /// Passes a new snapshot to each acquisition, which checks what happened to its writes and its
+    /// ticket. `requested` is when the snapshot's request was sent.
     pub(super) fn on_snapshot(
         &mut self,
         snapshot: &Snapshot,
@@ -423,8 +433,8 @@ impl Acquirers {
         }
     }
 
-    /// Takes an acknowledged write. It shows that the store works, so it ends the streak of
-    /// failures of every acquisition, including those that had no part in it.
+    /// Called when a write is acknowledged. That shows the store is working, so it resets every
+    /// acquisition's failure streak, including those that weren't in the write.
     pub(super) fn on_write_applied(&mut self, write: &PendingWrite, outbox: &mut Outbox) {
         self.retry.reset();
         if let Some(rule) = write.takeover {
@@ -440,21 +450,22 @@ impl Acquirers {
         }
     }
 
-    /// Tells each of them of an applied write of leases, which was sent at `start`.
+    /// Called when a write for leases, sent at `start`, has been applied.
     pub(super) fn on_leases_written(&mut self, start: RequestStart) {
         for acquire in &mut self.pending {
             acquire.on_leases_written(start);
         }
     }
 
-    /// Takes any write of this process over `snapshot` that has lost against `winner`.
+    /// Called when any write by this process conflicts. The write was based on `snapshot`, and
+    /// `winner` is the record found instead.
     pub(super) fn on_lost_race(&mut self, snapshot: &Snapshot, winner: &Record, now: BootTime) {
         for acquire in &mut self.pending {
             acquire.on_lost_race(snapshot, winner, now);
         }
     }
 
-    /// Takes a write of theirs that has lost a race against another process.
+    /// Called when a write for acquisitions conflicts with another process's write.
     pub(super) fn on_write_conflict(
         &mut self,
         write: &PendingWrite,
@@ -466,9 +477,9 @@ impl Acquirers {
         }
         self.join_queue_after(write);
 
-        // Usually the winner holds the lock now, and we go on to wait. But those who still have
-        // room retry at once, and could lose in the same rhythm for ever. So from their second
-        // conflict on they back off for a random time, and then read again.
+        // Usually the winner now holds the lock, and we start waiting. But acquisitions that still
+        // fit retry immediately, and could keep losing in lockstep forever. So from the second
+        // conflict on, they back off for a random time and then read again.
         let conflicts = self.retry.on_conflict();
         if conflicts >= 2 && !self.pending.iter().all(PendingAcquire::is_beaten) {
             let pause = RETRYING.pause(conflicts - 2, cx.env.rng());
@@ -479,11 +490,11 @@ impl Acquirers {
         }
     }
 
-    /// Lets the first acquisition that took part in `write` join the queue, because that write has
-    /// conflicted or was refused. The others wait behind it.
+    /// Called when `write` conflicted or was refused. The first acquisition in that write joins the
+    /// queue, and the rest wait behind it.
     ///
-    /// A store that is asked to write one object too often answers 429 or 503. If everybody took
-    /// that for an outage and tried again, the crowd would keep the holder from releasing.
+    /// A store responds with 429 or 503 if one object is written too often. If every contender
+    /// treated that as an outage and retried, their writes would stop the holder from releasing.
     pub(super) fn join_queue_after(&mut self, write: &PendingWrite) {
         let took_part = |acquire: &&mut PendingAcquire| {
             write.mutation_for(acquire.id()) == Some(Mutation::Acquire)
@@ -494,15 +505,15 @@ impl Acquirers {
         }
     }
 
-    /// Returns `true` if `error` may be the fault of just one of several acquisitions in `write`,
-    /// such as one with an oversized payload. Each then writes alone, and the caller should fail
-    /// nobody yet. See [`RetryState::disable_batching_after`].
+    /// Returns `true` if just one of several acquisitions in `write` may have caused `error`, for
+    /// example with an oversized payload. Each acquisition then writes alone, and the caller
+    /// shouldn't fail any yet. See [`RetryState::disable_batching_after`].
     pub(super) fn disable_batching_after(&mut self, write: &PendingWrite, error: &Error) -> bool {
         self.retry.disable_batching_after(write, error)
     }
 
-    /// Backs off after a failed request, and returns the acquisitions that have to fail with
-    /// `error`. The last one comes first, so that the caller can remove them in this order.
+    /// Backs off after a failed request, and returns the acquisitions that must fail with `error`.
+    /// They are in descending index order, so the caller can remove them one by one.
     pub(super) fn on_request_failed(
         &mut self,
         error: &Error,
@@ -512,7 +523,7 @@ impl Acquirers {
     ) -> Vec<GivingUp> {
         debug_assert!(!self.is_empty(), "a backoff for nobody would delay the next caller");
         let retry_at = self.back_off_after(error, cx);
-        // A write that has failed may have been applied, and the snapshot ages during the backoff.
+        // A failed write may still have been applied, and the snapshot ages during the backoff.
         self.require_read(outbox);
 
         let mut giving_up = Vec::new();
@@ -520,11 +531,12 @@ impl Acquirers {
             let is_own_request = sent_for.includes(acquire);
             let streak = acquire.on_request_failed(error, cx.now.boot);
             let should_fail = if error.is_transient() {
-                // The store is in trouble for everybody, and each tolerates that as long as it can.
+                // An outage affects every acquisition, and each has its own limit for tolerating
+                // it.
                 streak.is_too_long_for(acquire.request(), retry_at, cx.now.boot)
             } else {
-                // No retry will help those who sent the request. The others may not have the same
-                // problem, so they get a request of their own.
+                // Retrying won't help the acquisitions that the request was sent for. The rest may
+                // not have the same problem, so they get a request of their own.
                 is_own_request
             };
             if should_fail {
@@ -534,12 +546,14 @@ impl Acquirers {
         giving_up
     }
 
-    /// Counts a failure and begins its backoff. Returns the end of that.
+    /// Counts a failure and starts a backoff. Returns when the backoff ends.
     ///
-    /// A caller fails at once if no attempt is left before its deadline. With a steady stream of callers,
-    /// the shared backoff reaches its cap within moments, and would fail them long before their timeouts.
-    /// So we shorten it for them. But not if the store throttles, because more requests would prolong
-    /// that, and would take the few writes that it allows from the holders' renewals.
+    /// A caller fails immediately if no attempt is left before its deadline. With a steady stream
+    /// of callers, the shared backoff quickly reaches its cap and would fail them long before their
+    /// timeouts, so we shorten it for them.
+    ///
+    /// We don't shorten it if the store is throttling. Extra requests would prolong the throttling,
+    /// and use up the few writes that holders need for their renewals.
     fn back_off_after(&mut self, error: &Error, cx: &Context<'_>) -> BootTime {
         let now = cx.now.boot;
         let retry_at = self.retry.on_failure(cx);
@@ -553,27 +567,28 @@ impl Acquirers {
         retry_at
     }
 
-    /// Whether this is the moment to warn that acquisitions go on despite an outage. It comes once
-    /// in each outage, so that the log is not flooded. If all have given up, their callers have the
-    /// error, and there is nothing to warn of.
+    /// Whether to warn now that acquisitions are retrying through an outage.
+    ///
+    /// Returns `true` once per outage, to avoid flooding the log. No warning is needed if every
+    /// acquisition has given up, because their callers got the error.
     pub(super) fn take_outage_report(&mut self, error: &Error) -> bool {
         let due_at =
             if is_throttled(error) { THROTTLED_FAILURES_TO_REPORT } else { MAX_TRY_FAILURES };
         !self.is_empty() && self.retry.take_report_after(due_at)
     }
 
-    /// Keeps what we know of tickets from expiring before the decision that waits for this query
-    /// has gone on. On a slow store we might otherwise look up the same tickets in turn for ever.
+    /// Keeps cached ticket states from expiring until the decision that needs this query resumes.
+    /// Otherwise, on a slow store, we could cycle through the same tickets forever.
     pub(super) fn on_query_sent(&mut self) {
         self.ticket_cache.on_query_sent();
     }
 
-    /// Keeps the answer about a ticket for the next decisions.
+    /// Caches a ticket's state for the next decisions.
     pub(super) fn on_ticket_checked(&mut self, ticket: HolderId, state: TicketState) {
         self.ticket_cache.insert(ticket, state);
     }
 
-    /// The store has passed a check that began at `began`, and may have taken many seconds.
+    /// Called when the store passes a check that started at `began`, possibly many seconds ago.
     pub(super) fn on_store_checked(
         &mut self,
         began: BootTime,
@@ -585,17 +600,16 @@ impl Acquirers {
             acquire.on_store_checked(began, cx.now.boot);
         }
 
-        // If we are about to create the record, its tokens start from the store's time in the response
-        // that found it absent. We read again rather than rely on a time that old. A ticket needs no
-        // such token.
+        // A new record starts its tokens from the store's time in the response that found it
+        // absent. That time is old by now, so read again. A ticket needs no initial token.
         let needs_token = |acquire: &PendingAcquire| acquire.request().kind != Kind::Ticket;
         if snapshot.record().is_none() && self.pending.iter().any(needs_token) {
             self.require_read(outbox);
         }
     }
 
-    /// The ticket `id` could not be created, so its acquisition has none. Returns that acquisition,
-    /// unless it has ended already.
+    /// Called when ticket `id` could not be created. Clears the ticket from its acquisition and
+    /// returns that acquisition's id, or `None` if the acquisition has already ended.
     pub(super) fn on_ticket_failed(&mut self, id: HolderId) -> Option<OpId> {
         let acquire = self.pending.iter_mut().find(|acquire| acquire.ticket_id() == Some(id))?;
         acquire.on_ticket_failed();
@@ -603,7 +617,7 @@ impl Acquirers {
     }
 }
 
-/// `pause` if it is brief, and otherwise a new one that is. See [`BRIEF_BACKOFF`].
+/// Returns `pause` if it's within [`BRIEF_BACKOFF`], or else a random pause that is.
 fn shortened(pause: Duration, cx: &Context<'_>) -> Duration {
     let brief = BRIEF_BACKOFF.max(cx.env.store().round_trip * 2);
     if pause > brief { cx.env.rng().up_to(brief) } else { pause }

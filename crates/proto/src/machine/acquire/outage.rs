@@ -1,9 +1,10 @@
-//! How long an acquisition keeps trying while the store fails.
+//! Decides how long an acquisition keeps retrying while the store is failing.
 //!
-//! A caller who waits "for ever" means to wait for a holder, not for a store that is down. So even
-//! that wait ends with an error after an outage of 30 to 45 seconds. An acquisition with a deadline
-//! tries until then, and one that does not wait tries four times, or for a few seconds if the
-//! store throttles it.
+//! - An acquisition that doesn't wait tries four times, or for a few seconds if the store is
+//!   throttling.
+//! - An acquisition with a deadline retries until that deadline.
+//! - An acquisition that waits "forever" fails after an outage of 30 to 45 seconds. Its caller
+//!   meant to wait for a holder, not for a store that is down.
 
 use std::time::Duration;
 
@@ -13,31 +14,31 @@ use crate::types::backoff::THROTTLING_RETRY_TIMEOUT;
 use crate::types::error::Error;
 use crate::types::time::BootTime;
 
-/// The bounds of [`tolerated_outage`]. The lower one lets a short TTL, with its short timeouts,
-/// ride out a brief outage. The upper one keeps a long TTL from hiding a dead store for hours.
+/// The bounds of [`tolerated_outage`]. The minimum lets a caller with a short TTL, and so short
+/// timeouts, ride out a brief outage. The maximum stops a long TTL from hiding a dead store for
+/// hours.
 const MIN_OUTAGE: Duration = Duration::from_secs(30);
 const MAX_OUTAGE: Duration = Duration::from_secs(45);
 
-/// An acquisition that does not wait gives up at this many failures in a row. For those that go on,
-/// it is the point at which we log a warning. A few attempts get past a stray error, and still
-/// answer within moments.
+/// An acquisition that doesn't wait gives up after this many consecutive failures, which is enough
+/// to get past a stray error and still answer quickly. If acquisitions keep retrying, we log a
+/// warning at this count.
 pub(super) const MAX_TRY_FAILURES: u32 = 4;
-/// The point of that warning while the store throttles. A store that accepts one write a second
-/// refuses several quick attempts in ordinary use, but hardly ever this many.
+/// The count at which we log that warning if the store is throttling. A store that accepts one
+/// write per second routinely refuses several quick attempts, but hardly ever this many.
 pub(super) const THROTTLED_FAILURES_TO_REPORT: u32 = 12;
 
-/// The requests that have failed in a row, since an acquisition last heard from the store.
+/// Consecutive failed requests since an acquisition last got a response from the store.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) struct FailureStreak {
     since: BootTime,
     failures: u32,
-    /// Whether the store has throttled the last of them.
+    /// Whether the latest failure was due to throttling.
     is_throttled: bool,
 }
 
 impl FailureStreak {
-    /// An outage that began at `since`. No failure is counted yet: `on_failure` does that, also for
-    /// the first.
+    /// Starts an empty streak at `since`. Call `on_failure` for every failure, including the first.
     pub(super) fn starting_at(since: BootTime) -> Self {
         Self { since, failures: 0, is_throttled: false }
     }
@@ -60,11 +61,11 @@ impl FailureStreak {
                     self.is_throttled && retry_at.since(self.since) < THROTTLING_RETRY_TIMEOUT;
                 self.failures >= MAX_TRY_FAILURES && !is_patient
             }
-            // No attempt is left before the deadline, so waiting for it would only delay the error.
+            // No attempt is left before the deadline, so waiting would only delay the error.
             Wait::Until(deadline) => retry_at >= deadline,
             Wait::Forever => {
-                // A waiter in a hand-off queue is measured by the streak of its predecessor, which
-                // may have begun before that waiter arrived.
+                // A hand-off waiter is judged by its predecessor's streak, which may have started
+                // before the waiter arrived.
                 let outage_start = self.since.max(request.since.boot);
                 now.since(outage_start) >= tolerated_outage(request)
             }
@@ -72,8 +73,8 @@ impl FailureStreak {
     }
 }
 
-/// How long a wait without a deadline tolerates a store that fails or does not answer: the timeouts of
-/// two requests, within bounds.
+/// Returns how long a wait without a deadline tolerates a failing or unresponsive store: two
+/// request timeouts, clamped to `MIN_OUTAGE` and `MAX_OUTAGE`.
 pub(super) fn tolerated_outage(request: &AcquireRequest) -> Duration {
     (request.config.request_timeout * 2).clamp(MIN_OUTAGE, MAX_OUTAGE)
 }

@@ -1,12 +1,13 @@
-//! One acquisition that contends at the store, from its first read until it is granted or ends.
+//! One acquisition that contends at the store, from its first read until it's granted or ends.
 //!
-//! What matters most for safety is whether the record may contain its id. From its first write on
-//! it may, even if that write seems to have failed. That has three consequences:
+//! Safety depends mostly on tracking whether the record may contain the acquisition's id. That's
+//! possible from the first write on, even if the write appears to have failed. This has three
+//! consequences:
 //!
-//! - The entry can appear at any time. Its lease is then measured from before the write, since
-//!   contenders may have been counting from there.
-//! - If the acquisition ends without a guard, a [`Cleanup`] has to remove the id.
-//! - Once the id is not in the record and can no longer arrive there, it is never written again.
+//! - The entry can appear at any time. Its lease is then measured from before the write was sent,
+//!   because contenders may have been timing the entry since then.
+//! - If the acquisition ends without a guard, a [`Cleanup`] must remove the id.
+//! - Once the id is absent from the record and can no longer arrive, it's never written again.
 //!
 //! ```text
 //!  NeverSent ── we write an entry ───────────► MaybeInRecord ── entry is ready ──► granted
@@ -15,8 +16,9 @@
 //!          and cannot arrive, or has to be given up
 //! ```
 //!
-//! An acquisition with a ticket can also get an entry from another process. The id of that entry
-//! follows from the ticket's, and the acquisition adopts it when it finds the entry.
+//! If the acquisition has a ticket (a place in the queue), another process can also write its
+//! entry. That entry's id is derived from the ticket's id, and the acquisition adopts it on finding
+//! the entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,26 +46,28 @@ use crate::types::time::{BootTime, ClockReading};
 pub(in crate::machine) struct PendingAcquire {
     op: OpId,
     request: AcquireRequest,
-    /// The point among the operations at which it began to contend. Older responses do not answer
-    /// it. It is a fresh id each time, also after a wait for a hand-off or a restart. Only a
-    /// quorum's vote has `OpId::FIRST`, so that the snapshot of its pre-vote may answer it.
+    /// When the acquisition began contending, in operation order. Responses to older requests can't
+    /// answer it.
+    ///
+    /// A new id is taken each time, including after a hand-off wait or a restart. For the
+    /// exception, which uses `OpId::FIRST`, see [`AcquireRequest::has_just_read`].
     started_op: OpId,
-    /// The ticket under which it has last tried to write its entry: its own, or another task's.
+    /// The ticket that we last tried to write our entry under. It may be another task's.
     under_ticket: Option<HolderId>,
-    /// Whether it had sent its entry with a lease of its own before that.
+    /// Whether we sent our entry with a lease of its own before using `under_ticket`.
     has_sent_own_lease: bool,
     presence: Presence,
-    /// When the request for the latest snapshot was sent. The record may have changed ever since.
+    /// When the latest snapshot was requested. The record may have changed at any time since.
     snapshot_requested: ClockReading,
-    /// The time to its first renewal. It is drawn once, so that every attempt announces the same.
+    /// The delay before the first renewal. Chosen once, so that every attempt announces the same.
     renews_in: Option<Duration>,
     failures: Option<FailureStreak>,
-    /// How many writes of this process have conflicted since it began.
+    /// How many of this process's writes have conflicted since the acquisition began.
     lost_races: u32,
-    /// Whether it has lost a race after which it must not write again, because its wait is over.
+    /// Whether the acquisition lost its last race after its wait ended, and must not write again.
     is_beaten: bool,
-    /// The releases that this process had begun by this time have been written. `None` while one from
-    /// before the call may still be waiting.
+    /// Every release that this process had begun by this time has been written. `None` while a
+    /// release from before the call may still be unwritten.
     releases_written_until: Option<BootTime>,
     waiter: Waiter,
 }
@@ -72,7 +76,7 @@ pub(in crate::machine) struct PendingAcquire {
 #[derive(Clone, Copy, Debug)]
 enum Presence {
     NeverSent,
-    /// `sent` is a time before every write that may have made our entry as it is now.
+    /// `sent` precedes every write that could have produced our entry in its current form.
     MaybeInRecord {
         sent: ClockReading,
     },
@@ -80,23 +84,23 @@ enum Presence {
 
 /// What the current snapshot means for an acquisition.
 pub(in crate::machine) enum Resolution<'r> {
-    /// It needs another request, or more time.
+    /// The acquisition needs another request, or more time.
     Undecided,
     Granted(OwnEntryInRecord<'r>),
-    /// It has to give up its id, and start again under a new one.
+    /// The acquisition must give up its id and restart under a new one.
     Restart,
-    /// Its wait is over, and it has lost its last race.
+    /// The wait is over, and the acquisition lost its last race.
     Beaten,
     Failed(Error),
 }
 
-/// The entry of an acquisition, in a record that the store has returned or acknowledged.
+/// An acquisition's entry, in a record that the store has returned or acknowledged.
 #[derive(Clone, Copy)]
 pub(in crate::machine) struct OwnEntryInRecord<'r> {
     record: &'r Record,
     entry: &'r HolderEntry,
     valid_from: ClockReading,
-    /// Whether the entry is under a ticket, and is to leave it with its first renewal.
+    /// Whether the entry is under a ticket now, but gets its own lease at its first renewal.
     leaves_ticket: bool,
 }
 
@@ -104,7 +108,7 @@ pub(in crate::machine) struct OwnEntryInRecord<'r> {
 pub(in crate::machine) struct Withdrawn {
     pub(in crate::machine) op: OpId,
     pub(in crate::machine) request: AcquireRequest,
-    /// Set if it may have left something in the record.
+    /// Set if the acquisition may have left something in the record.
     pub(in crate::machine) cleanup: Option<Cleanup>,
 }
 
@@ -140,7 +144,7 @@ impl PendingAcquire {
         self.started_op
     }
 
-    /// The id that it has, or would have, in the record.
+    /// Returns the id that our entry has, or would have, in the record.
     pub(super) fn id(&self) -> HolderId {
         self.request.id
     }
@@ -149,17 +153,17 @@ impl PendingAcquire {
         &self.request
     }
 
-    /// Whether the ticket `id` has to stay for the sake of this acquisition.
+    /// Whether this acquisition still needs ticket `id`.
     pub(super) fn uses_ticket(&self, id: HolderId) -> bool {
         self.under_ticket == Some(id) || self.ticket_id() == Some(id)
     }
 
-    /// The id of its own ticket.
+    /// Returns the id of this acquisition's own ticket.
     pub(super) fn ticket_id(&self) -> Option<HolderId> {
         self.waiter.ticket().map(|ticket| ticket.id)
     }
 
-    /// Whether later acquisitions of this process have to wait behind it.
+    /// Whether this process's later acquisitions must wait behind this one.
     pub(super) fn keeps_its_place(&self) -> bool {
         self.request.access.queue || self.waiter.has_joined()
     }
@@ -172,13 +176,13 @@ impl PendingAcquire {
         &self.waiter
     }
 
-    /// Its state as a waiter, with the request that the rules of queueing look at.
+    /// Returns the waiter state, along with the request that its methods need.
     pub(super) fn waiter_mut(&mut self) -> (&mut Waiter, &AcquireRequest) {
         (&mut self.waiter, &self.request)
     }
 
-    /// Whether our current id has gone out in a write, even one that seems to
-    /// have failed. It then needs a cleanup if the acquisition ends without a guard.
+    /// Whether our current id has been sent in a write, even one that appears to have failed. If
+    /// so, ending without a guard requires a cleanup.
     pub(super) fn may_be_in_record(&self) -> bool {
         matches!(self.presence, Presence::MaybeInRecord { .. })
     }
@@ -192,12 +196,12 @@ impl PendingAcquire {
         }
     }
 
-    /// Whether its `entry` in `record` is to stay under a ticket for the whole hold.
+    /// Whether `entry` in `record` should stay under its ticket for the whole hold.
     pub(super) fn keeps_ticket(record: &Record, entry: &HolderEntry) -> bool {
         entry.ticket.is_some() && entry.mode == Mode::Shared && is_crowded(record)
     }
 
-    /// Notes that its entry is about to be written under the ticket `id`, which has to stay open.
+    /// Called before our entry is written under ticket `id`, which must then stay open.
     pub(super) fn on_put_under_ticket(&mut self, id: HolderId) {
         if self.under_ticket.is_none() && self.may_be_in_record() {
             self.has_sent_own_lease = true;
@@ -205,19 +209,18 @@ impl PendingAcquire {
         self.under_ticket = Some(id);
     }
 
-    /// Notes that a request with our id is about to be sent.
+    /// Called before sending a request that contains our id.
     ///
-    /// If there has been one before, its time stays. We may never learn which of them was applied,
-    /// and measuring the lease from a later one would let us trust it for longer than contenders
-    /// wait.
+    /// Keeps the time of any earlier request. We may never learn which request was applied, and if
+    /// we measured the lease from a later one, we could trust it for longer than contenders wait.
     pub(super) fn on_id_sent(&mut self, now: ClockReading) {
         if !self.may_be_in_record() {
             self.presence = Presence::MaybeInRecord { sent: now };
         }
     }
 
-    /// The store has acknowledged the write that added or renewed our entry. So we know that it was
-    /// this write, and can measure the lease from when it was `sent`.
+    /// Called when the store acknowledges the write that added or renewed our entry. We now know
+    /// which write was applied, so the lease can be measured from when it was `sent`.
     pub(super) fn on_entry_written(&mut self, sent: ClockReading) {
         self.presence = Presence::MaybeInRecord { sent };
     }
@@ -226,17 +229,18 @@ impl PendingAcquire {
         self.lost_races
     }
 
-    /// Whether it has to report the lock as busy even if it has room.
+    /// Whether the acquisition must report the lock as busy, even if there is capacity.
     pub(super) fn is_beaten(&self) -> bool {
         self.is_beaten
     }
 
-    /// Counts a write over `snapshot` that has lost against `winner`. It may be that of another task,
-    /// which has kept this one from writing.
+    /// Counts a conflict: a write based on `snapshot` lost to `winner`. The write may be another
+    /// task's, which kept this acquisition from writing.
     ///
-    /// A caller whose wait is over gets one attempt, and a distant one could repeat that for ever. If
-    /// another process has had the lock during the call, "busy" is true for an exclusive caller. A
-    /// shared one may have had room all along, so it tolerates several conflicts.
+    /// A caller whose wait is over gets one more attempt, but a distant caller could lose and
+    /// repeat that attempt forever. An exclusive caller therefore gives up if another process held
+    /// the lock during the call, which makes "busy" a true answer. A shared caller may have had
+    /// capacity all along, so it tolerates several conflicts.
     pub(super) fn on_lost_race(&mut self, snapshot: &Snapshot, winner: &Record, now: BootTime) {
         self.lost_races += 1;
 
@@ -256,29 +260,31 @@ impl PendingAcquire {
         self.releases_written_until
     }
 
-    /// Takes an applied write of leases. It has all releases that were due when it was sent, at `start`.
+    /// Called when a write for leases is applied. The write included every release that was due
+    /// when it was sent, at `start`.
     pub(super) fn on_leases_written(&mut self, start: RequestStart) {
         if self.op <= start.last_op {
             self.releases_written_until = Some(start.at.boot);
         }
     }
 
-    /// The store has passed a check that began at `began`, which does not count as waiting.
+    /// Called when the store passes a check that started at `began`. The check's duration doesn't
+    /// count as waiting.
     pub(super) fn on_store_checked(&mut self, began: BootTime, now: BootTime) {
         self.request.exclude_from_wait(began, now);
     }
 
-    /// Its ticket could not be created. It may take another.
+    /// Called when our ticket could not be created. We may open another.
     pub(super) fn on_ticket_failed(&mut self) {
         self.waiter.set_ticket(None);
     }
 
-    /// The requests that have failed since it last heard from the store.
+    /// Returns the requests that have failed since the store last responded.
     pub(super) fn failures(&self) -> Option<FailureStreak> {
         self.failures
     }
 
-    /// Takes over the `failures` from before a restart.
+    /// Restores the `failures` from before a restart.
     pub(super) fn continue_streak(&mut self, failures: Option<FailureStreak>) {
         self.failures = failures;
     }
@@ -290,14 +296,16 @@ impl PendingAcquire {
         *streak
     }
 
-    /// Ends the streak of failures, so that separate outages during a long wait do not add up to an
-    /// error. A conflict counts as an answer too, since it shows that the store works.
+    /// Resets the failure streak, so that separate outages during a long wait don't add up to an
+    /// error. A conflict also counts as a response, because it shows that the store is working.
     pub(super) fn on_store_responded(&mut self) {
         self.failures = None;
     }
 
-    /// Finds out from a new snapshot what has become of our writes and our ticket. `record` is
-    /// `None` if it is absent or corrupt, and comes from a request that was sent at `requested`.
+    /// Checks a new snapshot for the outcome of our writes and our ticket.
+    ///
+    /// `record` is `None` if the record is absent or corrupt. `requested` is when the snapshot's
+    /// request was sent.
     pub(super) fn on_snapshot(
         &mut self,
         record: Option<&Record>,
@@ -307,14 +315,15 @@ impl PendingAcquire {
     ) {
         self.snapshot_requested = requested;
 
-        // An id that was never sent cannot be in the record, and the search is not free in a crowd.
+        // Search only if our id was sent. It can't be there otherwise, and a crowd is slow to
+        // search.
         if self.may_be_in_record() && record.is_some_and(|record| record.entry(self.id()).is_some())
         {
             return;
         }
 
-        // Our ticket was admitted. That has changed the record's version, so no write of our old id
-        // can still be applied, and we may forget it.
+        // Our ticket was admitted, which changed the record's version. No write of our old id can
+        // be applied any more, so it's safe to forget that id.
         if let (Some(record), Some(ticket)) = (record, self.ticket_id())
             && let Some(entry) = record.entry_from_ticket(ticket)
         {
@@ -323,24 +332,24 @@ impl PendingAcquire {
             return;
         }
 
-        // An id that was never sent need not be replaced. One that may still arrive has to stay, or
-        // we would not recognise the entry as ours.
+        // Keep an id that was never sent. Also keep one that may still arrive, or we wouldn't
+        // recognise the entry as ours.
         if !self.may_be_in_record() || in_flight.has_ambiguous_write() {
             return;
         }
 
-        // Our id is not in the record, but it may have been added and removed between two of our
-        // reads. Other processes may remember it, from the history or as an entry whose expiry they
-        // are timing, and could mistake a new entry for that old one. We therefore continue under a
-        // new id (hazard H2).
+        // Our id isn't in the record, but it may have been added and removed between two of our
+        // reads. Other processes may remember the id, from the history or because they're timing
+        // its expiry, and could mistake a new entry for the old one. So continue under a new id
+        // (hazard H2).
         self.under_ticket = None;
         self.has_sent_own_lease = false;
         self.request.id = self.id().next_incarnation(cx.env.rng().bits());
         self.presence = Presence::NeverSent;
     }
 
-    /// Decides whether the fate of this acquisition is clear without another request. `record` is
-    /// that of the snapshot, and `name` is the lock's name for an error.
+    /// Checks whether this acquisition's outcome is known without another request. `record` is the
+    /// snapshot's record, and `name` is the lock's name, for errors.
     pub(in crate::machine) fn resolve<'r>(
         &self,
         name: &str,
@@ -350,23 +359,23 @@ impl PendingAcquire {
         queue: &Queue,
         cx: &mut Context<'_>,
     ) -> Resolution<'r> {
-        // The write in flight may add or renew this entry, so the snapshot is about to be out of
-        // date. Its outcome will bring us back here. We need not watch for a stall either, because
-        // the timeout of that write is no longer than our own.
+        // The write in flight may add or renew our entry, so the snapshot is about to be outdated.
+        // We'll be called again when the write completes. No stall check is needed, because the
+        // write's timeout is no longer than ours.
         if in_flight.is_writing_for(self.id()) {
             return Resolution::Undecided;
         }
 
-        // Others may have ended a ticket that we could not renew in time, and removed its entry. We
-        // take a new one, which gets the same place. A lock that is not fair also gives up its
-        // ticket if the queue keeps failing, since it can do without.
+        // If we didn't renew our ticket in time, another process may have ended it and removed its
+        // entry. Restart with a new ticket, which gets the same place. A lock that isn't fair can
+        // work without the queue, so it also gives up its ticket if the queue keeps failing.
         let is_lost = |ticket| !tickets.is_opening(ticket) && !tickets.is_usable(ticket, cx);
         let does_without = !self.request.access.queue && !queue.is_usable(cx.now.boot);
         if self.ticket_id().is_some_and(|ticket| is_lost(ticket) || does_without) {
             return Resolution::Restart;
         }
 
-        // Listings no longer show our ticket, so nobody would ever admit it.
+        // Listings now start after our ticket, so it would never be admitted.
         if let (Some(record), Some(ticket)) = (record, self.waiter.ticket())
             && is_below_start(ticket, record)
             && record.entry(self.id()).is_none()
@@ -374,7 +383,8 @@ impl PendingAcquire {
             return Resolution::Restart;
         }
 
-        // Whoever removes an entry at once also ends its ticket, so we must not use that again.
+        // A break that removes an entry immediately also ends its ticket, so we must not reuse
+        // ours.
         if record.zip(self.ticket_id()).is_some_and(|(record, id)| was_turn_broken(record, id)) {
             return Resolution::Restart;
         }
@@ -383,26 +393,27 @@ impl PendingAcquire {
             && self.may_be_in_record()
             && let Some(entry) = record.entry(self.id())
         {
-            // An operator broke the lease before we made a guard for it. No work has run under it,
-            // so the caller need not know: we give the entry up and try again. The same goes for an
-            // entry under the ticket of another task, if that is lost.
+            // An operator broke the lease before we made a guard. No work has run under it, so we
+            // give up the entry and retry without telling the caller. We do the same if the entry
+            // is under another task's ticket and that ticket is lost.
             if record.break_of(entry.id).is_some() || entry.ticket_id().is_some_and(is_lost) {
                 return Resolution::Restart;
             }
-            // The entry came with a creation that was applied late, so earlier holders may have had
-            // larger tokens (hazard H65). But the token of a join is old on purpose: a majority of
-            // the quorum has issued it.
+            // If the entry came from a creation that was applied late, earlier holders may have had
+            // larger tokens (hazard H65). A join is exempt: its token is old on purpose, because a
+            // majority of the quorum already issued it.
             let is_join = matches!(self.request.role, Role::Join(_));
             if !is_join && late_creation::is_outdated(record, entry) {
                 return Resolution::Restart;
             }
-            // A renewal of the ticket can make an entry ready while our own renewal of that entry
-            // is still ambiguous. The lease would take that write for a clone's (hazard H27).
+            // A ticket renewal can make the entry ready while our renewal of the entry itself is
+            // still ambiguous. The lease would then mistake that write for a clone's (hazard H27).
             let may_have_changed = entry.ticket.is_some() && in_flight.has_ambiguous_write();
-            // A guard trusts its lease for the entry's whole TTL, which a waiting ticket lacks.
+            // A guard trusts its lease for the entry's full TTL, but an unextended ticket is
+            // shorter.
             let is_too_short = entry.ticket_id().is_some_and(|id| tickets.unextended(id).is_some());
-            // If the entry is not ready, the next decision renews it, extends its ticket or checks
-            // the store.
+            // If the entry isn't ready, the next decision renews it, extends its ticket or runs the
+            // store check.
             if !may_have_changed
                 && !is_too_short
                 && let Some(own) = self.own_entry(record, entry, tickets, cx)
@@ -412,9 +423,9 @@ impl PendingAcquire {
             }
         }
 
-        // It could say so at its next decision, but that may come only after other tasks have won races
-        // of their own. A result or an error is still for that decision to report, and so is the time of
-        // the next expiry, which a quorum needs.
+        // A beaten acquisition reports `Busy` here, because `Decider::decide` may not run until
+        // other tasks have won their own races. `decide` still reports a stored result or an error,
+        // and also answers a quorum, which needs the time of the next expiry.
         let has_nothing_to_report = |record: &Record| {
             self.is_as_expected(record)
                 && !(self.request.is_run() && record.done.is_some())
@@ -434,14 +445,14 @@ impl PendingAcquire {
         Resolution::Undecided
     }
 
-    /// Whether `record` is of the kind that the caller has asked for, and accepts its limit.
+    /// Whether `record` has the kind that the caller asked for, and accepts the caller's limit.
     fn is_as_expected(&self, record: &Record) -> bool {
         let access = &self.request.access;
         self.request.may_hold(record.kind) && record.accepts_limit(access.limit, access.permits)
     }
 
-    /// Our `entry` in `record`, with the time from which its lease is measured. `None` while it is
-    /// under a ticket whose creation has not been acknowledged.
+    /// Returns our `entry` in `record`, with the time that its lease is measured from. Returns
+    /// `None` while the entry is under a ticket whose creation hasn't been acknowledged.
     fn own_entry<'r>(
         &self,
         record: &'r Record,
@@ -450,10 +461,11 @@ impl PendingAcquire {
         cx: &Context<'_>,
     ) -> Option<OwnEntryInRecord<'r>> {
         let valid_from = match (entry.ticket_id(), self.presence) {
-            // We do not know when the entry was written, and need not. Contenders can only remove
-            // it after they have ended the ticket, and for that they time the ticket's last
-            // renewal. But a broken entry expires a TTL after its break, and the snapshot only
-            // rules out a break before its request. So no later renewal counts (hazard H48).
+            // We don't know when the entry was written, and don't need to. Contenders must end the
+            // ticket before removing the entry, and they time the ticket from its last renewal.
+            //
+            // A broken entry, however, expires one TTL after the break, and the snapshot only rules
+            // out breaks from before it was requested. So ignore any later renewal (hazard H48).
             (Some(ticket), _) if tickets.is_usable(ticket, cx) => {
                 let renewed = cx.env.ticket_valid_from(ticket)?;
                 let is_older = cx.now.since(renewed) > cx.now.since(self.snapshot_requested);
@@ -466,55 +478,56 @@ impl PendingAcquire {
         Some(OwnEntryInRecord { record, entry, valid_from, leaves_ticket })
     }
 
-    /// Whether a guard can be made for our entry as it is. If not, we renew the entry first, and
-    /// that renewal also puts right whatever else is missing.
+    /// Whether our entry is ready for a guard as it stands. If not, we renew the entry first, which
+    /// also fills in anything that's missing.
     fn is_ready(&self, own: OwnEntryInRecord<'_>, cx: &Context<'_>) -> bool {
         let config = &self.request.config;
 
-        // We took our ticket before the record existed, and its creator had another primitive in
-        // mind. Or the semaphore has shrunk below our permits since. The next decision reports that.
+        // Either we took our ticket before the record existed and it was created as a different
+        // primitive, or the semaphore has since shrunk below our permits. The next decision reports
+        // the error.
         if !self.is_as_expected(own.record) {
             return false;
         }
 
-        // We may learn of our entry long after its lease began. With half of its time gone, the
-        // guard would be at risk from the start, or others might have taken over already. An entry
-        // that stays under a ticket lasts as long as that, which `resolve` has checked.
+        // We may find our entry long after its lease began. With half the TTL gone, the guard would
+        // start out at risk, or another process might already have taken over. An entry that stays
+        // under a ticket lasts as long as the ticket, which `resolve` has checked.
         let has_own_deadline = own.leaves_ticket || own.entry.own_ttl().is_some();
         if has_own_deadline && cx.now.since(own.valid_from) >= until_first_renewal(own.entry.ttl) {
             return false;
         }
 
-        // A ticket carries no payload, so an entry that was made from it has set none. The caller
-        // would otherwise hold the lock while readers still see the last holder's payload.
+        // Tickets carry no payload, so an entry made from one hasn't set ours. The caller must not
+        // hold the lock while readers still see the previous holder's payload.
         if config.payload.is_some() && config.payload != own.record.payload {
             return false;
         }
 
-        // An entry that was made from a ticket has only what fits into the ticket's name. And a
-        // lease that nobody renews automatically would stay under the ticket, which we do renew.
+        // An entry made from a ticket contains only what fits in the ticket's name. Also, a lease
+        // without automatic renewals would stay under its ticket, which we do renew automatically.
         let is_as_requested = own.entry.ttl == config.ttl
             && own.entry.owner.known == config.owner
             && config.renew_every.is_some();
-        // The holders of a crowd make do with that.
+        // Holders in a crowd stay under their tickets, and accept both limitations.
         if own.leaves_ticket && !is_as_requested {
             return false;
         }
 
-        // This very write may have shown that the bucket has changed since its check. No guard is
-        // made until the store has passed a new one (hazard H52).
+        // Even the write of our entry may have shown that the bucket has changed since the store
+        // check. Don't make a guard until the store passes a new check (hazard H52).
         cx.env.store().is_verified
     }
 
-    /// Returns whether we have waited too long behind a request in flight, and otherwise sets the
+    /// Returns whether we've waited too long behind a request in flight, and otherwise sets the
     /// timer.
     ///
-    /// Acquisitions send nothing while a request is in flight, and its timeout was chosen for those
-    /// who were there when it began. With a long TTL that can be hours, which must not bind a
-    /// caller with less patience.
+    /// Acquisitions send nothing while a request is in flight, and that request's timeout was
+    /// chosen for the callers present when it was sent. With a long TTL the timeout can be hours,
+    /// which must not hold up a caller with a shorter one.
     fn poll_is_stalled(&self, in_flight: &InFlight, cx: &mut Context<'_>) -> bool {
-        // The last attempt of a wait may need a ticket. Its own timeout follows from the TTL, and can
-        // be far longer than this caller meant to wait.
+        // A last attempt may be waiting for a ticket. The ticket's timeout is derived from the TTL,
+        // and can be far longer than this caller meant to wait.
         if let Wait::Until(deadline) = self.request.wait
             && self.waiter.awaits_queue()
             && !in_flight.is_checking_store()
@@ -525,23 +538,26 @@ impl PendingAcquire {
             }
         }
 
-        // Nothing is in flight, or only the check of the store. That may outlast a caller's
-        // patience, or a program with short timeouts would never get its first lock.
+        // Return if nothing is in flight, or only the store check. The check is allowed to outlast
+        // a caller's timeout, or a program with short timeouts would never get its first lock.
         let Some(start) = in_flight.blocking_request() else { return false };
 
         let deadline = match self.request.wait {
-            // The last request of a wait gets its usual time. A quarter more lets its own timeout
-            // strike first, whose error says more than ours.
+            // The last request of a wait gets its usual time. Add a quarter so that the request's
+            // own timeout fires first, because that error is more informative than ours.
             Wait::Until(deadline) => {
                 let allowance = self.request.config.request_allowance() * 5 / 4;
                 deadline.max(start.at.boot).plus(allowance)
             }
-            // We were there when the request was sent, so its timeout is normally no longer than
-            // our own, and ends the wait with a better error. In two cases we sit out a timeout
-            // that may be longer: a write for leases gets that of those leases, and a quorum's vote
-            // counts as older than every request.
+            // This acquisition is older than the request, so the request's timeout is normally no
+            // longer than ours, and ends the wait with a better error. We may wait out a longer
+            // timeout in two cases:
+            //
+            // - The request is a write for leases, which uses those leases' timeout.
+            // - `started_op` is `OpId::FIRST`, which counts as older than every request. See
+            //   `AcquireRequest::has_just_read`.
             Wait::Try | Wait::Forever if self.started_op <= start.last_op => return false,
-            // We came later, and tolerate the silence for as long as we would tolerate an outage.
+            // This acquisition is newer than the request. Wait as long as we would for an outage.
             Wait::Try | Wait::Forever => {
                 self.request.since.boot.max(start.at.boot).plus(tolerated_outage(&self.request))
             }
@@ -549,7 +565,7 @@ impl PendingAcquire {
         cx.poll_deadline(deadline)
     }
 
-    /// Answers the caller with a grant, and returns the lease behind it.
+    /// Replies to the caller with a grant, and returns the new lease.
     pub(super) fn grant(
         self,
         own: OwnEntryInRecord<'_>,
@@ -566,8 +582,9 @@ impl PendingAcquire {
         if own.entry.ticket.is_some() {
             lease.begin_hold(cx.now);
         }
-        // Any other lease, such as that of a fair lock or a quorum's member, always goes back to
-        // the store, since passing it on would overtake the queue or issue an unknown token.
+        // Other leases, such as a fair lock's or a quorum member's, are always released at the
+        // store. Handing them off would overtake the queue, or issue a token that the quorum
+        // doesn't know.
         if self.request.can_hand_off() {
             lease.enable_handoff(own.record, own.entry.token, cx);
         }
@@ -581,16 +598,17 @@ impl PendingAcquire {
         };
         outbox.reply(self.op, Ok(Reply::Granted(grant)));
 
-        // Others can admit a ticket, and an operator can break that entry, before we even know that
-        // the ticket exists. The first renewal would clear the break unseen (hazard H48).
+        // Another process can admit a ticket, and an operator can break the resulting entry, before
+        // we even know that the ticket exists. Report those breaks now, or the ticket's first
+        // renewal would clear them unseen (hazard H48).
         if own.record.kind == Kind::Ticket && !own.record.breaks.is_empty() {
             outbox.emit(Event::BreaksSeen(own.record.breaks.clone()));
         }
         lease
     }
 
-    /// Stops contending. Whatever it may have put into the record becomes a cleanup. Its ticket is
-    /// closed, because nothing uses it any more.
+    /// Stops contending, and returns a cleanup for anything we may have written to the record. The
+    /// machine then closes our ticket, because nothing uses it any more.
     pub(super) fn withdraw(self, queue: &Queue, now: BootTime) -> Withdrawn {
         let ticket = self.ticket_id();
         let others = queue.listing().into_iter().flat_map(|listing| listing.waiting());
@@ -603,7 +621,8 @@ impl PendingAcquire {
             next_waiter: next_waiter.map(|it| it.since),
         };
 
-        // An entry under our own ticket ends with that. But another task's ticket may live on.
+        // An entry under our own ticket ends with that ticket, but another task's ticket may live
+        // on.
         let under = self.under_ticket;
         let has_written = self.may_be_in_record() || side_effects.wanted_since.is_some();
         let cleanup =

@@ -1,12 +1,13 @@
-//! Remembers which tickets of other processes are alive.
+//! Caches which of other processes' tickets are alive.
 //!
-//! An entry under a ticket is valid for as long as its ticket is. The lock's record does not say
-//! whether that is so: it takes a read of the ticket's own record. The protocol stops with
-//! [`CheckTickets`](crate::protocol::lock::AcquireDecision::CheckTickets) when it needs such
-//! answers, we look them up and put them here, and the decision is made again.
+//! A ticket is a waiter's place in the queue, and also a lease. An entry *under* a ticket lasts as
+//! long as that ticket does. The lock's record doesn't show whether a ticket is alive, so we have
+//! to read the ticket's own record. When the protocol needs to know, it returns
+//! [`CheckTickets`](crate::protocol::lock::AcquireDecision::CheckTickets). We read the tickets,
+//! cache their states here, and run the decision again.
 //!
-//! Believing wrongly that a ticket is alive only makes us wait longer. Its end is what lets us
-//! take a lock, so that only ever comes from the store, and it is final.
+//! Wrongly believing that a ticket is alive only makes us wait longer. Believing that it has ended
+//! lets us take the lock, so we only ever learn that from the store. An ended ticket stays ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,29 +22,29 @@ use crate::types::time::BootTime;
 #[derive(Clone, Debug, Default)]
 pub(super) struct TicketCache {
     states: BTreeMap<HolderId, TicketState>,
-    /// The tickets of holders that a read has shown to last longer than that of any waiter.
+    /// Holders' tickets that a read has shown to be extended, meaning that they last longer than
+    /// any waiter's ticket can.
     extended: BTreeSet<HolderId>,
-    /// Whether the last decision has stopped to wait for a query.
+    /// Whether the last decision stopped to wait for a query.
     is_mid_decision: bool,
 }
 
 impl TicketCache {
-    /// Remembers what we have found out about a ticket.
     pub(super) fn insert(&mut self, id: HolderId, state: TicketState) {
         self.states.insert(id, state);
     }
 
-    /// Whether we know what has become of the ticket `id`.
+    /// Whether the state of ticket `id` is cached.
     pub(super) fn contains(&self, id: HolderId) -> bool {
         self.states.contains_key(&id)
     }
 
-    /// Whether we know that the ticket `id` has ended.
+    /// Whether ticket `id` is known to have ended.
     pub(super) fn has_ended(&self, id: HolderId) -> bool {
         self.states.get(&id).is_some_and(|it| !matches!(it, TicketState::Open(_)))
     }
 
-    /// When the ticket `id` expires unless it is renewed, if we know that it is open.
+    /// Returns when ticket `id` expires unless renewed, if it's known to be open.
     pub(super) fn expiry_of(&self, id: HolderId) -> Option<BootTime> {
         match self.states.get(&id)? {
             TicketState::Open(liveness) => Some(liveness.until),
@@ -51,23 +52,22 @@ impl TicketCache {
         }
     }
 
-    /// Whether we have found before the last poll that the holder under the ticket `id` has
-    /// extended it.
+    /// Whether a read before the last poll showed that ticket `id` was extended by its holder.
     pub(super) fn is_extended(&self, id: HolderId) -> bool {
         self.extended.contains(&id)
     }
 
-    /// Notes that the decision will go on after a query of any kind, so that the next
-    /// `begin_decision` keeps the results that it has collected so far.
+    /// Called when a query of any kind is sent. The decision resumes afterwards, so the next
+    /// `begin_decision` keeps the states cached so far.
     pub(super) fn on_query_sent(&mut self) {
         self.is_mid_decision = true;
     }
 
-    /// Notes that the acquisitions read the record again.
+    /// Called when the acquisitions poll the record.
     ///
-    /// A holder may delete its ticket at any moment, and the record does not show that. So we trust
-    /// a ticket only until the next poll. We also forget the ended tickets that the record no
-    /// longer names, or a long wait would take more and more memory.
+    /// Forgets open tickets, because a holder can delete its ticket at any time without changing
+    /// the record. Also forgets ended tickets that the record no longer names, or the cache would
+    /// keep growing during a long wait.
     pub(super) fn on_poll(&mut self, snapshot: &Snapshot, now: BootTime) {
         if self.states.is_empty() {
             return;
@@ -89,36 +89,36 @@ impl TicketCache {
         });
     }
 
-    /// Forgets the results that are too old, unless this continues a decision after a query.
+    /// Forgets outdated states, unless a decision is resuming after a query.
     ///
     /// One admission can depend on several queries. If the first result could expire while we fetch
-    /// the last, we might loop for ever on a slow store. So results expire only between decisions.
+    /// the last, we might loop forever on a slow store. So states expire only between decisions.
     pub(super) fn begin_decision(&mut self, snapshot: &Snapshot, now: BootTime) {
         if self.is_mid_decision {
             self.is_mid_decision = false;
             return;
         }
-        // A ticket that has ended stays so and is kept. A live one is forgotten when its time is
-        // up, which makes the next decision read it again. Otherwise we would never notice its
-        // death.
+        // Keep ended tickets, because an end is final. Forget a live ticket when its time is up, so
+        // that the next decision reads it again. Otherwise we would never notice that it had died.
         self.states.retain(|id, state| match state.status(*id, snapshot) {
             TicketStatus::Open(Expiry::AliveUntil(until)) => now < until,
             _ => true,
         });
     }
 
-    /// The results in the form that the protocol takes.
+    /// Converts the cached states into the protocol's format.
     pub(super) fn statuses(&self, snapshot: &Snapshot) -> TicketStatuses {
         self.states.iter().map(|(id, state)| (*id, state.status(*id, snapshot))).collect()
     }
 }
 
 impl TicketState {
-    /// The status of the ticket `id`. For a live one, it says when we have to read it again.
+    /// Returns the status of ticket `id`. For a live ticket, the status says when to read it again.
     ///
-    /// If a holder dies, the time to its expiry runs from when we first saw its last renewal. So we
-    /// read a holder's ticket after each renewal, or a takeover could take two TTLs. Other tickets
-    /// are read when they would expire, and so are those of a crowd, which has too many.
+    /// A dead holder's expiry is timed from when we first saw its last renewal. So we read a
+    /// holder's ticket after every renewal, or a takeover could take two TTLs. Other tickets are
+    /// read only when they would expire. That includes a crowd's tickets, which are too many to
+    /// read more often.
     fn status(self, id: HolderId, snapshot: &Snapshot) -> TicketStatus {
         let liveness = match self {
             TicketState::Open(liveness) => liveness,

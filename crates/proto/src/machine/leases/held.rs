@@ -1,12 +1,16 @@
 //! One entry that this process holds in the record, and its current guard.
 //!
-//! A [`HeldLease`] knows when its entry is due for a renewal, which operations its guard has asked
-//! for, and how far its release has come. It does not decide whether the lease is still valid: the
-//! guard watches that deadline itself, and we only ever move it, by [`Event::Renewed`].
+//! A [`HeldLease`] tracks when its entry is due for renewal, which operations its guard has
+//! requested, and the progress of its release. It doesn't decide whether the lease is still held.
+//! The guard checks that deadline itself, and the machine only ever extends it, with
+//! [`Event::Renewed`].
 //!
-//! A lease can outlive its guard. With a *hand-off* it passes to the next waiter of this process
-//! without a request, and the [`HandoffBatch`] then counts the fencing tokens that are left for
-//! further guards.
+//! A lease can outlive its guard. A *hand-off* passes it to the next waiter in this process without
+//! a request, and the [`HandoffBatch`] counts the fencing tokens left for later guards.
+//!
+//! An entry that is *under a ticket* has no lease of its own, and lasts as long as that ticket. In
+//! a *crowd* (more than four holders), entries stay that way. See "Vocabulary" in
+//! `ARCHITECTURE.md`.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -35,30 +39,33 @@ use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading};
 use crate::types::token::FencingToken;
 
-/// How often an operation of a guard is tried before its caller gets the error. Automatic renewals
-/// and releases have no such limit: they are retried for as long as the lease lasts, although a
-/// release also ends at a permanent error. The number is small because a caller is waiting, and can
-/// try again itself. While the store throttles, it gets [`THROTTLING_RETRY_TIMEOUT`] in any case.
+/// How many times a guard's operation is attempted before its caller gets the error.
+///
+/// The limit is low because a caller is waiting, and can retry by itself. While the store is
+/// throttling, the operation is retried for [`THROTTLING_RETRY_TIMEOUT`] regardless.
+///
+/// Automatic renewals and releases have no such limit. They're retried for as long as the lease
+/// lasts, although a release also stops at a permanent error.
 const MAX_OP_ATTEMPTS: u32 = 3;
 
 #[derive(Clone, Debug)]
 pub(in crate::machine) struct HeldLease {
     guard: OpId,
     config: Arc<LeaseConfig>,
-    /// Our id and our count of renewals, by which we recognise the entry in a record.
+    /// Our id and renewal count, which identify the entry in a record.
     entry: OwnEntry,
-    /// In a crowd: the ticket that keeps the entry alive in place of renewals of its own.
+    /// In a crowd, the ticket that keeps the entry alive instead of renewals.
     crowd_ticket: Option<HolderId>,
-    /// The ticket by which contenders judge the entry, until we give it up.
+    /// The ticket that contenders check to see whether the entry is alive, until we give it up.
     ///
-    /// Outside a crowd, our guard behaves as if the entry had a lease of its own, which began with the
-    /// ticket's last renewal. Its first renewal makes that true, and the ticket is then deleted. So
-    /// a short hold costs no further write, and a long one is an ordinary lease.
+    /// Outside a crowd, our guard acts as if the entry had its own lease, starting at the ticket's
+    /// last renewal. The entry's first renewal really gives it one, and the ticket is then deleted.
+    /// A short hold therefore needs no extra write, and a long hold becomes an ordinary lease.
     ticket: Option<HolderId>,
 
-    /// When the last acknowledged write of the entry was sent. Its validity is measured from here.
+    /// When the entry's last acknowledged write was sent. The lease is measured from here.
     valid_from: ClockReading,
-    /// The time from `valid_from` to the next automatic renewal. `None` if there is to be none.
+    /// The delay from `valid_from` to the next automatic renewal, or `None` if there won't be one.
     renews_in: Option<Duration>,
     /// When the hold began, which is later than `valid_from` after a wait in the queue.
     hold_start: ClockReading,
@@ -68,15 +75,15 @@ pub(in crate::machine) struct HeldLease {
     /// Set while the lease can be handed off.
     batch: Option<Box<HandoffBatch>>,
 
-    /// The guard's operations that have not been answered, in their order.
+    /// The guard's unanswered operations, in order.
     ops: Vec<PendingOp>,
     /// Set once the guard has ended.
     release: Option<Box<Release>>,
-    /// Set once an operator has broken the lease. The guard is told and renewals stop, but the
-    /// entry stays until the guard ends, so that no waiter starts while the work still runs
+    /// Set once an operator has broken the lease. The guard is notified and renewals stop. The
+    /// entry stays until the guard ends, so that no waiter starts while the work is still running
     /// (hazard H47).
     broken: Option<Box<PendingBreak>>,
-    /// Whether we have seen that break in this record, and not only in that of the ticket.
+    /// Whether we've seen the break in this record, and not just in the ticket's record.
     is_break_in_record: bool,
 }
 
@@ -85,21 +92,21 @@ struct PendingOp {
     id: OpId,
     op: LeaseOp,
     failures: u32,
-    /// When the store first throttled its write.
+    /// When the store first throttled this operation's write.
     throttled_since: Option<BootTime>,
 }
 
 /// What a new snapshot means for a lease.
 pub(super) enum EntryStatus {
     Valid,
-    /// An operator has broken it, but its entry is still there for us to release.
+    /// An operator broke the lease, but the entry is still there for us to release.
     Broken(LossReason),
-    /// Its entry is gone, by our own release or otherwise.
+    /// The entry is gone, whether through our own release or not.
     Gone(Result<ReleaseOutcome>),
 }
 
 impl HeldLease {
-    /// The lease of `entry`, which was written by a request that was sent after `valid_from`.
+    /// Creates the lease for `entry`, whose write was sent after `valid_from`.
     pub(in crate::machine) fn new(
         guard: OpId,
         config: Arc<LeaseConfig>,
@@ -128,8 +135,8 @@ impl HeldLease {
         }
     }
 
-    /// Lets a lease whose entry is under a ticket count as one of its own, which is renewed
-    /// `renews_in` after its `valid_from`. That must be the time of the ticket's last renewal.
+    /// Treats an entry under a ticket as having its own lease, to be renewed `renews_in` after
+    /// `valid_from`. `valid_from` must be the time of the ticket's last renewal.
     pub(in crate::machine) fn leave_ticket_at_first_renewal(
         &mut self,
         renews_in: Option<Duration>,
@@ -139,13 +146,13 @@ impl HeldLease {
         self.renews_in = renews_in;
     }
 
-    /// Begins the hold `now`, for an entry whose validity is measured from some earlier time. The
-    /// time in the queue must not count towards the maximum hold.
+    /// Starts the hold at `now`, for an entry whose lease is measured from an earlier time. Time
+    /// spent in the queue must not count towards the maximum hold.
     pub(in crate::machine) fn begin_hold(&mut self, now: ClockReading) {
         self.hold_start = now;
     }
 
-    /// What the driver needs to make the guard for `request`.
+    /// Returns what the driver needs to create the guard for `request`.
     pub(in crate::machine) fn grant(
         &self,
         request: AcquireRequest,
@@ -169,7 +176,7 @@ impl HeldLease {
         self.guard
     }
 
-    /// The id of its entry.
+    /// Returns the entry's id.
     pub(in crate::machine) fn id(&self) -> HolderId {
         self.entry.id
     }
@@ -182,7 +189,7 @@ impl HeldLease {
         self.crowd_ticket
     }
 
-    /// The ticket that has to stay for the sake of this lease.
+    /// Returns the ticket that this lease still needs, if any.
     pub(in crate::machine) fn ticket(&self) -> Option<HolderId> {
         self.ticket
     }
@@ -192,7 +199,7 @@ impl HeldLease {
         self.ticket.take()
     }
 
-    /// Whether the entry is still under a ticket, but gets a lease of its own by its next renewal.
+    /// Whether the entry is still under a ticket, but gets its own lease at its next renewal.
     pub(in crate::machine) fn is_leaving_ticket(&self) -> bool {
         self.ticket.is_some() && self.crowd_ticket.is_none()
     }
@@ -204,7 +211,7 @@ impl HeldLease {
         is_decided && !self.has_unwritten_ops()
     }
 
-    /// Whether its release is due, and deleting its ticket would do all that the release has to do.
+    /// Whether the release is due, and deleting the ticket is all that it requires.
     pub(super) fn can_release_by_deletion(&self) -> bool {
         let has_nothing_to_say = self.release.as_ref().is_some_and(|release| {
             matches!(release.kind(), ReleaseKind::Release | ReleaseKind::Abandon)
@@ -213,7 +220,7 @@ impl HeldLease {
         stays_under_ticket && has_nothing_to_say && self.is_release_due()
     }
 
-    /// Whether its guard has ended.
+    /// Whether the guard has ended.
     pub(super) fn is_releasing(&self) -> bool {
         self.release.is_some()
     }
@@ -222,39 +229,39 @@ impl HeldLease {
         !self.ops.is_empty()
     }
 
-    /// The ticket that has told us of a break which this record still lacks. The operator may have
-    /// failed in between, and the entry would then last as long as that ticket.
+    /// Returns our ticket if it told us of a break that this record doesn't show yet. The operator
+    /// may have failed between the two writes, and the entry would then last as long as the ticket.
     pub(super) fn ticket_with_unrecorded_break(&self) -> Option<HolderId> {
         if self.broken.is_some() && !self.is_break_in_record { self.crowd_ticket } else { None }
     }
 
-    /// Whether its entry was under a ticket when the hold began.
+    /// Whether the entry was under a ticket when the hold began.
     pub(super) fn comes_from_ticket(&self) -> bool {
         self.comes_from_ticket
     }
 
     // Operations of the guard
 
-    /// Queues an operation of the guard. Its caller is answered under `id` when it is complete or
-    /// has failed, at the latest when the lease ends.
+    /// Queues an operation for the guard. The caller gets a reply under `id` when the operation
+    /// completes or fails, at the latest when the lease ends.
     pub(super) fn submit(&mut self, id: OpId, op: LeaseOp) {
         debug_assert!(!self.is_releasing(), "a guard that has ended asks for nothing");
         self.ops.push(PendingOp { id, op, failures: 0, throttled_since: None });
     }
 
-    /// Notes that the guard has ended, which stops automatic renewals. Nothing is written yet: the
-    /// machine first chooses between a hand-off and a release at the store.
+    /// Called when the guard ends, which stops automatic renewals. Nothing is written yet, because
+    /// the machine first chooses between a hand-off and a release at the store.
     pub(super) fn begin_release(&mut self, op: OpId, kind: ReleaseKind) {
         debug_assert!(!self.is_releasing(), "a guard ends only once");
         self.release = Some(Box::new(Release::new(op, kind)));
     }
 
-    /// Whether the guard waits for a proof that its entry is still in the record.
+    /// Whether the guard is waiting for proof that its entry is still in the record.
     pub(super) fn awaits_confirmation(&self) -> bool {
         self.ops.iter().any(|pending| pending.op == LeaseOp::Confirm)
     }
 
-    /// Answers the operations that need no write of their own, if their time has come.
+    /// Replies to the operations that need no write of their own, once they're complete.
     pub(super) fn complete_local_ops(
         &mut self,
         snapshot: &Snapshot,
@@ -264,14 +271,14 @@ impl HeldLease {
         let is_being_written = in_flight.is_writing_for(self.entry.id);
         let must_leave_ticket = self.is_leaving_ticket();
         let is_complete = |pending: &mut PendingOp| match pending.op {
-            // The caller is about to pass the lease to another process. A renewal of ours that was
-            // applied afterwards would look to that process like the work of a clone.
+            // The caller is about to pass the lease to another process. If one of our renewals were
+            // applied after that, the other process would mistake it for a clone's.
             LeaseOp::StopRenewals => !is_being_written && !must_leave_ticket,
-            // A snapshot without our entry has ended the lease before we get here. So any snapshot
-            // proves that the entry is there, but only one that was requested after the question
-            // proves that it still was when the caller asked.
+            // Any snapshot here contains our entry, or the lease would already have ended. But only
+            // a snapshot requested after the operation proves that the entry was still there when
+            // the caller asked.
             LeaseOp::Confirm => snapshot.was_requested_after(pending.id),
-            // These are answered when their write has been acknowledged.
+            // These complete when their write is acknowledged.
             LeaseOp::Renew(_) | LeaseOp::Extend(_) | LeaseOp::Downgrade => false,
         };
 
@@ -285,11 +292,11 @@ impl HeldLease {
 
     // Writes
 
-    /// What the next write has to do for this lease. If that is nothing yet, this sets the timer
-    /// for the next renewal.
+    /// Returns this lease's mutation for the next write. If none is due, sets the timer for the
+    /// next renewal.
     pub(super) fn poll_mutation(&self, cx: &mut Context<'_>) -> Option<Mutation> {
-        // Operations that the guard submitted before it ended still go first, so that a payload set
-        // just before the release is not lost.
+        // Operations submitted before the guard ended still go first, so that a payload set just
+        // before the release isn't lost.
         let needs_write = |pending: &&PendingOp| {
             matches!(pending.op, LeaseOp::Renew(_) | LeaseOp::Extend(_) | LeaseOp::Downgrade)
         };
@@ -297,28 +304,28 @@ impl HeldLease {
             return Some(Mutation::LeaseOp(pending.id));
         }
 
-        // A guard that has ended gets no automatic renewal, which would keep the lock for nobody.
-        // There is no mutation yet while we choose between a hand-off and a release.
+        // Stop automatic renewals once the guard has ended, or they would keep an unused lock held.
+        // The mutation is `None` until we've chosen between a hand-off and a release.
         if let Some(release) = &self.release {
             return release.mutation();
         }
 
-        // A lease that is about to be detached has to do without our ticket.
+        // A detached lease can't rely on our ticket, so renew first to move the entry off it.
         if self.is_leaving_ticket() && self.ops.iter().any(|it| it.op == LeaseOp::StopRenewals) {
             return Some(Mutation::Renew);
         }
 
-        // `since` takes the larger difference of both clocks. After the host has slept, only the
-        // wall clock may show that a renewal is overdue (hazard H7). There is no `renews_in` under
-        // a ticket, for manual renewals, or after a break.
+        // `since` uses whichever clock shows more elapsed time. After the host has slept, only the
+        // wall clock may show that a renewal is overdue (hazard H7). `renews_in` is `None` if the
+        // entry stays under a ticket, is renewed manually, or is broken.
         let time_left = self.renews_in?.saturating_sub(cx.now.since(self.valid_from));
         cx.poll_deadline(cx.after(time_left)).then_some(Mutation::Renew)
     }
 
-    /// The record that `mutation` makes of `current`.
+    /// Returns `current` with `mutation` applied.
     ///
     /// # Errors
-    /// Our entry is no longer valid in `current`.
+    /// Fails if our entry is no longer valid in `current`.
     pub(super) fn apply(
         &self,
         current: &Record,
@@ -334,7 +341,7 @@ impl HeldLease {
             return Ok(lock::break_lease(current, breaks, |_| false, cx.now.wall));
         }
 
-        // Everything else is a downgrade, or a renewal with or without further changes.
+        // Any other mutation is a downgrade, or a renewal that may carry further changes.
         let mut renewal = Renewal::default();
         let mut config = &self.config;
         let requested = self.ops.iter().find(|pending| mutation == Mutation::LeaseOp(pending.id));
@@ -345,7 +352,7 @@ impl HeldLease {
                 renewal.extends_to = Some(longer.ttl);
                 config = longer;
             }
-            // `None` is an automatic renewal or a reservation. The other two never get a write.
+            // `None` is an automatic renewal or a token reservation. The other two never write.
             Some(LeaseOp::Confirm | LeaseOp::StopRenewals) | None => {}
         }
         if let Mutation::ReserveTokens(tokens) = mutation {
@@ -360,7 +367,7 @@ impl HeldLease {
         lock::renew(current, self.entry, renewal, cx.now.wall)
     }
 
-    /// The record after our release.
+    /// Returns `current` with our release applied.
     fn released(
         &self,
         current: &Record,
@@ -369,14 +376,14 @@ impl HeldLease {
     ) -> Result<Record, EntryLost> {
         let mut record = Cow::Borrowed(current);
 
-        // We may have learned of a break from our ticket's record, before the operator has reached
-        // this one. The history should say "broken" all the same.
+        // We may have learned of a break from our ticket's record before the operator wrote it to
+        // this one. The history should still say "broken".
         if let Some(pending_break) = &self.broken {
             record.to_mut().add_break(pending_break);
         }
 
-        // Waiters plan their polls by the lengths of past holds, so both ends of ours have to come
-        // from the same clock.
+        // Waiters schedule their polls from the lengths of past holds, so our hold's start and end
+        // must come from the same clock.
         if self.comes_from_ticket
             && let Some(entry) = self.entry_in(record.to_mut())
         {
@@ -384,9 +391,9 @@ impl HeldLease {
         }
 
         match kind {
-            // No work has used this guard, for example because its caller had gone when it was
-            // granted. The next holder skips abandoned holds when it asks how the last one ended. If
-            // earlier guards have worked under this entry, it must not be skipped.
+            // No work used this guard, for example because its caller was gone when it was granted.
+            // The next holder skips abandoned holds when checking how the previous hold ended. So
+            // the hold must not be marked abandoned if earlier guards worked under this entry.
             ReleaseKind::Abandon if !self.was_handed_off() => {
                 Ok(lock::remove(&record, self.entry.id, EndReason::Abandoned, now.wall))
             }
@@ -399,44 +406,44 @@ impl HeldLease {
         }
     }
 
-    /// Our entry in `record`. `None` if it is no longer there, in which case there is nothing to
-    /// amend.
+    /// Returns our entry in `record`, or `None` if it's gone and there is nothing to amend.
     fn entry_in<'r>(&self, record: &'r mut Record) -> Option<&'r mut HolderEntry> {
         record.holders.iter_mut().find(|entry| entry.id == self.entry.id)
     }
 
-    /// The time after which the driver does not retry a write for this lease, and a release is
-    /// given up: when the lease ends for its holder. Others may then take the lock anyway, so
-    /// further attempts would only keep the caller waiting.
+    /// Returns the deadline for this lease's writes, which is when the lease ends for its holder.
+    ///
+    /// After this time the driver stops retrying, and a release is given up. Other processes may
+    /// then take the lock anyway, so further attempts would only keep the caller waiting.
     pub(super) fn write_deadline(&self, cx: &Context<'_>) -> BootTime {
-        // A release keeps the deadline that it got first. The times below can move on, with each
-        // renewal of the ticket or with the clock, and its caller could wait for ever.
+        // A release keeps its first deadline. The times below can advance with the clock or with
+        // each ticket renewal, so the caller could otherwise wait forever.
         if let Some(deadline) = self.release.as_ref().and_then(|release| release.deadline()) {
             return deadline;
         }
 
         let lease_end = match self.crowd_ticket {
-            // With a ticket that has ended, the deadline is in the past.
+            // If the ticket has ended, the deadline is in the past.
             Some(ticket) => cx.env.ticket_end(ticket).unwrap_or_default(),
             None => self.valid_from.boot.plus(holder_validity(self.config.ttl)),
         };
 
-        // A broken lease is not renewed, so it may run out while its holder winds down. The release
-        // still gets the time for one request, because waiters are waiting for just that.
+        // A broken lease isn't renewed, so it may expire while its holder winds down. Still allow
+        // time for one request, because waiters are waiting for this release.
         if self.broken.is_some() {
             return lease_end.max(cx.after(self.config.request_timeout));
         }
         lease_end
     }
 
-    /// Returns whether a release has run out of time, and otherwise sets the timer for that.
+    /// Returns whether a release has reached its deadline, and otherwise sets the timer.
     pub(super) fn poll_release_deadline(
         &mut self,
         in_flight: &InFlight,
         cx: &mut Context<'_>,
     ) -> bool {
-        // A guard that is still in use watches its deadline itself. And a write in flight has a
-        // timeout of its own and may well succeed, so giving up now could misreport the release.
+        // A guard that is still in use checks its own deadline. A write in flight has its own
+        // timeout and may well succeed, so giving up now could misreport the release.
         if !self.is_releasing() || in_flight.is_writing_for(self.entry.id) {
             return false;
         }
@@ -448,14 +455,13 @@ impl HeldLease {
         cx.poll_deadline(deadline)
     }
 
-    /// Whether the store may have applied a write of our release. That is so after an unknown
-    /// outcome or a conflict. We must then not tell the caller for certain that the release has
-    /// failed.
+    /// Whether the store may have applied our release, as it can have after an unknown outcome or a
+    /// conflict. If so, we must not tell the caller that the release definitely failed.
     pub(super) fn release_may_be_applied(&self) -> bool {
         self.release.as_ref().is_some_and(|release| release.may_be_applied())
     }
 
-    /// Takes an acknowledged write that has left our `entry` in the record.
+    /// Called when a write is acknowledged and our `entry` is still in the record.
     pub(super) fn on_write_applied(
         &mut self,
         mutation: Mutation,
@@ -463,20 +469,23 @@ impl HeldLease {
         write: &PendingWrite,
         outbox: &mut Outbox,
     ) {
-        // This write changes the count of renewals too, but extends nothing (hazard H48).
+        // Recording a break also changes the renewal count, but doesn't extend the lease (hazard
+        // H48).
         if mutation == Mutation::RecordBreak {
             return;
         }
 
-        // Contenders start their wait again only when the count of renewals changes. A downgrade
-        // leaves it as it is, and so must not extend our lease either.
+        // Contenders restart their wait only when the renewal count changes. A downgrade doesn't
+        // change the count, so it must not extend our lease either.
         if entry.renewals != self.entry.renewals {
-            // The store may have applied the write at any moment after we sent it, and contenders
-            // may have been counting since then. The time of the response would be too late.
+            // Measure from when the write was sent, not from the response. The store may have
+            // applied the write at any moment in between, and contenders may have been timing it
+            // since.
             self.valid_from = write.start.at;
             self.renews_in = entry.renews_in();
             self.crowd_ticket = entry.ticket_id();
-            // We may have given up the ticket while this write was in flight, and never take it back.
+            // Only ever clear `ticket` here: we may have given it up while this write was in
+            // flight.
             if entry.ticket.is_none() {
                 self.ticket = None;
             }
@@ -494,13 +503,13 @@ impl HeldLease {
                 outbox.reply(id, Ok(Reply::Executed));
             }
             Mutation::ReserveTokens(_) => self.on_tokens_reserved(&write.record),
-            // An automatic renewal, for which nobody waits. A release does not come here.
+            // An automatic renewal, which has no caller to reply to. Releases never get here.
             _ => {}
         }
     }
 
-    /// Remembers what a write that was not acknowledged may have done to our entry all the same.
-    /// The lease is not extended, since only an acknowledgement may do that.
+    /// Tracks what an unacknowledged write may have done to our entry. This never extends the
+    /// lease, because only an acknowledgement may do that.
     pub(super) fn on_write_unacknowledged(
         &mut self,
         mutation: Mutation,
@@ -511,28 +520,29 @@ impl HeldLease {
             WriteOutcome::Conflict(read) => {
                 self.adopt_own_write(&write.record, read.record.as_deref());
             }
-            // The count of renewals may now be one ahead of ours. Unless we allow for that, we
-            // would take our own write for that of a clone, and give the lease up.
+            // The record's renewal count may now be one ahead of ours. Allow for that, or we would
+            // mistake our own write for a clone's and give up the lease.
             WriteOutcome::Unknown(_) => self.entry.has_ambiguous_renewal = true,
-            // A failed write was never applied, so nothing has changed. The caller passes an
-            // applied one to `on_write_applied` instead.
+            // A failed write was never applied, so nothing changed. The caller passes applied
+            // writes to `on_write_applied` instead.
             WriteOutcome::Failed(_) | WriteOutcome::Applied(_) => return,
         }
 
-        // Even after a conflict our release may have been applied, and overwritten since. If the
-        // entry is gone, we must then not report a takeover on that evidence alone.
+        // Even after a conflict, our release may have been applied and then overwritten. A missing
+        // entry is then not enough evidence to report a takeover.
         if let (Mutation::Release, Some(release)) = (mutation, &mut self.release) {
             release.on_maybe_applied();
         }
     }
 
-    /// Recognises a write of ours that was reported as a conflict, although it had been applied.
+    /// Recognises one of our writes that was applied, but reported as a conflict.
     ///
-    /// That happens when its response is lost and a waiter rewrites the record before we read it
-    /// back: the nonce is then no longer ours, but our entry is exactly as we wrote it. Without
-    /// this, we would take our own renewal for that of a clone, and give the lease up (hazard H27).
+    /// This happens if the response is lost and a waiter rewrites the record before we read it
+    /// back. The nonce is then no longer ours, but our entry is exactly as we wrote it. Without
+    /// this check, we would mistake our own renewal for a clone's and give up the lease (hazard
+    /// H27).
     fn adopt_own_write(&mut self, written: &Record, found: Option<&Record>) {
-        // If either record lacks our entry there is nothing to adopt, and `on_snapshot` says why.
+        // If either record lacks our entry, there's nothing to adopt. `on_snapshot` reports why.
         let Some(written) = written.entry(self.entry.id) else { return };
         let Some(found) = found.and_then(|record| record.entry(self.entry.id)) else { return };
         if written.is_same_write(found) {
@@ -540,7 +550,7 @@ impl HeldLease {
         }
     }
 
-    /// Tells the guard of a failed write, and fails its operation if another attempt is pointless.
+    /// Notifies the guard of a failed write, and fails the operation if a retry is pointless.
     pub(super) fn on_write_failed(
         &mut self,
         mutation: Mutation,
@@ -566,8 +576,8 @@ impl HeldLease {
             }
         }
 
-        // If the guard has ended, the lease is now released at the store. A hand-off would give the
-        // next guard a lease that we may be unable to renew.
+        // If the guard has ended, release at the store. A hand-off would give the next guard a
+        // lease that we may be unable to renew.
         if let Some(release) = &mut self.release {
             release.write_to_store();
         }
@@ -575,8 +585,9 @@ impl HeldLease {
 
     // Reads
 
-    /// Fails the operations that needed this read: a confirmation always does, and a write does if
-    /// we have no snapshot to write over. Operations that came later get a read of their own.
+    /// Fails the operations that needed this read: confirmations, and also writes if we have no
+    /// snapshot to base them on. Operations submitted after the read was sent get a read of their
+    /// own.
     pub(super) fn on_read_failed(
         &mut self,
         start: RequestStart,
@@ -592,11 +603,11 @@ impl HeldLease {
         }
     }
 
-    /// Looks for our entry in a new snapshot, and adopts its count of renewals.
+    /// Looks for our entry in a new snapshot, and adopts the entry's renewal count.
     pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot) -> EntryStatus {
         let gone = |reason| EntryStatus::Gone(Err(lost(&reason)));
-        // We cannot renew an entry that we cannot read. And a deleted record may be created again
-        // by anybody, so the lease protects nothing any more (hazard H9).
+        // We can't renew an entry that we can't read. And anyone can recreate a deleted record, so
+        // the lease no longer protects anything (hazard H9).
         let Some(record) = snapshot.record() else {
             return match snapshot.corruption() {
                 Some(_) => gone(LossReason::RecordUnreadable),
@@ -607,59 +618,61 @@ impl HeldLease {
         match lock::confirm(record, self.entry) {
             Ok(index) => {
                 // The count may be one ahead of ours if our last renewal timed out but was applied.
-                // `confirm` refuses any other difference, because that means a second process
-                // renews under our id, as happens when a virtual machine is cloned (hazard H22).
-                // `after_write` also forgets that a renewal is ambiguous. With an unchanged count
-                // we must not do that, because the renewal may still arrive, and would then look
-                // like a clone's.
+                // `confirm` rejects any other difference, which would mean that a second process is
+                // renewing under our id, as in a cloned virtual machine (hazard H22).
+                //
+                // Don't call `after_write` if the count is unchanged, because it also forgets an
+                // ambiguous renewal. That renewal may still arrive, and would then look like a
+                // clone's.
                 let entry = &record.holders[index];
                 if entry.renewals != self.entry.renewals {
                     self.entry = self.entry.after_write(Some(entry));
                 }
                 EntryStatus::Valid
             }
-            // Otherwise a release whose response went missing would be reported as a lost lease.
+            // A release whose response was lost must not be reported as a lost lease.
             Err(why) if self.is_own_release(record, &why) => {
                 EntryStatus::Gone(Ok(ReleaseOutcome::Released))
             }
-            // We keep the lease until its guard ends, and then remove the entry. If we forgot it
-            // now, waiters would have to wait for its expiry.
+            // Keep the lease until its guard ends, and then remove the entry. If we forgot the
+            // lease now, waiters would have to wait for it to expire.
             Err(why @ EntryLost::Broken { .. }) if record.entry(self.entry.id).is_some() => {
                 self.is_break_in_record = true;
                 EntryStatus::Broken(why.into())
             }
-            // It was taken over, removed by a break or by somebody else, or is renewed by a clone.
+            // The entry was taken over, removed by a break or another process, or renewed by a
+            // clone.
             Err(why) => gone(why.into()),
         }
     }
 
-    /// Whether the entry is missing because a write of our release was applied without our knowing.
-    /// `why` is what the record says about our own id, so it is never another holder's release.
+    /// Whether the entry is missing because our release was applied without us learning of it.
+    /// `why` describes our own id, so it never refers to another holder's release.
     fn is_own_release(&self, record: &Record, why: &EntryLost) -> bool {
         let Some(release) = &self.release else { return false };
         match why {
-            // The history is short. On a busy lock our release may have dropped out of it by the
-            // time we read, and that looks like a takeover.
+            // The history is short. On a busy lock, our release may have dropped out of it before
+            // we read, which looks like a takeover.
             EntryLost::TakenOver(_) => {
                 release.may_be_applied() && record.may_have_forgotten(self.entry.id)
             }
-            // The record says that it was released. A break or a clone is a loss even during a
-            // release.
+            // Only a recorded release counts. A break or a clone is a loss even during a release.
             _ => *why == EntryLost::Released,
         }
     }
 
     // The end of the lease
 
-    /// Stops using a lease that an operator has broken. This may be called again for the same
+    /// Stops using a lease that an operator has broken. May be called repeatedly for the same
     /// break.
     pub(super) fn on_broken(&mut self, loss: LossReason, outbox: &mut Outbox) {
         for pending in self.ops.drain(..) {
             outbox.reply(pending.id, Err(lost(&loss)));
         }
 
-        // The guard is told once. Renewals stop, since the record refuses them, and the lease must
-        // not be handed off. The pattern always matches, and only extracts the fields.
+        // Notify the guard only once. Stop renewing, because renewals of a broken entry are
+        // refused, and disable hand-offs. The `let` pattern always matches, and only extracts the
+        // fields.
         if self.broken.is_none()
             && let LossReason::Broken { by, reason } = loss.clone()
         {
@@ -671,14 +684,15 @@ impl HeldLease {
         }
     }
 
-    /// The cleanup that is needed if we forget this lease while its entry may be in the record.
+    /// Returns the cleanup that's needed if we forget this lease while its entry may be in the
+    /// record.
     ///
-    /// An entry with its own TTL just expires. One under a ticket would keep the lock for as long
-    /// as the ticket is renewed (hazards H26, H36).
+    /// An entry with its own TTL just expires, and needs none. An entry under a ticket would hold
+    /// the lock for as long as the ticket is renewed (hazards H26, H36).
     pub(super) fn cleanup(&self, cx: &Context<'_>) -> Option<Cleanup> {
         let ticket = self.crowd_ticket?;
 
-        // The cleanup takes the place of the release, and has to say what that would have said.
+        // The cleanup replaces the release, so it must record the same explanation.
         let explanation = match self.release.as_ref().map(|release| release.kind()) {
             Some(ReleaseKind::Explained(explanation)) => Some(explanation.clone()),
             Some(_) => None,
@@ -688,16 +702,16 @@ impl HeldLease {
         Some(Cleanup::for_lease(self.entry.id, config, ticket, cx.now.boot, explanation))
     }
 
-    /// Ends the lease with `outcome`, and answers everything that its guard still waits for.
+    /// Ends the lease with `outcome`, and replies to everything its guard is still waiting for.
     pub(super) fn finish(self, mut outcome: Result<ReleaseOutcome>, outbox: &mut Outbox) {
-        // The holder of a broken lease is told so, however its release went.
+        // Report a broken lease as broken, whatever the outcome of its release.
         if let Some(pending_break) = self.broken {
             let PendingBreak { by, reason, .. } = *pending_break;
             outcome = Err(lost(&LossReason::Broken { by, reason }));
         }
 
-        // Operations that are still open can no longer be carried out, and their callers would wait
-        // for ever. Without a more exact reason, they are told that the lease has expired.
+        // Fail the pending operations, which can no longer run, or their callers would wait
+        // forever. If there's no more specific reason, report that the lease expired.
         let mut reason = LossReason::Expired;
         if let Some(loss) = outcome.as_ref().err().and_then(Error::loss_reason) {
             reason = loss.clone();
@@ -714,8 +728,8 @@ impl HeldLease {
 
     // Hand-off
 
-    /// Allows hand-offs. The write that made our entry has reserved the tokens between its own
-    /// `token` and the counter of `record` for that.
+    /// Enables hand-offs. They use the tokens that our entry's write reserved: those between the
+    /// entry's own `token` and the counter in `record`.
     pub(in crate::machine) fn enable_handoff(
         &mut self,
         record: &Record,
@@ -728,91 +742,95 @@ impl HeldLease {
         self.batch = Some(Box::new(batch));
     }
 
-    /// Whether an earlier guard has held this entry before the current one. A break drops the
-    /// batch, so from then on the answer is `false` in any case.
+    /// Whether an earlier guard held this entry before the current one. Always `false` after a
+    /// break, which drops the hand-off batch.
     fn was_handed_off(&self) -> bool {
         self.batch.as_ref().is_some_and(|batch| batch.was_handed_off())
     }
 
-    /// Whether waiters with this config can expect to get this lease when its guard ends. There is
-    /// no batch if the lease was never allowed to pass on, or has been broken. With another config,
-    /// the new guard would get a TTL and an owner that its caller has not asked for.
+    /// Whether waiters with `config` can expect to get this lease when its guard ends.
+    ///
+    /// There is no hand-off batch if hand-offs were never enabled, or the lease is broken. The
+    /// configs must match, or the new guard would get a TTL and an owner that its caller didn't ask
+    /// for.
     pub(super) fn hands_off_to(&self, config: &Arc<LeaseConfig>) -> bool {
         self.batch.is_some() && is_same_config(&self.config, config)
     }
 
-    /// Whether its guard has ended, and we have yet to choose between hand-off and release.
+    /// Whether the guard has ended, and we haven't yet chosen between hand-off and release.
     pub(in crate::machine) fn is_vacated(&self) -> bool {
         self.release.as_ref().is_some_and(|release| release.is_vacated())
     }
 
-    /// The hand-offs so far, if the lease is fit for another one.
+    /// Returns the hand-off batch so far, if the lease is fit for another hand-off.
     pub(in crate::machine) fn batch_for_handoff(&self, cx: &Context<'_>) -> Option<HandoffBatch> {
         let batch = **self.batch.as_ref()?;
 
-        // A store that may have begun to ignore conditions gives out no further guard (hazard H52).
+        // Don't create more guards if the store may have started ignoring conditions (hazard H52).
         if !cx.env.store().is_verified {
             return None;
         }
 
         let needs_no_write = match self.release.as_ref()?.kind() {
             ReleaseKind::Release => true,
-            // A hand-off writes nothing, so neither the history nor the next guard would learn
-            // that the work went wrong.
+            // A hand-off writes nothing, so neither the history nor the next guard would learn that
+            // the work failed.
             ReleaseKind::Explained(_) => false,
-            // Only the first guard of an entry is told how the hold before it ended, for example in
-            // a crash. If that guard was never used, the next waiter has to find out at the store.
+            // Only an entry's first guard is told how the previous hold ended, for example in a
+            // crash. If that guard was never used, the next waiter must find out from the store.
             ReleaseKind::Abandon => batch.was_handed_off(),
         };
 
-        // With a write of unknown outcome we cannot say what our entry looks like, so the next
-        // holder could not recognise it, nor rely on tokens that this write was to reserve.
+        // After an ambiguous write, we don't know what our entry looks like. The next holder
+        // couldn't recognise the entry, or rely on tokens that the write was meant to reserve.
         let is_entry_known = !self.entry.has_ambiguous_renewal;
 
         (needs_no_write && is_entry_known && self.is_healthy(cx)).then_some(batch)
     }
 
-    /// Whether the lease is valid and not at risk. A hand-off does not extend it, so a new guard
-    /// would otherwise begin its work on a lease that is about to end, or has ended.
+    /// Whether the lease is held and not at risk. A hand-off doesn't extend the lease, so a new
+    /// guard could otherwise start work on a lease that is about to end, or already has.
     fn is_healthy(&self, cx: &Context<'_>) -> bool {
         cx.now.since(self.valid_from) < self.config.at_risk_after
     }
 
-    /// Whether the guard that has ended still has a write to come. The next guard must not begin
-    /// before that, or the old guard's payload could overwrite the new one's. A confirmation only
-    /// reads, so it need not hold up the hand-off.
+    /// Whether the guard, which has ended, still has a write pending.
+    ///
+    /// The next guard must not start before that write, or the old guard's payload could overwrite
+    /// the new guard's. A confirmation only reads, so it doesn't delay the hand-off.
     pub(in crate::machine) fn has_unwritten_ops(&self) -> bool {
         self.ops.iter().any(|pending| pending.op != LeaseOp::Confirm)
     }
 
-    /// Takes over the duty to answer the release, unless that has been done. `None` also if the
-    /// guard has not ended. Whoever gets the id has to reply to it, since `finish` no longer will.
+    /// Takes the release's operation id. The caller must then reply to it, because `finish` no
+    /// longer will. Returns `None` if the id was already taken, or if the guard hasn't ended.
     pub(in crate::machine) fn take_release_op(&mut self) -> Option<OpId> {
         self.release.as_mut()?.take_op()
     }
 
-    /// Decides against a hand-off, if the guard has ended. The next write then removes the entry. A
-    /// lease whose guard is still in use is left alone: a break calls this too, and its entry must
-    /// stay until the work has stopped.
+    /// Rules out a hand-off, so that the next write removes the entry.
+    ///
+    /// Does nothing while the guard is still in use. A break also calls this, and a broken entry
+    /// must stay until the work has stopped.
     pub(in crate::machine) fn release_at_store(&mut self) {
         if let Some(release) = &mut self.release {
             release.write_to_store();
         }
     }
 
-    /// Puts a renewal before the hand-off, which reserves `tokens` more fencing tokens. This is
-    /// only called for a vacated lease, so the release is always there.
+    /// Schedules a renewal before the hand-off, to reserve `tokens` more fencing tokens. Only
+    /// called for a vacated lease, so `release` is always set.
     pub(in crate::machine) fn reserve_tokens(&mut self, tokens: u64) {
         if let Some(release) = &mut self.release {
             release.reserve_tokens(tokens);
         }
     }
 
-    /// Only now, with the write acknowledged, may the tokens be issued. Had it failed, the next
-    /// holder in another process would issue them again (hazard H28).
+    /// Called when a token reservation is acknowledged. The tokens must not be issued any earlier:
+    /// if the write failed, the next holder in another process would issue them again (hazard H28).
     fn on_tokens_reserved(&mut self, record: &Record) {
         let is_contested = record.wanted_since.is_some();
-        // There is no batch any more if a break has arrived while the write was in flight.
+        // `batch` is `None` if a break arrived while the write was in flight.
         if let Some(batch) = &mut self.batch {
             batch.on_tokens_reserved(record.token, is_contested);
         }
@@ -821,8 +839,8 @@ impl HeldLease {
         }
     }
 
-    /// Gives the lease to a new guard, with the last token of `batch`. Its deadline stays as it is,
-    /// because nothing was written that contenders could see.
+    /// Gives the lease to a new guard, with the last token in `batch`. The lease's deadline doesn't
+    /// change, because nothing was written that contenders could see.
     pub(in crate::machine) fn hand_off(
         &mut self,
         guard: OpId,
@@ -841,8 +859,8 @@ impl HeldLease {
     }
 }
 
-/// Whether a lease with one config is good for a caller with the other. Tasks usually share one
-/// allocation, which saves comparing all fields on every hand-off.
+/// Whether two configs are equal, so that a lease with one suits a caller with the other. Tasks
+/// usually share one allocation, which avoids comparing every field on each hand-off.
 pub(in crate::machine) fn is_same_config(one: &Arc<LeaseConfig>, other: &Arc<LeaseConfig>) -> bool {
     Arc::ptr_eq(one, other) || one == other
 }

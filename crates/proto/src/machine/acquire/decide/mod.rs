@@ -1,21 +1,25 @@
 //! Decides what one acquisition does next, given the snapshot.
 //!
-//! The rules of who may hold a lock are pure functions in [`crate::protocol`]. A [`Decider`]
-//! collects their inputs, calls them, and turns their answer into the acquisition's [`Next`] step:
-//! a mutation in the batch, a read, a query, a wait, or a reply.
+//! The rules for who may hold a lock are pure functions in [`crate::protocol`]. A [`Decider`]
+//! gathers their inputs, calls them, and turns the result into the acquisition's [`Next`] step: add
+//! a mutation to the write batch, read, query, wait, or reply.
 //!
-//! Two rules run through all of it:
+//! Two rules apply throughout:
 //!
-//! - A write may be tried on any snapshot, however old, because the compare-and-swap fails if the
-//!   record has changed. A reply without a write needs a snapshot that was requested after the
-//!   acquisition began. The exceptions are in a quorum: any snapshot proves that a token has been
-//!   used, a pre-vote that finds the lock free is checked again by the vote, and a vote may be
-//!   refused on the snapshot that its pre-vote has just used.
-//! - No guard is made here. Even the acquisition that takes a free lock only adds a mutation. It is
-//!   granted later, when its entry is in a record that the store has acknowledged.
+//! - A write may be attempted on any snapshot, however old, because the compare-and-swap fails if
+//!   the record has changed. A reply without a write has no such check, so it needs a snapshot that
+//!   was requested after the acquisition began.
+//! - This module never creates a guard. Even taking a free lock only adds a mutation. The lease is
+//!   granted later, once its entry is in a record that the store has acknowledged.
 //!
-//! Whether the acquisition has *room* is decided here. Whether it is its *turn* is in [`turn`], and
-//! what it does about the dead until then is in [`watch`].
+//! A reply may use an older snapshot in three cases:
+//!
+//! - The call has just read the record: see [`AcquireRequest::has_just_read`].
+//! - A quorum's vote proposes a token that has already been issued. Any snapshot can prove that.
+//! - A quorum's pre-vote finds the lock free. The vote that follows checks this again.
+//!
+//! This file decides whether the lock has capacity for the acquisition. [`turn`] decides whether an
+//! earlier waiter must go first, and [`watch`] deals with dead holders and waiters in the meantime.
 
 mod turn;
 mod watch;
@@ -43,80 +47,84 @@ use crate::types::error::Result;
 use crate::types::time::BootTime;
 use crate::types::token::FencingToken;
 
-/// For how long we expect a lock that we have released to stay free, and write without reading
-/// first. A wrong guess costs one refused write.
+/// How long after our own release we assume that the lock is still free, and write without reading
+/// first. A wrong guess costs one rejected write.
 const SNAPSHOT_REUSE_WINDOW: Duration = Duration::from_secs(10);
 
-/// An acquisition that is willing to wait this long can afford to check the store while it waits.
-/// The check has two phases, of up to 15 s each.
+/// An acquisition with at least this much of its wait left runs the store check while it waits. The
+/// check has two phases of up to 15 s each.
 const STORE_CHECK_TIME: Duration = Duration::from_secs(30);
 
-/// What an acquisition needs next. The machine follows `Read`, `Query` and `Finish` only while the
-/// batch is empty. Otherwise it writes the batch first, and lets the acquisition decide again on
-/// the outcome, so that no reply rests on a change that the store may yet refuse.
+/// An acquisition's next step.
+///
+/// The machine acts on `Read`, `Query` and `Finish` only if the write batch is empty. Otherwise it
+/// writes the batch first and has the acquisition decide again, so that no reply depends on a
+/// change that the store may still reject.
 pub(in crate::machine) enum Next {
-    /// It has added a mutation to the batch.
+    /// The acquisition added a mutation to the write batch.
     Batched,
-    /// Nothing for now. A timer, or the outcome of a write, will make it decide again.
+    /// Do nothing until a timer or the outcome of a write triggers another decision.
     Sleep,
-    /// Others are ahead of it, so it has to poll. Unless they renew, they expire at this time.
+    /// Poll, because holders or waiters are ahead. They expire at this time unless they renew.
     Blocked(BootTime),
-    /// Its own state has changed, so it has to decide again at once.
+    /// Decide again immediately, because the acquisition's own state changed.
     Retry,
     Read(ReadMode),
-    /// It needs this answer, and is the operation with this id.
+    /// Send this query on behalf of the acquisition with this id.
     Query(OpId, Query),
-    /// It ends without a guard.
+    /// End the acquisition without a guard.
     Finish(Result<Reply>),
 }
 
-/// Whether an earlier acquisition of this process keeps its place in the queue, and has not been
-/// served in this round. A process takes one ticket, and its other acquisitions wait behind that.
+/// Whether an earlier acquisition in this process holds a place in the queue and wasn't served in
+/// this round. A process takes one ticket, and its other acquisitions wait behind that ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::machine) enum Earlier {
     Nobody,
-    /// It waits for a response, and may turn out to have room.
+    /// The earlier acquisition is waiting for a response, and may turn out to fit.
     Undecided,
-    /// It waits for a holder or for another waiter.
+    /// The earlier acquisition is waiting for a holder or another waiter.
     Blocked,
 }
 
-/// The other parts of the machine, which a decision may look at but not change.
+/// Read-only access to the other parts of the machine.
 pub(in crate::machine) struct View<'a> {
     /// The lock's name, for errors.
     pub(in crate::machine) name: &'a str,
     pub(in crate::machine) snapshot: &'a Snapshot,
     pub(in crate::machine) leases: &'a Leases,
     pub(in crate::machine) handoff: &'a HandoffQueues,
-    /// Whether an entry of this process is about to leave the record.
+    /// Whether one of this process's entries is about to be removed from the record.
     pub(in crate::machine) expects_release: bool,
 }
 
-/// Borrows all that one decision needs.
+/// Borrows the state needed for one decision.
 pub(super) struct Decider<'a> {
     pub(super) acquire: &'a mut PendingAcquire,
-    /// Whether all acquisitions have been told to read again, and have not done so yet.
+    /// Whether `Acquirers::require_read` has demanded a newer snapshot that hasn't arrived yet.
     pub(super) must_read: bool,
     pub(super) ticket_cache: &'a mut TicketCache,
     pub(super) queue: &'a mut Queue,
     pub(super) tickets: &'a mut OwnTickets,
-    /// What the earlier acquisitions of this process have decided in this round.
+    /// What this process's earlier acquisitions decided in this round.
     pub(super) earlier: Earlier,
-    /// How many acquisitions of this process decide after this one.
+    /// The number of acquisitions that decide after this one.
     pub(super) later: usize,
     /// When the acquisitions last read the record.
     pub(super) polled_at: BootTime,
-    /// The mutations of the acquisitions that have decided before this one.
+    /// The mutations added so far in this round.
     pub(super) batch: &'a mut WriteBatch,
     pub(super) outbox: &'a mut Outbox,
     pub(super) view: &'a View<'a>,
 }
 
 impl Decider<'_> {
-    /// The next step of this acquisition. If that is a write, it has been added to the batch.
+    /// Returns the acquisition's next step. If the step is a write, also adds it to the write
+    /// batch.
     pub(super) fn decide(&mut self, cx: &mut Context<'_>) -> Next {
-        // While it is the turn of others, we sleep, or we would take the lock before them. But an
-        // acquisition whose wait is over yields to nobody, since this is its last attempt.
+        // Sleep during the pause after a hand-off batch, or we would take the lock before other
+        // processes could. An acquisition whose wait is over doesn't pause: this is its last
+        // attempt.
         let is_last_attempt = self.acquire.poll_wait_is_over(cx);
         self.acquire.waiter_mut().0.set_awaits_queue(false);
         if !is_last_attempt && !cx.poll_deadline(self.silent_until()) {
@@ -127,14 +135,14 @@ impl Decider<'_> {
             return Next::Sleep;
         }
 
-        // If a write is going out anyway, joining it is free, and its outcome is as good as a read.
+        // If a write is going out anyway, joining it is free, and its outcome replaces a read.
         if self.batch.is_empty() && !self.can_reuse_snapshot(cx) {
             return self.read();
         }
 
         let name = self.view.name;
-        // A corrupt record may describe a live holder. The protocol would take it for an absent
-        // one, and we would overwrite it (hazard H10).
+        // A corrupt record may describe a live holder. The protocol would treat the record as
+        // absent, and we would overwrite it (hazard H10).
         if let Err(error) = self.view.snapshot.readable(name) {
             return self.finish_if_fresh(Err(error));
         }
@@ -145,8 +153,8 @@ impl Decider<'_> {
 
         let request = self.acquire.request();
         match self.ask_protocol(is_last_attempt, cx) {
-            // Others have found our ticket and ended it while we were paused. They rely on that end
-            // being final, so we must not take its record as we would take a free lock.
+            // Another process found our ticket and ended it while we were frozen. Other processes
+            // rely on that being final, so we must not take the ticket's record like a free lock.
             AcquireDecision::Write { .. }
                 if request.kind == Kind::Ticket && self.view.snapshot.record().is_some() =>
             {
@@ -157,8 +165,8 @@ impl Decider<'_> {
             }
             AcquireDecision::AlreadyHeld => self.activate_grant(cx),
             AcquireDecision::CheckTickets(tickets) => self.check_tickets(tickets, cx),
-            // The name is in use as another primitive, or with other permits. Waiting will not cure
-            // that.
+            // The name is in use as a different primitive, or with a different limit. Waiting won't
+            // fix either.
             AcquireDecision::WrongKind(found) => {
                 self.finish_if_fresh(Err(wrong_kind(name, request.kind, found)))
             }
@@ -166,32 +174,35 @@ impl Decider<'_> {
                 self.finish_if_fresh(Err(limit_mismatch(name, request.access.limit, stored)))
             }
 
-            // All decisions below mean that a holder or a result is in the way. If the store's
-            // clock could prove that it has expired, we ask first. Otherwise a caller that does not
-            // wait, such as a cron job, could never replace a holder that has crashed.
+            // In the remaining arms, a holder or a stored result blocks us. If the store's clock
+            // might prove it expired, query that clock first. Otherwise a caller that doesn't wait,
+            // such as a cron job, could never replace a crashed holder.
             _ if self.needs_store_time(cx) => self.query(Query::StoreTime),
 
             AcquireDecision::Done => self.report_result(cx),
             AcquireDecision::BusyUntil(until) if is_last_attempt => self.report_busy(until),
-            // The batch may be what is in our way. We decide how to wait once its outcome is known.
+            // The write batch itself may be what blocks us, so wait for its outcome first.
             AcquireDecision::BusyUntil(_) if !self.batch.is_empty() => Next::Sleep,
             AcquireDecision::BusyUntil(until) => self.wait(until, cx),
         }
     }
 
-    /// Whether it asks for permits while a release from before its call may be waiting. A task that drops
-    /// its guard and asks again would then occupy permits twice, and other processes could find none left.
+    /// Whether this acquisition asks for permits while a release that began before it may still be
+    /// unwritten.
+    ///
+    /// If it went ahead, a task that drops its guard and acquires again would occupy its permits
+    /// twice, which could leave none for other processes.
     fn would_overtake_a_release(&self) -> bool {
         self.acquire.request().kind == Kind::Semaphore
             && self.view.expects_release
             && self.acquire.releases_written_until().is_none()
     }
 
-    /// Until when the acquisition sends nothing, because it is the turn of other processes after a
-    /// batch of our hand-offs.
+    /// Returns the end of the pause that follows a hand-off batch. Until then the acquisition sends
+    /// nothing, so that other processes can get the lock.
     fn silent_until(&self) -> BootTime {
-        // The pause after a batch keeps the next batch from starting at once. An acquisition that
-        // cannot hand off starts none, and would be delayed for nothing.
+        // The pause only exists to delay the next hand-off batch. An acquisition that can't hand
+        // off never starts one, so it needn't wait.
         if self.acquire.request().can_hand_off() {
             self.view.handoff.yield_until()
         } else {
@@ -199,23 +210,23 @@ impl Decider<'_> {
         }
     }
 
-    /// Whether the snapshot is likely enough to be current that we decide on it without a read.
+    /// Whether the snapshot is probably current, so that we can decide without reading first.
     fn can_reuse_snapshot(&self, cx: &Context<'_>) -> bool {
         let snapshot = self.view.snapshot;
-        // There is a reason to think that the record has changed, such as a failed write.
+        // Something, such as a failed write, suggests that the record has changed.
         if self.must_read {
             return false;
         }
-        // It arrived during this acquisition, and the schedule of polls says when to read again.
-        // Without this, every read would only lead to another.
+        // The snapshot arrived during this acquisition, so the poll schedule decides when to read
+        // again. Without this check, every read would just trigger another.
         if snapshot.was_received_after(self.acquire.started_op()) {
             return true;
         }
 
-        // A lock that we have just released is probably still free, which saves the usual case one
-        // of its two requests. A record with holders changes much sooner. And if the last write was
-        // not ours, another process is using the lock, so a write without a read would probably
-        // conflict.
+        // A lock that we just released is probably still free, so the common case can skip one of
+        // its two requests. A record with holders changes much sooner, and gets a shorter window.
+        // If the last write wasn't ours, another process is using the lock, and writing without a
+        // read would probably conflict.
         let window = match snapshot.holder() {
             None => SNAPSHOT_REUSE_WINDOW,
             Some(_) => cx.env.store().round_trip,
@@ -223,14 +234,14 @@ impl Decider<'_> {
         snapshot.is_written_by_us() && cx.now.boot.since(snapshot.first_seen()) < window
     }
 
-    /// Whether our wall clock suggests an expiry that the store's time could prove. A caller who
-    /// has turned `store_clock` off accepts no such proof, so the query would be wasted.
+    /// Whether our wall clock suggests an expiry that the store's clock could prove. Always false
+    /// if `store_clock` is off, because the caller wouldn't accept that proof.
     fn needs_store_time(&self, cx: &Context<'_>) -> bool {
         self.acquire.request().config.store_clock
             && self.view.snapshot.needs_store_time(cx.now.wall, cx.env.store().margin)
     }
 
-    /// What the protocol says about this acquisition and the record as the batch leaves it.
+    /// Runs the protocol for this acquisition, on the record with the write batch applied.
     fn ask_protocol(&self, is_last_attempt: bool, cx: &Context<'_>) -> AcquireDecision {
         let snapshot = self.view.snapshot;
         let request = self.acquire.request();
@@ -239,8 +250,9 @@ impl Decider<'_> {
         let margin = request.config.store_clock.then(|| cx.env.store().margin);
         let mut evidence = snapshot.evidence(cx.now, margin, &tickets);
 
-        // `Last-Modified` is that of the snapshot. If the record is old, an entry that the batch
-        // has only just added would look as old, and we would take it over at once.
+        // `Last-Modified` belongs to the snapshot, not to the write batch. In an old record, an
+        // entry that the batch just added would look equally old, and we would immediately take it
+        // over.
         if !self.batch.is_empty()
             && let Some(store) = &mut evidence.store
         {
@@ -256,21 +268,22 @@ impl Decider<'_> {
 
         let params = self.params();
         match request.role {
-            // A majority of the quorum has issued this token already, and our entry must carry the
-            // same. Every other role takes the record's next token.
+            // A majority of the quorum has already issued this token, so our entry must use it too.
+            // Every other role takes the record's next token.
             Role::Join(token) => join(current, &evidence, &params, token),
             _ => lock::acquire(current, &evidence, &params),
         }
     }
 
-    /// The acquisition in the form that the protocol takes.
+    /// Converts the acquisition into the protocol's parameters.
     fn params(&self) -> AcquireParams {
         let request = self.acquire.request();
         let snapshot = self.view.snapshot;
 
         let token_floor = match request.role {
-            // All stores of a quorum have to issue the same token. The proposal already allows for
-            // their clocks, and a newer initial token from this one store would spoil the vote.
+            // Every store in a quorum must issue the same token. The proposed token already
+            // accounts for their clocks, and a newer initial token from this one store would spoil
+            // the vote.
             Role::Vote(proposed) => {
                 snapshot.max_token().unwrap_or(FencingToken::ZERO).max(proposed)
             }
@@ -290,7 +303,7 @@ impl Decider<'_> {
         }
     }
 
-    /// The lock is free, or its holder has expired, and `record` has us as a holder.
+    /// Called when the lock is free or its holder has expired. `record` already contains our entry.
     fn take_lock(
         &mut self,
         mut record: Box<Record>,
@@ -300,9 +313,9 @@ impl Decider<'_> {
     ) -> Next {
         let snapshot = self.view.snapshot;
 
-        // This store has already issued the proposed token. Voting for it again could give two
-        // holders of the quorum the same token. Counters never fall, so even an old snapshot proves
-        // this.
+        // This store has already issued the proposed token, so voting for it again could give two
+        // holders of the quorum the same token. Counters never decrease, so even an old snapshot
+        // proves this.
         if let Role::Vote(proposed) = self.acquire.request().role
             && !is_vote(&record, proposed)
         {
@@ -313,9 +326,9 @@ impl Decider<'_> {
             return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), Some(cx.now.boot))));
         }
 
-        // For a while, we leave the lock to a waiter that we cannot see in the queue. Afterwards we
-        // read again, and a snapshot from after `until` that still shows the lock free ends the
-        // yielding. A last attempt does not yield, since it cannot wait and the lock is free.
+        // Without the queue, leave the lock to the waiter that set `wanted_since` for a while, and
+        // then read again. Stop yielding once a snapshot from after `until` still shows the lock
+        // free. A last attempt doesn't yield, because it can't wait and the lock is free.
         if !is_last_attempt
             && !self.may_use_queue(cx)
             && let Some(until) = self.acquire.waiter().yield_to_waiter_until(snapshot, cx)
@@ -335,9 +348,10 @@ impl Decider<'_> {
             return next;
         }
         record.unlisted_turns = self.unlisted_turns_with_ours(cx);
-        // Without a listing we cannot tell whether `wanted_since` is still true, and it may be
-        // our own. Every later holder would feel wanted, whereas a real waiter sets it again.
-        // If the listing is merely late, another's value stays, to keep the queue's start before it.
+        // Without a listing we can't tell whether anyone is still waiting, and `wanted_since` may
+        // be our own. Clear it: a leftover value would mislead every later holder, whereas a real
+        // waiter just sets it again. If the listing is only late, keep another waiter's value, so
+        // that the queue's start doesn't move past that waiter.
         let is_ours = record.wanted_since == self.acquire.waiter().wanted_since();
         if !self.may_use_queue(cx) || (is_ours && self.lacks_listing(cx)) {
             record.wanted_since = None;
@@ -350,28 +364,30 @@ impl Decider<'_> {
         next
     }
 
-    /// Our entry is in the record, but was not ready for a guard: it is too old to trust, or was
-    /// made from a ticket and lacks something. One renewal mends all of that. If it is applied, it
-    /// also proves that we have held the lock all along, because an entry never returns
-    /// (hazard H41).
+    /// Called when our entry is in the record but isn't ready for a guard: it's too old to trust,
+    /// or was made from a ticket and is incomplete.
+    ///
+    /// One renewal fixes both. If applied, the renewal also proves that we held the lock
+    /// throughout, because a removed entry never returns (hazard H41).
     fn activate_grant(&mut self, cx: &mut Context<'_>) -> Next {
         let Some(current) = self.batch.current(self.view.snapshot) else { return Next::Sleep };
         let Some(entry) = current.entry(self.acquire.id()) else { return Next::Sleep };
 
-        // The entry may well be ready once we know that its ticket was created.
+        // The entry may turn out to be ready once the ticket's creation is acknowledged.
         if entry.ticket_id().is_some_and(|ticket| self.tickets.is_opening(ticket)) {
             return Next::Sleep;
         }
-        // An ambiguous write from before we took our ticket may have made the entry. Nothing in the
-        // record then shows that the ticket has had its turn, and we would seem to wait for ourselves.
-        // So we take the ticket out of our view of the queue, although its object still exists.
+        // The entry may come from an ambiguous write that we sent before taking our ticket. The
+        // record then doesn't show that the ticket has had its turn, so we would appear to be
+        // waiting behind ourselves. Drop the ticket from our view of the queue, although its object
+        // still exists.
         if entry.ticket.is_none()
             && let Some(ticket) = self.acquire.ticket_id()
         {
             self.queue.on_ticket_ended(ticket);
         }
         let keeps_ticket = PendingAcquire::keeps_ticket(current, entry);
-        // This writes only the ticket, so a crowd does not compete for the record.
+        // Extending writes only the ticket, so the holders in a crowd don't compete for the record.
         if keeps_ticket
             && let Some(ticket) = entry.ticket_id().and_then(|id| self.tickets.unextended(id))
         {
@@ -385,22 +401,21 @@ impl Decider<'_> {
         }
     }
 
-    /// The lock is busy until `until`, unless its holder renews, and we are going to wait.
+    /// Waits for a lock that is busy until `until`, or longer if its holder renews.
     fn wait(&mut self, until: BootTime, cx: &mut Context<'_>) -> Next {
         let snapshot = self.view.snapshot;
-        // Merely defensive: with an empty batch, only a record can make the lock busy.
+        // Defensive: with an empty write batch, the lock can only be busy if there is a record.
         let Some(record) = snapshot.record() else { return self.read() };
 
-        // Our entry can only be written after the check of the store. If that began only
-        // when the lock became free, it would delay the takeover of a dead holder.
+        // We can't write our entry until the store check has passed. Run the check while we wait:
+        // starting it when the lock becomes free would delay a takeover from a dead holder.
         if !cx.env.store().is_verified && self.has_time_for_check(cx) {
             return self.query(Query::CheckStore);
         }
-        // This ends its streak of failures, so that separate outages during a long wait do not add
-        // up.
+        // Reset the failure streak, so that separate outages during a long wait don't add up.
         self.acquire.on_store_responded();
 
-        // If it has just decided for the queue, it has to decide again so as to take its ticket.
+        // An acquisition that just joined the queue takes its ticket in the next decision.
         if self.join_if_losing(cx) {
             return Next::Retry;
         }
@@ -408,58 +423,56 @@ impl Decider<'_> {
         Next::Blocked(until)
     }
 
-    /// Whether this acquisition, or one that waits behind it for a hand-off, will still be waiting
-    /// when a check of the store is over. The check cannot be cut short, so it would make a brief
-    /// wait overrun its deadline.
+    /// Whether this acquisition, or a hand-off waiter behind it, will still be waiting when a store
+    /// check finishes. The check can't be interrupted, so it would make a short wait overrun its
+    /// deadline.
     fn has_time_for_check(&self, cx: &Context<'_>) -> bool {
         let request = self.acquire.request();
         let has_time = |request: &AcquireRequest| !request.wait.is_over(cx.after(STORE_CHECK_TIME));
         has_time(request) || self.view.handoff.waiters(&request.config).any(has_time)
     }
 
-    /// Returns what has to happen before this acquisition may write, or `None` if it may now.
+    /// Returns the step required before this acquisition may write, or `None` if it may write now.
     fn prepare_write(&mut self, cx: &mut Context<'_>) -> Option<Next> {
         let snapshot = self.view.snapshot;
         let request = self.acquire.request();
 
-        // Some stores accept conditions and then ignore them, so that every writer wins
-        // (hazard H14).
+        // Some stores accept write conditions but ignore them, so every writer wins (hazard H14).
         if !cx.env.store().is_verified {
             return Some(self.query(Query::CheckStore));
         }
 
-        // An earlier record of this name may have been deleted. The tokens of the new one start
-        // from the store's time, so that they still exceed all earlier ones (hazard H9). A
-        // ticket's name has never been used before.
+        // An earlier record with this name may have been deleted. A new record starts its tokens
+        // from the store's time, so that they exceed all earlier ones (hazard H9). Tickets are
+        // exempt, because their names are never reused.
         let creates_record = snapshot.record().is_none();
         if creates_record && !snapshot.has_initial_token() && request.kind != Kind::Ticket {
             return Some(self.query(Query::InitialToken(snapshot.store_time())));
         }
 
-        // Our write would replace the `Last-Modified` time from which a retention counts, and only
-        // a read saves that time in the record.
+        // A result's retention counts from `Last-Modified`, which our write would replace. Read
+        // first, so that the write can save that time in the record.
         let result = snapshot.record().and_then(|record| record.done.as_deref());
         if snapshot.is_written_by_us() && result.is_some_and(OnceResult::needs_last_modified) {
             return Some(Next::Read(ReadMode::Full));
         }
 
-        // A pre-vote only wanted to know that it could write, and above which token. It must not
-        // write, or a round that cannot win a majority would still lock this store. `Busy` without
-        // a time means that the lock is free.
+        // A pre-vote only asks whether it could write, and which token it would have to exceed. It
+        // must not write, or a round that can't win a majority would still lock this store. `Busy`
+        // without a time means that the lock is free.
         if request.role == Role::PreVote {
             return Some(Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), None))));
         }
         None
     }
 
-    /// Makes `record`, which has our entry, part of the next write.
-    /// From here on we assume that our id may be in the record, so that giving up leads to a
-    /// cleanup.
+    /// Adds `record`, which contains our entry, to the next write. From now on our id may be in the
+    /// record, so giving up requires a cleanup.
     fn add_to_batch(&mut self, record: Box<Record>, cx: &Context<'_>) -> Next {
         self.acquire.on_id_sent(cx.now);
 
-        // After half a TTL the entry would be too old to trust, and after the caller's deadline
-        // nobody wants it. But even the last attempt of a wait gets the usual time of one request.
+        // The write is useless after half a TTL (the entry would be too old to trust) or after the
+        // caller's deadline. Even a last attempt still gets the usual time for one request, though.
         let request = self.acquire.request();
         let useful_until = request.wait.clamp_to_deadline(cx.after(request.config.ttl / 2));
         let deadline = useful_until.max(cx.after(request.config.request_allowance()));
@@ -468,17 +481,18 @@ impl Decider<'_> {
         Next::Batched
     }
 
-    /// The work that was to run once has a result, so the caller gets that in place of a lease.
+    /// Replies with the stored result instead of a lease, because the key's work is already done.
     fn report_result(&self, cx: &Context<'_>) -> Next {
         let snapshot = self.view.snapshot;
-        // Merely defensive: the protocol has just found the result in this same record.
+        // Defensive: the protocol just found the result in this same record.
         let Some(result) = self.batch.current(snapshot).and_then(|record| record.done.clone())
         else {
             return self.read();
         };
 
-        // The response to a write does not tell the store's time. A process that keeps holding the key
-        // as a plain lock never reads, and would go on judging the retention by a time long past.
+        // Write responses don't include the store's time. A process that keeps taking plain holds
+        // of the key never reads, so it would keep checking the retention against a long outdated
+        // time.
         let may_have_expired = result.retention.is_some_and(|it| cx.now.wall.since(result.at) > it);
         if may_have_expired && snapshot.is_written_by_us() {
             return Next::Read(ReadMode::Full);
@@ -486,18 +500,19 @@ impl Decider<'_> {
         self.finish_if_fresh(Ok(Reply::Done(result)))
     }
 
-    /// The wait is over, and the lock is busy until `until`.
+    /// Reports that the lock is busy until `until`. Called when the wait is over.
     fn report_busy(&self, until: BootTime) -> Next {
-        // A task that drops its guard and tries again must not find its own entry in the way. But releases
-        // that began after the end of its wait do not count, since in a busy process there always are some.
+        // Wait for our own releases, so that a task that drops its guard and retries isn't blocked
+        // by its old entry. Ignore releases that began after the wait ended: a busy process always
+        // has some.
         let wait = self.acquire.request().wait;
         let written_until = self.acquire.releases_written_until();
         if self.view.expects_release && !written_until.is_some_and(|time| wait.is_over(time)) {
             return Next::Sleep;
         }
 
-        // The last poll may have been seconds ago. A caller who is told that the lock stayed busy
-        // until the deadline should be able to rely on that, so a wait ends with one more read.
+        // The last poll may have been seconds ago. End the wait with one more read, so that the
+        // caller can rely on the lock still having been busy at the deadline.
         let snapshot = self.view.snapshot;
         if !wait.is_over(snapshot.last_seen()) {
             return self.read();
@@ -505,8 +520,9 @@ impl Decider<'_> {
         self.finish_if_fresh(Ok(Reply::Busy(snapshot.clone().into(), Some(until))))
     }
 
-    /// Ends the acquisition with `reply`, which follows from the snapshot alone. If the snapshot is
-    /// older than the acquisition, the reply might never have been true for it, so we read first.
+    /// Ends the acquisition with `reply`, which is based only on the snapshot. Reads first if the
+    /// snapshot predates the acquisition, because `reply` might never have been true during the
+    /// call.
     fn finish_if_fresh(&self, reply: Result<Reply>) -> Next {
         if self.view.snapshot.was_requested_after(self.acquire.started_op()) {
             Next::Finish(reply)
@@ -515,15 +531,16 @@ impl Decider<'_> {
         }
     }
 
-    /// A snapshot from before the acquisition is read again in full. It may come from a write of
-    /// ours, without the `Last-Modified` time that could prove an expiry, and "not modified" would
-    /// not supply it.
+    /// Requests a read, which is unconditional if the snapshot predates the acquisition.
+    ///
+    /// Such a snapshot may come from our own write, and lack the `Last-Modified` time that could
+    /// prove an expiry. A "not modified" response wouldn't supply that time.
     fn read(&self) -> Next {
         let has_read = self.view.snapshot.was_received_after(self.acquire.started_op());
         Next::Read(if has_read { ReadMode::IfChanged } else { ReadMode::Full })
     }
 
-    /// Asks for `query` in the name of this acquisition, which decides again when it is answered.
+    /// Requests `query` on behalf of this acquisition, which decides again once the answer arrives.
     fn query(&self, query: Query) -> Next {
         Next::Query(self.acquire.op(), query)
     }

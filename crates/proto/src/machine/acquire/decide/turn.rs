@@ -1,9 +1,13 @@
-//! The part of a decision that concerns the queue: whether it is an acquisition's turn, and what it
-//! has to find out to know that.
+//! Decides whether it's an acquisition's turn in the queue, and which requests it needs to find
+//! out.
 //!
-//! Everything here can only hold an acquisition back, or choose the ticket under which it writes.
-//! Whether it has room is decided by the protocol afterwards, and a listing never counts as proof
-//! that a holder has gone.
+//! A *ticket* is a waiter's place in the queue. It's also a lease, so an entry can be held *under*
+//! a ticket instead of having a lease of its own. That's how holders stay alive in a *crowd*, a
+//! record with more than `MAX_OWN_LEASES` holders. See "Vocabulary" in `ARCHITECTURE.md`.
+//!
+//! This module can only delay an acquisition, or choose the ticket that its entry is written under.
+//! The protocol decides afterwards whether the lock has capacity, and a listing never counts as
+//! proof that a holder is gone.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -24,23 +28,24 @@ use crate::record::{HolderEntry, Kind, Mode, Record, Ticket};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 
-/// For how long we assume that a waiter which has just been admitted, or could be, is there and
-/// will act. A queue of short holds then moves without any further requests. If that waiter has
-/// left, this is how long the lock stands still before we find out.
+/// How long we assume that a waiter is alive and will act, after it is admitted or could be.
+///
+/// This lets a queue of short holds advance without extra requests. If the waiter has left, the
+/// lock stalls for this long before we notice.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// On a slow store even a turn without any work takes longer than [`GRACE`]. We then allow this many
-/// round trips, or the next waiter's write would get in the way of each release.
+/// On a slow store, [`GRACE`] is raised to this many round trips. Even a turn that does no work
+/// would otherwise outlast it, and the next waiter's write would conflict with every release.
 const GRACE_ROUND_TRIPS: u32 = 5;
 
 /// With at most this many tickets ahead, a waiter's turn may come before its next poll.
 const NEAR_THE_FRONT: usize = 3;
 
-/// A record that has not changed for this long is not too busy for a waiter to set
-/// `wanted_since`.
+/// A record is *quiet* after this long without a change. A waiter can then set `wanted_since`
+/// without being starved by other writes.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// [`GRACE`], or longer on a slow store.
+/// Returns [`GRACE`], or longer on a slow store.
 pub(super) fn grace(cx: &Context<'_>) -> Duration {
     GRACE.max(cx.env.store().round_trip.saturating_mul(GRACE_ROUND_TRIPS))
 }
@@ -58,14 +63,15 @@ fn without_entries_under<'r>(record: &'r Record, tickets: &[Ticket]) -> Cow<'r, 
 
 // Waiting in the queue.
 impl Decider<'_> {
-    /// Returns the next step of an acquisition whose turn has not come. `None` means that it may
-    /// try for the lock.
+    /// Returns the next step if it isn't this acquisition's turn yet, or `None` if it may try to
+    /// acquire.
     pub(super) fn wait_for_turn(
         &mut self,
         is_last_attempt: bool,
         cx: &mut Context<'_>,
     ) -> Option<Next> {
-        // If the record is not what we ask for, or has our entry, the protocol has the answer.
+        // Skip the queue if the record has the wrong kind or limit, or already contains our entry.
+        // The protocol handles those cases.
         let request = self.acquire.request();
         let is_settled = |record: &Record| {
             !request.may_hold(record.kind)
@@ -77,8 +83,8 @@ impl Decider<'_> {
             return None;
         }
 
-        // One with a ticket goes by the listing alone. Otherwise it could wait for an earlier task
-        // whose ticket is behind its own, while that task waits for it.
+        // An acquisition with a ticket ignores `earlier` and follows only the listing. Otherwise it
+        // could deadlock with an earlier task whose ticket is behind its own.
         if self.acquire.ticket_id().is_none() {
             match (self.earlier, is_last_attempt) {
                 (Earlier::Blocked, true) => return Some(self.report_busy(NEVER)),
@@ -86,7 +92,7 @@ impl Decider<'_> {
                 (Earlier::Undecided, true) | (Earlier::Nobody, _) => {}
             }
         }
-        // A last attempt cannot wait for its turn, but `yield_to_queue` keeps it from overtaking.
+        // A last attempt can't wait for its turn, but `yield_to_queue` stops it from overtaking.
         if is_last_attempt {
             return None;
         }
@@ -96,20 +102,21 @@ impl Decider<'_> {
             Some(ticket) if self.acquire.waiter().has_joined() => {
                 self.wait_with_ticket(&ticket, cx)
             }
-            // It has taken the ticket only to hold the lock under it, and knows of no other waiter.
+            // We took this ticket only to hold the lock under it, and know of no other waiter.
             Some(_) => None,
             None if self.needs_ticket(cx) => Some(self.open_ticket(cx)),
             None => None,
         }
     }
 
-    /// Whether an acquisition without a ticket has to take one before it goes on.
+    /// Whether an acquisition that has no ticket must take one before continuing.
     fn needs_ticket(&mut self, cx: &Context<'_>) -> bool {
         if !self.may_use_queue(cx) {
             self.acquire.waiter_mut().0.leave();
             return false;
         }
-        // It may fit into the write that is being prepared. If not, it decides again afterwards.
+        // The acquisition may fit into the current write batch. If not, it decides again
+        // afterwards.
         if !self.batch.is_empty() {
             return false;
         }
@@ -118,7 +125,7 @@ impl Decider<'_> {
         let access = self.acquire.request().access;
         let has_room = snapshot.record().is_none_or(|it| it.has_room(access.mode, access.permits));
 
-        // We have just seen that nobody is ahead, as when another task of ours has made way for us.
+        // A recent listing shows nobody ahead, for example because another of our tasks made way.
         let place = self.place(cx);
         let listing = self.queue.recent_listing(self.acquire.started_op(), cx.now.boot);
         if has_room && listing.is_some_and(|listing| listing.ahead_of(place).is_empty()) {
@@ -137,29 +144,31 @@ impl Decider<'_> {
         waiter.has_joined()
     }
 
-    /// Whether `record` suggests that other processes have tickets. A holder that has only just
-    /// come from the queue suggests it too, because those behind it have not set
-    /// `wanted_since` yet.
+    /// Whether `record` suggests that other processes have tickets.
+    ///
+    /// A holder that just came from the queue also counts, because the waiters behind it haven't
+    /// set `wanted_since` yet.
     fn shows_queue(&self, record: &Record) -> bool {
         record.wanted_since.is_some() || self.holder_from_queue(record).is_some()
     }
 
-    /// The exclusive holder, if it is under the ticket of another process.
+    /// Returns the exclusive holder, if its entry is under another process's ticket.
     pub(super) fn holder_from_queue<'r>(&self, record: &'r Record) -> Option<&'r HolderEntry> {
         let holder = record.holders.first()?;
         let is_ours = self.tickets.contains(holder.ticket_id()?);
         if holder.mode == Mode::Exclusive && !is_ours { Some(holder) } else { None }
     }
 
-    /// Until when we leave the holder from the queue alone, if we still do. See [`GRACE`].
+    /// Returns the end of the grace period of a holder that came from the queue, or `None` if no
+    /// grace period is running. See [`GRACE`].
     fn grace_until(&self, record: &Record, cx: &Context<'_>) -> Option<BootTime> {
         self.holder_from_queue(record)?;
         let until = self.queue.unmoved_since(cx.now.boot).plus(grace(cx));
         if cx.now.boot < until { Some(until) } else { None }
     }
 
-    /// Whether we would be one of many processes that want to join the holders of `record`. Such a
-    /// holder needs a ticket anyway, and in the queue it need not compete for the record.
+    /// Whether we would be one of many processes trying to join the holders of `record`. Such a
+    /// holder needs a ticket anyway, and queueing saves it from competing for the record.
     fn must_queue_for_crowd(&self, record: &Record, cx: &Context<'_>) -> bool {
         let request = self.acquire.request();
         request.access.mode == Mode::Shared
@@ -168,8 +177,8 @@ impl Decider<'_> {
             && self.tickets.find_shared(record, request.config.ttl, cx).is_none()
     }
 
-    /// The lock is busy. Joins the queue if polling has lost against another waiter, or has gone on
-    /// for long, and returns whether it has.
+    /// Called when the lock is busy. Joins the queue if another waiter has overtaken us, or if
+    /// we've been polling for a long time. Returns whether we just joined.
     pub(super) fn join_if_losing(&mut self, cx: &Context<'_>) -> bool {
         let snapshot = self.view.snapshot;
         let remote_holder = self.view.leases.remote_holder(snapshot);
@@ -181,7 +190,7 @@ impl Decider<'_> {
         is_losing && may_use_queue && waiter.join(request)
     }
 
-    /// Takes a ticket, and waits until it has been created.
+    /// Opens a ticket and waits for its creation.
     fn open_ticket(&mut self, cx: &Context<'_>) -> Next {
         // A ticket is a lease, so it needs a store that honours conditions (hazard H14).
         if !cx.env.store().is_verified {
@@ -200,7 +209,7 @@ impl Decider<'_> {
         self.await_queue()
     }
 
-    /// The next step of a waiter whose `ticket` is in the queue. `None` if it is the first.
+    /// Returns the next step for a waiter whose `ticket` is in the queue, or `None` if it's first.
     fn wait_with_ticket(&mut self, ticket: &Ticket, cx: &mut Context<'_>) -> Option<Next> {
         let snapshot = self.view.snapshot;
         let record = snapshot.record();
@@ -210,17 +219,18 @@ impl Decider<'_> {
             return Some(next);
         }
 
-        // A ticket that is created after ours can still go before it. On a store that does not date
-        // its objects, we have to time that ticket, and must not begin only when our turn is due.
+        // A ticket that is created after ours can still sort ahead of it. If listings have no ages,
+        // we must time that ticket ourselves. List periodically, so that we start timing before our
+        // turn.
         if let Some(listed_at) = self.queue.listed_without_ages()
             && snapshot.last_seen().since(listed_at) >= longest_pause_with(ticket)
         {
             self.list(cx);
         }
 
-        // The record says how far the queue has come. Listed tickets before that point have
-        // probably left, so we ignore them when we estimate our wait. But they may instead have been
-        // passed over, so we do not go ahead of them until a new listing shows that they are gone.
+        // `wanted_since` shows how far the queue has advanced. Earlier tickets have probably left,
+        // so the wait estimate ignores them. They may only have been skipped, though, so we don't
+        // overtake them until a new listing shows that they're gone.
         let ahead = self.queue.listing().map_or(&[][..], |it| it.ahead_of(ticket.place()));
         let first = record.and_then(|record| record.wanted_since);
         let passed = ahead.partition_point(|listed| Some(listed.ticket.place().0) < first);
@@ -247,7 +257,7 @@ impl Decider<'_> {
             return None;
         };
 
-        // Those ahead of us may have given up, and the record may be telling us so.
+        // The record's change may mean that the waiters ahead of us have given up.
         let is_in_grace = record.is_some_and(|record| self.grace_until(record, cx).is_some());
         if may_be_first && !is_in_grace && self.queue.has_record_changed(snapshot) {
             self.list(cx);
@@ -263,29 +273,29 @@ impl Decider<'_> {
         Some(if self.batch.is_empty() { Next::Blocked(NEVER) } else { Next::Sleep })
     }
 
-    /// Lists the queue shortly before our turn, if we expect to release while that listing is still
-    /// recent. With holds that short, a listing at the release would slow the queue down a lot.
+    /// Lists the queue shortly before our turn, if the listing should still be recent when we
+    /// release. With holds that short, listing at release time would slow the queue considerably.
     fn list_for_release(&mut self, ticket: &Ticket, estimate: WaitEstimate, cx: &mut Context<'_>) {
-        // The wait does not include our own hold, and is only a lower bound.
+        // Double the estimate, because it's only a lower bound and excludes our own hold.
         let until_release = estimate.least_wait * 2;
         let is_useful = ticket.mode == Mode::Exclusive
             && self.queue.would_listing_last(until_release)
             && !self.queue.will_know_successor(ticket, until_release, cx.now.boot)
-            // Until the queue has moved, we have hardly anything to add to our first listing.
+            // Until the queue has moved, a new listing would add little to our first one.
             && self.queue.has_moved(self.view.snapshot);
         if is_useful && self.acquire.waiter_mut().0.begin_listing_ahead() {
             self.list(cx);
         }
     }
 
-    /// Notes in `record` that we wait, unless it shows that already. We are the first waiter, or
-    /// have no ticket.
+    /// Sets `wanted_since` in `record`, unless it already shows that we're waiting. Called for the
+    /// first waiter, and for waiters without a ticket.
     ///
-    /// `wanted_since` grants nothing, so the short check of the store that the driver ensures before
-    /// every write is enough for it.
+    /// `wanted_since` grants nothing, so this write needs only the short store check that the
+    /// driver ensures before every write.
     pub(super) fn set_wanted_since(&mut self, record: &Record, cx: &Context<'_>) {
-        // A holder that has just come from the queue lists it anyway, and our write would only get
-        // in the way of its release.
+        // A holder that just came from the queue lists it anyway, and our write would only conflict
+        // with that holder's release.
         if self.grace_until(record, cx).is_some() {
             return;
         }
@@ -303,8 +313,8 @@ impl Decider<'_> {
 
 // Taking the lock.
 impl Decider<'_> {
-    /// We have room, and `record` has us as a holder. Returns what we have to do instead of writing
-    /// it, if that could overtake an earlier waiter.
+    /// Called when the lock has capacity and `record` contains our entry. If writing `record` could
+    /// overtake an earlier waiter, returns the step to take instead.
     pub(super) fn yield_to_queue(
         &mut self,
         record: &Record,
@@ -328,7 +338,7 @@ impl Decider<'_> {
         }
         let Some(listing) = self.queue.recent_listing(self.acquire.started_op(), cx.now.boot)
         else {
-            // If nothing suggests a waiter, the retries of a listing are not worth a delay.
+            // Nothing suggests a waiter, so don't wait while a failed listing is retried.
             if !expects_waiters && self.queue.has_listing_failed() {
                 self.list(cx);
                 return None;
@@ -342,19 +352,21 @@ impl Decider<'_> {
         // them first would waste those requests on a caller that has to yield anyway.
         let unlisted = self.unlisted_crowd_tickets(record, is_last_attempt, cx);
         if let Some(earlier) = first_overtaken(&without_entries_under(record, &unlisted), ahead) {
-            // A ticket that has appeared during a last attempt is alive. If we read it, it might have
-            // had its turn by then, and a distant caller would chase a fast queue for ever.
+            // Assume that a ticket which appeared during a last attempt is alive. By the time we
+            // read it, it might have had its turn, and a distant caller could chase a fast queue
+            // forever.
             let (waiter, _) = self.acquire.waiter_mut();
             let is_new = is_last_attempt && !waiter.on_tickets_ahead(ahead).contains(&earlier.id);
-            // Nobody else may be watching that waiter, and not every store's listing shows its age.
+            // Read the waiter's ticket. We may be its only watcher, and some stores list no ages.
             if !is_new && !self.ticket_cache.contains(earlier.id) {
                 return Some(self.query_tickets(vec![earlier.clone()]));
             }
             if !self.batch.is_empty() {
                 return Some(Next::Sleep);
             }
-            // A priority ticket is usually gone after a moment, which is not worth a ticket of ours.
-            // And a caller that does not wait should not hear "busy" of a lock that has room.
+            // Wait briefly for a priority ticket. It usually disappears too soon to justify a
+            // ticket of our own, and a caller that doesn't wait shouldn't get "busy" from a lock
+            // with capacity.
             if earlier.has_priority() {
                 let until = self.acquire.waiter_mut().0.on_paused(cx.now.boot).plus(grace(cx) * 2);
                 if cx.now.boot < until {
@@ -368,8 +380,8 @@ impl Decider<'_> {
             return Some(if waiter.join(request) { Next::Retry } else { Next::Blocked(NEVER) });
         }
 
-        // Holders in a crowd leave their entries behind. We remove them even though we have room,
-        // or the record would only ever grow.
+        // Holders in a crowd leave their entries behind when they release. Remove those entries
+        // even though we don't need the capacity, or the record would keep growing.
         if !unlisted.is_empty() {
             return Some(self.check_tickets(unlisted, cx));
         }
@@ -395,9 +407,10 @@ impl Decider<'_> {
         unlisted
     }
 
-    /// Puts our new entry in `record` under a ticket if it joins a crowd, and marks it
-    /// as the turn of our own ticket if we have one. Returns what has to happen before that, if
-    /// anything.
+    /// Puts our new entry in `record` under a ticket if it joins a crowd. If we have a ticket of
+    /// our own, also marks the entry as that ticket's turn.
+    ///
+    /// Returns the step that has to happen first, if any.
     pub(super) fn tie_to_ticket(&mut self, record: &mut Record, cx: &Context<'_>) -> Option<Next> {
         let request = self.acquire.request();
         let id = request.id;
@@ -406,14 +419,13 @@ impl Decider<'_> {
         if self.joins_crowd(record) {
             let Some(ticket) = own.or(self.tickets.find_shared(record, request.config.ttl, cx))
             else {
-                // Another task's ticket will do for us too, once that task holds the lock.
+                // We can share another task's ticket once that task holds the lock.
                 if self.tickets.is_any_opening() || !self.batch.is_empty() {
                     return Some(self.await_queue());
                 }
                 return Some(self.open_ticket(cx));
             };
-            // An entry under a ticket that does not exist yet would look as if it had been
-            // released.
+            // An entry under a ticket that doesn't exist yet would look released.
             if self.tickets.is_opening(ticket.id) {
                 return Some(self.await_queue());
             }
@@ -425,8 +437,8 @@ impl Decider<'_> {
         }
 
         if let Some(ticket) = self.acquire.ticket_id() {
-            // If its creation failed, we would forget the ticket, and no longer recognise the
-            // entry.
+            // Wait for the ticket's creation. If that failed, we would forget the ticket and no
+            // longer recognise the entry.
             if self.tickets.is_opening(ticket) {
                 return Some(self.await_queue());
             }
@@ -435,8 +447,8 @@ impl Decider<'_> {
         None
     }
 
-    /// Whether a reader or a permit that does not wait keeps losing races although it has room. With
-    /// a ticket, it is admitted by the winners.
+    /// Whether a reader or a request for permits keeps conflicting although the lock has capacity,
+    /// and isn't waiting in the queue. If it takes a ticket, the winning writers will admit it.
     fn needs_admission(&self, cx: &Context<'_>) -> bool {
         self.acquire.request().access.mode == Mode::Shared
             && self.acquire.lost_races() >= CONFLICTS_BEFORE_PRIORITY
@@ -445,7 +457,7 @@ impl Decider<'_> {
             && self.queue.is_usable(cx.now.boot)
     }
 
-    /// Whether `record`, which has us as a holder, is crowded or is about to be.
+    /// Whether `record`, which contains our entry, is crowded or about to be.
     fn joins_crowd(&self, record: &Record) -> bool {
         if self.acquire.request().access.mode != Mode::Shared {
             return false;
@@ -461,15 +473,16 @@ impl Decider<'_> {
         expected > MAX_OWN_LEASES
     }
 
-    /// How many acquisitions have not listed the queue since the record was last quiet. `None` if it
-    /// is quiet now, or if this acquisition has no queue to list.
+    /// Returns how many acquisitions have skipped listing the queue since the record was last
+    /// quiet. Returns `None` if the record is quiet now, or if this acquisition has no queue to
+    /// list.
     fn unlisted_turns(&self, cx: &Context<'_>) -> Option<u32> {
         let request = self.acquire.request();
         if !request.is_for_queue() || request.role != Role::Single {
             return None;
         }
 
-        // Our wall clock is no measure. One that is ahead would find every record quiet.
+        // Don't use our wall clock: if it were ahead, every record would look quiet.
         let snapshot = self.view.snapshot;
         let by_us = cx.now.boot.since(snapshot.first_seen());
         let by_store = match (snapshot.store_time(), snapshot.last_modified()) {
@@ -479,24 +492,24 @@ impl Decider<'_> {
         if by_us.max(by_store) < QUIET { Some(snapshot.record()?.unlisted_turns) } else { None }
     }
 
-    /// That count for the record in which this acquisition is a holder.
+    /// Returns the `unlisted_turns` count to write along with this acquisition's entry.
     pub(super) fn unlisted_turns_with_ours(&self, cx: &Context<'_>) -> u32 {
-        // A waiter's listing may be many turns old, and miss a ticket that has been passed since.
+        // A waiter's listing may be many turns old, and miss a ticket that has since been skipped.
         let has_listed =
             self.queue.recent_listing(self.acquire.started_op(), cx.now.boot).is_some()
                 && !self.queue.has_moved(self.view.snapshot);
         match self.unlisted_turns(cx) {
-            // If we cannot list, the count stays at its limit for the next process that can.
+            // If we can't list, the count stays at its limit until a process that can list sees it.
             Some(turns) if !has_listed => turns.saturating_add(1).min(MAX_UNLISTED_TURNS),
             _ => 0,
         }
     }
 }
 
-// Finding out which holders are still there.
+// Checking which holders are still alive.
 impl Decider<'_> {
-    /// What we know of the holders' tickets, and which of them we take to be alive without a read.
-    /// A wrong guess only makes us wait longer.
+    /// Returns the known statuses of the holders' tickets, plus the tickets that we assume are
+    /// alive without reading them. A wrong assumption only makes us wait longer.
     pub(super) fn ticket_statuses(
         &self,
         is_last_attempt: bool,
@@ -510,14 +523,14 @@ impl Decider<'_> {
             }
         };
 
-        // We decide again whenever one of our own tickets has been closed.
+        // Our own tickets need no expiry time, because closing one triggers a new decision.
         for ticket in record.holders.iter().filter_map(HolderEntry::ticket_id) {
             if self.tickets.contains(ticket) {
                 assume_alive(ticket, NEVER);
             }
         }
 
-        // A caller that is about to give up must not be told "busy" on a mere guess.
+        // A caller that is about to give up must not get "busy" based on a guess.
         if !is_last_attempt
             && let Some(until) = self.grace_until(record, cx)
             && let Some(ticket) = record.holders.first().and_then(HolderEntry::ticket_id)
@@ -525,12 +538,12 @@ impl Decider<'_> {
             assume_alive(ticket, until);
         }
 
-        // In a crowd, one listing saves us reading the tickets of all who are still at work.
+        // In a crowd, one listing replaces a read of every active holder's ticket.
         if is_crowded(record)
             && let Some((listing, received)) = self.queue.current_listing()
         {
-            // A waiter that died before its admission has not extended its ticket, and must not keep
-            // us out for the TTL of a holder. Only a read tells the two apart.
+            // A waiter that died before it was admitted never extended its ticket, and must not
+            // block us for a holder's full TTL. Only a read can tell whether a ticket was extended.
             let access = self.acquire.request().access;
             let has_room = record.has_room(access.mode, access.permits);
             for listed in listing.all() {
@@ -547,11 +560,11 @@ impl Decider<'_> {
         statuses
     }
 
-    /// The decision depends on whether `tickets` are alive. We read their records only if we have
-    /// to.
+    /// Finds out whether `tickets` are alive, because the decision depends on them. Reads their
+    /// records only if necessary.
     pub(super) fn check_tickets(&mut self, tickets: Vec<Ticket>, cx: &mut Context<'_>) -> Next {
-        // Some may be our own, of which we know without a read that they are alive. One of ours
-        // that is overdue may have been ended by others, so it is looked up like theirs.
+        // We know without a read that our own tickets are alive. The exception is an overdue one:
+        // another process may have ended it, so it's looked up like any other ticket.
         for ticket in &tickets {
             if let Some(until) = cx.env.ticket_end(ticket.id)
                 && cx.now.boot < until
@@ -564,7 +577,8 @@ impl Decider<'_> {
             }
         }
 
-        // Without a record, the tickets come from the batch, which is then written first.
+        // With no record, the tickets must come from the write batch, which the machine sends
+        // first.
         if self.view.snapshot.record().is_none() {
             return self.read();
         }
@@ -585,14 +599,15 @@ impl Decider<'_> {
     }
 }
 
-// Small steps that the above share.
+// Shared helpers.
 impl Decider<'_> {
-    /// Whether this acquisition uses tickets and listings. A fair one has to, even while they fail.
+    /// Whether this acquisition uses tickets and listings. A fair one must, even while they're
+    /// failing.
     pub(super) fn may_use_queue(&self, cx: &Context<'_>) -> bool {
         self.acquire.request().access.queue || self.queue.is_usable(cx.now.boot)
     }
 
-    /// Its place in the queue, or the place that a ticket would give it.
+    /// Returns the acquisition's place in the queue, or the place it would get with a ticket.
     fn place(&self, cx: &Context<'_>) -> (WallTime, HolderId) {
         let waiter = self.acquire.waiter();
         match waiter.ticket() {
@@ -603,25 +618,26 @@ impl Decider<'_> {
         }
     }
 
-    /// Asks for a listing, without waiting for it.
+    /// Requests a listing without waiting for it.
     pub(super) fn list(&mut self, cx: &mut Context<'_>) {
         let patience = self.acquire.request().config.request_allowance();
         self.queue.list(self.view.snapshot, patience, self.outbox, cx);
     }
 
-    /// Asks for a listing, and sleeps until it has come. `None` if we have to do without.
+    /// Requests a listing and sleeps until it arrives. Returns `None` if the listing is overdue, in
+    /// which case we continue without it.
     fn await_listing(&mut self, cx: &mut Context<'_>) -> Option<Next> {
         self.list(cx);
         if self.queue.poll_is_overdue(cx) { None } else { Some(self.await_queue()) }
     }
 
-    /// Whether we do without a listing because it is overdue.
+    /// Whether we have no recent listing and the one we requested is overdue.
     pub(super) fn lacks_listing(&self, cx: &mut Context<'_>) -> bool {
         self.queue.recent_listing(self.acquire.started_op(), cx.now.boot).is_none()
             && self.queue.poll_is_overdue(cx)
     }
 
-    /// Sleeps until a listing or a ticket has its response.
+    /// Sleeps until a listing or a ticket's creation completes.
     fn await_queue(&mut self) -> Next {
         self.acquire.waiter_mut().0.set_awaits_queue(true);
         Next::Sleep

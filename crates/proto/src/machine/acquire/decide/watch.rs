@@ -1,9 +1,11 @@
-//! What a waiter does about dead holders and waiters while its own turn has not come.
+//! Detects dead holders and dead waiters on behalf of a waiter whose turn hasn't come yet.
 //!
-//! Normally the first waiter takes over from a dead holder. But it may be dead too, or it may have only
-//! just come, and need a whole TTL to prove what we know already. With one newcomer after another,
-//! nobody would ever get the lock. So every waiter times those before it, side by side, and whoever can
-//! prove an expiry acts on it. Nothing here acquires the lock.
+//! Normally the first waiter takes over from a dead holder. But the first waiter may be dead too.
+//! Or it may have just arrived, and need a whole TTL to prove an expiry that we can prove already.
+//! If newcomers kept arriving, nobody would ever get the lock.
+//!
+//! So all waiters concurrently time the holders and the tickets (places in the queue) ahead of
+//! them, and any waiter that can prove an expiry acts on it. Nothing here acquires the lock.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -19,8 +21,8 @@ use crate::record::{HolderEntry, Record, Ticket};
 use crate::types::time::BootTime;
 
 impl Decider<'_> {
-    /// The step that the waiter with `ticket` has to take for the queue to move, if any. `head` is the
-    /// first ticket, and the batch is empty.
+    /// Returns the step, if any, that the waiter with `ticket` must take to keep the queue moving.
+    /// `head` is the first ticket in the queue. The write batch must be empty.
     pub(super) fn watch(
         &mut self,
         ticket: &Ticket,
@@ -35,10 +37,11 @@ impl Decider<'_> {
         self.watch_tickets(ticket, in_its_way, cx)
     }
 
-    /// Whether holders in `record` that may be alive leave no room for the first ticket, `head`.
+    /// Whether the first ticket, `head`, is blocked by holders in `record` that may be alive.
     ///
-    /// An entry whose ticket has ended stays until the first waiter removes it. If we took that for
-    /// the reason why the queue stands still, we would not suspect the first waiter of being dead too.
+    /// Entries whose tickets have ended don't count. They stay until the first waiter removes them,
+    /// so if we blamed them for the stalled queue, we would never suspect that the first waiter is
+    /// dead too.
     fn keeps_out(&self, record: &Record, head: &Ticket) -> bool {
         let has_ended = |entry: &HolderEntry| {
             entry.ticket_id().is_some_and(|id| self.ticket_cache.has_ended(id))
@@ -48,12 +51,13 @@ impl Decider<'_> {
             alive.to_mut().holders.retain(|entry| !has_ended(entry));
         }
 
-        // A free lock has no room for a ticket that wants more permits than its present limit.
+        // Even a free lock lacks capacity for a ticket that wants more permits than the current
+        // limit.
         let has_room = head.has_priority() || alive.has_room(head.mode, head.permits);
         !alive.holders.is_empty() && !has_room
     }
 
-    /// Removes the holders whose own leases have expired, if the first waiter, `head`, has not done so.
+    /// Removes holders whose own leases have expired, if the first waiter (`head`) has failed to.
     fn remove_expired(
         &mut self,
         record: &Record,
@@ -65,7 +69,7 @@ impl Decider<'_> {
             Some(snapshot.unchanged_since(entry)?.plus(takeover_delay(entry.own_ttl()?)))
         };
 
-        // The first waiter gets a head start, or all would write at once after each crash.
+        // Give the first waiter a head start, or every waiter would write at once after a crash.
         let due = record.holders.iter().filter_map(expiry_of).min()?.plus(grace(cx));
         if !cx.poll_deadline(due) {
             return None;
@@ -77,8 +81,8 @@ impl Decider<'_> {
         let no_tickets = TicketStatuses::new();
         let (mut record, rule) =
             without_expired(record, &snapshot.evidence(cx.now, None, &no_tickets))?;
-        // The first waiter may have died before it set `wanted_since`, and newcomers would
-        // then pass us all.
+        // The first waiter may have died before setting `wanted_since`. Set it now, or newcomers
+        // would overtake the whole queue.
         if !head.has_priority() {
             record.wanted_since.get_or_insert(head.since);
         }
@@ -90,13 +94,15 @@ impl Decider<'_> {
         Some(Next::Batched)
     }
 
-    /// Reads the tickets before us when that is due, which ends those that have expired.
-    /// `in_its_way` is the record if its holders keep the first waiter out.
+    /// Reads the tickets ahead of us when a check is due, which also ends any that have expired.
+    /// `in_its_way` is the record, if its holders block the first waiter.
     ///
-    /// While the queue moves, those at its front deal with the dead. When it stands still, each waiter
-    /// watches the one before it, as in ZooKeeper. If that has ended, a new listing shows by their ages
-    /// who else has died. A listing without ages cannot, and dead tickets would expire one after the
-    /// other. So we time all of those, all the time.
+    /// While the queue is moving, the waiters at the front deal with dead tickets. When it stalls,
+    /// each waiter watches its predecessor, as in ZooKeeper. If the predecessor has ended, the ages
+    /// in a new listing show which other waiters are dead.
+    ///
+    /// If listings have no ages, dead tickets would expire one after another. In that case we
+    /// continuously time every ticket ahead of us.
     fn watch_tickets(
         &mut self,
         ticket: &Ticket,
@@ -114,7 +120,7 @@ impl Decider<'_> {
         let may_look_expired = predecessor.time_left().is_some_and(|left| listed_for >= left);
 
         let patience = match in_its_way {
-            // Its owner needs only a few round trips, and the whole queue waits for that.
+            // A priority ticket's owner needs only a few round trips, and blocks the whole queue.
             _ if predecessor.ticket.has_priority() => grace(cx) / 8,
             Some(record) => {
                 let usual = predecessor.ticket.waiting_ttl() / 3;
@@ -140,17 +146,19 @@ impl Decider<'_> {
         }
         waiter.on_watch_begun(cx.now.boot);
 
-        // If we may not go by the store's clock, it takes a whole TTL to end a ticket that we have only
-        // begun to watch. To pass it over, its age in a listing is enough.
+        // Without the store's clock, ending a ticket that we just started watching takes a whole
+        // TTL. Skipping the ticket only requires a listing that shows its age.
         if in_its_way.is_none() && may_look_expired {
             self.list(cx);
         }
         Some(self.query_tickets(watched))
     }
 
-    /// How long after the last move we first look, if the holder in `record` has been admitted and may
-    /// have left before that. The waiters that we believe to be ahead may have left too, and nobody would
-    /// notice. The fewer they are, the likelier that is.
+    /// Returns how long after the queue last moved to make our first check, if the holder in
+    /// `record` was admitted from the queue.
+    ///
+    /// That holder may have left before it was admitted. If the waiters ahead of us have left too,
+    /// nobody would notice. That's likelier the fewer there are, so we check sooner near the front.
     fn until_first_watch(&self, record: &Record, cx: &Context<'_>) -> Option<Duration> {
         self.holder_from_queue(record)?;
         let waiter = self.acquire.waiter();
@@ -160,8 +168,8 @@ impl Decider<'_> {
         Some(grace(cx).saturating_mul(waiter.estimate()?.ahead.max(1)))
     }
 
-    /// The tickets of the oldest holders in other processes that may be alive. A
-    /// crowd has hundreds, which would be too many for every waiter to read.
+    /// Returns the tickets of the oldest holders in other processes that may be alive. The number
+    /// is capped, because a crowd can have hundreds of tickets, too many for every waiter to read.
     fn tickets_of(&self, record: &Record, cx: &Context<'_>) -> Vec<Ticket> {
         let mut tickets: Vec<Ticket> = Vec::new();
         for entry in &record.holders {
