@@ -1,8 +1,8 @@
-//! Ends the lease of a process that a witness knows to be dead.
+//! Ends the lease of a process that is known to be dead.
 //!
-//! A *witness* is someone who can vouch that a holder's work has stopped, such as the watchdog of
-//! `leaselock run`. Unlike a break, this does not wait for the holder, so all safety rests on that
-//! promise (hazard H42).
+//! The caller must be a *witness*: someone who can vouch that the holder's work has stopped, such
+//! as the watchdog of `leaselock run`. Unlike a break, this doesn't wait for the holder, so safety
+//! depends entirely on the witness being right (hazard H42).
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,16 +14,15 @@ use proto::types::holder::HolderId;
 
 use crate::driver::{LockTarget, list, tickets};
 
-/// Removes the entry that `holders` identifies from the record of `target`, and deletes its
-/// ticket. Without such an entry, it removes the tickets that `holders` names from the queue.
+/// Removes the entry identified by `holders` from `target`'s record, and deletes the entry's
+/// ticket. If there is no such entry, removes the tickets listed in `holders` from the queue.
 pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<()> {
     let record = target.record()?;
     let holders = holders.to_vec();
     let store = Arc::clone(&target.client.store);
 
-    // We remember the ticket as soon as any attempt sees the entry. If that attempt is applied but
-    // its response is lost, the next one finds no entry, and could no longer tell which ticket to
-    // delete.
+    // Remember the ticket as soon as any attempt sees the entry. If that attempt's write is applied
+    // but its response is lost, the retry finds no entry and can't tell which ticket to delete.
     let dead_ticket = Arc::new(OnceLock::new());
     let remove_entry = {
         let dead_ticket = Arc::clone(&dead_ticket);
@@ -35,8 +34,8 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
             };
             let _ = dead_ticket.set(dead.ticket.clone());
 
-            // Other tasks of the process may share its ticket. Once that is deleted, their crash
-            // would look like a release.
+            // Other tasks in the dead process may hold entries under the same ticket. Expire those
+            // too, because once the ticket is deleted their crash would look like a release.
             let ticket = dead.ticket_id();
             let is_dead = |entry: &HolderEntry| {
                 entry.id == dead.id || (ticket.is_some() && entry.ticket_id() == ticket)
@@ -48,7 +47,7 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
     };
 
     let work = async move {
-        // Giving up is harmless, because the lease also expires by itself.
+        // It's safe to give up, because the lease will also expire on its own.
         let mut failures = 0;
         while let Err(error) = record.update(Update::DEFAULT, remove_entry.clone()).await {
             failures += 1;
@@ -61,14 +60,14 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
             Some(Some(ticket)) => {
                 tickets::remove_with_entry(&record, ticket).await;
             }
-            // The process may still have been waiting.
+            // We found no entry, so the process may have died while still in the queue.
             None => {
                 let from = record.last_seen().and_then(|current| current.queue_from);
                 let listing =
                     list::tickets(&store, record.key(), from, None, DEFAULT_REQUEST_TIMEOUT).await;
                 let listing = match listing {
                     Err(error) if error.is_transient() => return Err(error),
-                    // If we may not list, neither could that process.
+                    // If we aren't allowed to list the queue, neither was the dead process.
                     listing => listing.unwrap_or_default(),
                 };
                 for listed in listing {
@@ -84,8 +83,8 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
     target.client.call(work).await
 }
 
-/// Whether `entry` belongs to the dead process. An entry under a ticket is also identified by
-/// that ticket, since the process may have been admitted after it last reported its ids.
+/// Whether `entry` belongs to the dead process. Also matches on the entry's ticket, because the
+/// process may have been admitted to the lock after it last reported its ids.
 fn is_listed(entry: &HolderEntry, holders: &[HolderId]) -> bool {
     holders.contains(&entry.id) || entry.ticket_id().is_some_and(|ticket| holders.contains(&ticket))
 }

@@ -1,8 +1,7 @@
-//! Erasing the result or the failed attempts of work that runs once, so that it runs again.
+//! Erases the result or failed attempts of run-once work, so that the work can run again.
 //!
-//! This is apart from a break on purpose. An operator who wants to stop a hung run must never erase
-//! the success of a run that finished a moment earlier, and one who wants to erase a result must
-//! never stop a run.
+//! This is deliberately separate from breaking a lease. Stopping a hung run must never erase the
+//! result of a run that succeeded a moment earlier, and erasing a result must never stop a run.
 
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts};
@@ -18,7 +17,8 @@ use crate::driver::LockTarget;
 use crate::inspect::{Completed, LockInfo};
 use crate::storage::RecordStore;
 
-/// A request to erase a result or failed attempts: see [`Once::forget`](crate::once::Once::forget).
+/// A request to erase a key's result or failed attempts, passed to
+/// [`Once::forget`](crate::once::Once::forget).
 #[derive(Clone, Debug)]
 #[must_use = "`Once::forget` carries out the request"]
 pub struct Forget {
@@ -28,41 +28,45 @@ pub struct Forget {
 }
 
 impl Forget {
-    /// Erases only the result of the run with this token. If a colleague was faster and the work
-    /// has run again since, the new result is safe. For a key that has failed, this is the token of
-    /// its [last failure](crate::inspect::LockInfo::last_failure).
+    /// Erases only the result of the run with this token.
+    ///
+    /// If someone else erased it first and the work has run again since, the new result is kept.
+    /// For a key that has failed, pass the token of its
+    /// [last failure](crate::inspect::LockInfo::last_failure).
     pub fn expecting(token: FencingToken) -> Self {
         Self { expected: Some(token), ..Self::force() }
     }
 
-    /// Erases the result or the failed attempts that are in the record now.
+    /// Erases whichever result or failed attempts the record currently contains.
     pub fn force() -> Self {
         Self { expected: None, reason: None, by: None }
     }
 
-    /// The reason, for the history. At most 1,024 bytes.
+    /// Sets the reason to record in the key's history. Must be at most 1,024 bytes.
     pub fn reason(self, reason: impl Into<String>) -> Self {
         Self { reason: Some(reason.into()), ..self }
     }
 
-    /// The operator, for the history. At most 1,024 bytes. Default: this process and its host.
+    /// Sets the operator's name to record in the key's history.
+    ///
+    /// Defaults to this process and its host. Must be at most 1,024 bytes.
     pub fn by(self, by: impl Into<String>) -> Self {
         Self { by: Some(by.into()), ..self }
     }
 }
 
-/// The data that [`Once::forget`](crate::once::Once::forget) erased: a result, or failed attempts.
+/// The result or failed attempts that [`Once::forget`](crate::once::Once::forget) erased.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Forgotten {
     /// The result, if the key was done.
     #[serde(flatten)]
     pub done: Option<Completed>,
-    /// The number of failed attempts. It is 0 if the key was done.
+    /// The number of failed attempts, or 0 if the key was done.
     pub attempts: u32,
 }
 
-/// Erases the result or the failed attempts in the record of `target`, and returns them.
+/// Erases the result or failed attempts in `target`'s record, and returns what was erased.
 pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotten> {
     let Forget { expected, reason, by } = request;
     let by = Some(operator_name(by.as_deref(), reason.as_deref())?);
@@ -70,16 +74,16 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotte
     let key = target.name.clone();
     let store = target.client.store.clone();
 
-    // What the history will say. Its new id lets us recognise our own write.
+    // The history entry for this operation. Its fresh id lets us recognise our own write.
     let forgetting = PendingBreak { id: HolderId::from_random(store.rng.bits()), by, reason };
 
     let work = async move {
-        // A store that ignores conditions would let our write replace a run that began after our
+        // If the store ignored write conditions, we could overwrite a run that started after our
         // read.
         store.ensure_basic_check().await?;
 
-        // Every attempt aims at the result that the first one saw, even under `force`. The work may
-        // run again between two attempts, and its new result must stay.
+        // Retries target the result that the first attempt saw, even with `force`. The work may run
+        // again between attempts, and its new result must be kept.
         let mut aimed_at: Option<(FencingToken, Forgotten)> = None;
         for _ in 0..MAX_CONFLICTS {
             let snapshot = handle.load().await?;
@@ -87,8 +91,8 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotte
                 return Err(no_result(&key, "it has never run"));
             };
 
-            // An earlier attempt was applied, although it looked like a conflict. Without this
-            // check, we would report that there is nothing to forget.
+            // Check whether an earlier attempt was applied even though it looked like a conflict.
+            // Otherwise we would wrongly report that there is nothing to forget.
             if let Some((_, forgotten)) = &aimed_at
                 && current.history_entry(forgetting.id).is_some()
             {
@@ -112,7 +116,7 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotte
     target.client.call(work).await
 }
 
-/// Fails if the record has a run, and says whether that seems to be alive.
+/// Fails if the record shows a run in progress. The error says whether the run seems to be alive.
 async fn refuse_run(store: &RecordStore, key: &str, snapshot: &Snapshot) -> Result<()> {
     let Some(record) = snapshot.record() else { return Ok(()) };
     let Some(run) = record.run() else { return Ok(()) };
@@ -133,8 +137,10 @@ async fn refuse_run(store: &RecordStore, key: &str, snapshot: &Snapshot) -> Resu
         .with_hint("nothing was changed; a break stops a run that hangs"))
 }
 
-/// The token of the run that has left the result in `record`, or else its last failed attempt. It is
-/// an error if there is neither, or if that is another run than the `expected` one.
+/// Returns the token of the run to forget: the one that stored the result, or else the last failed
+/// attempt. For a scheduled job with neither, returns the record's token counter.
+///
+/// Fails if there is nothing to forget, or if the token isn't the `expected` one.
 fn run_to_forget(
     key: &str,
     record: &Record,

@@ -1,4 +1,4 @@
-//! [`Listing`]: chooses which records to list, and whether to read them.
+//! [`Listing`], a builder that selects which records to list and whether to read them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,12 +12,13 @@ use crate::driver::client::Client;
 use crate::driver::list::Selection;
 use crate::inspect::{ListedName, LockInfo};
 
-/// A listing of the locks, and of the work that runs once, whose names start with a prefix. Create
-/// one with [`Store::listing`](crate::Store::listing).
+/// A listing of the locks and run-once keys whose names start with a prefix.
 ///
-/// A bucket lists about 1,000 names with one request, but it takes a request for each record to see
-/// who holds it. So in a large store, ask for the [`names`](Self::names) only, or narrow the
-/// listing by its prefix or with [`since`](Self::since).
+/// Create one with [`Store::listing`](crate::Store::listing).
+///
+/// A bucket returns about 1,000 names per list request, but finding out who holds each lock takes
+/// another request per record. In a large store, list only the [`names`](Self::names), or narrow
+/// the listing with a longer prefix or [`since`](Self::since).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -34,9 +35,9 @@ use crate::inspect::{ListedName, LockInfo};
 /// # }
 /// ```
 ///
-/// Items come in the store's order, which need not be sorted, and the memory of a listing does not
-/// grow with its length. It is not a snapshot: records that are created or deleted meanwhile may be
-/// missing.
+/// Items arrive in the store's order, which isn't necessarily sorted. Memory use doesn't grow with
+/// the number of items. A listing is not a snapshot, so it may miss records that are created or
+/// deleted while it runs.
 #[derive(Clone)]
 #[must_use = "`records` or `names` starts the listing"]
 pub struct Listing {
@@ -55,43 +56,51 @@ impl Listing {
         Self { client, selection: Selection { prefix, since: None } }
     }
 
-    /// Lists only the records that were written within the last `age`, and reads no others.
+    /// Restricts the listing to records written within the last `age`. Older records aren't read.
     ///
-    /// This can leave out a lock that is held. Acquisitions, renewals and releases write the
-    /// record, but a holder in a crowd renews only its ticket, and one with a long
-    /// TTL is renewed rarely.
+    /// This can omit a lock that is currently held. Acquisitions, renewals and releases normally
+    /// write the record, but a holder in a crowd (more than four holders) renews only its ticket,
+    /// and a lease with a long TTL is rarely renewed.
     ///
-    /// The store's timestamp for each write is compared with this host's clock. If the store's listings have no
-    /// timestamps, as with a [`ConditionalStore`](crate::conditional_store::ConditionalStore), nothing is left out.
+    /// The age is measured from the store's timestamp on the record, using this host's clock. If
+    /// the store's listings have no timestamps, as with a
+    /// [`ConditionalStore`](crate::conditional_store::ConditionalStore), nothing is filtered out.
     pub fn since(mut self, age: Duration) -> Self {
         self.selection.since = Some(age);
         self
     }
 
-    /// Starts the listing, and reads each record, up to 96 at a time. A store with a
-    /// [request limit](crate::StoreBuilder::max_requests) uses three quarters of that instead.
+    /// Starts the listing and returns a stream of its records.
     ///
-    /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that runtime.
+    /// Reads up to 96 records concurrently. If the store has a
+    /// [request limit](crate::StoreBuilder::max_requests), it uses three quarters of that limit
+    /// instead.
+    ///
+    /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call this from within that
+    /// runtime.
     ///
     /// # Errors
-    /// The stream yields errors as items. A record that cannot be read does not end the listing. Any
-    /// other error is the last item: the store refused to list or keeps failing, or the handle was
-    /// shut down. A listing without an error is complete.
+    /// Errors are yielded as items of the stream. The listing continues past a record that can't be
+    /// read. Any other error ends the stream: the store refused to list, the store keeps failing,
+    /// or the handle was shut down. If the stream yields no error, the listing is complete.
     ///
-    /// A failed request is retried for 30 s. But in a directory or in your own `ObjectStore`, the
-    /// list of names cannot be resumed once a part of it has arrived.
+    /// A failed request is retried for 30 s. However, on a directory or your own `ObjectStore`,
+    /// listing the names can't be resumed once some of them have arrived.
     pub fn records(self) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
         self.client.list(self.selection)
     }
 
-    /// Starts the listing, and reads no record. It runs a little ahead of its reader. Only a
-    /// record tells whether its name is that of a lock, a key or another primitive.
+    /// Starts the listing and returns a stream of names, without reading any records.
     ///
-    /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that runtime.
+    /// The stream fetches slightly ahead of its consumer. A name alone doesn't show whether it
+    /// belongs to a lock, a key or another primitive. Only its record does.
+    ///
+    /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call this from within that
+    /// runtime.
     ///
     /// # Errors
-    /// An error is the last item, as in [`records`](Self::records). A listing without an error is
-    /// complete.
+    /// An error ends the stream, as in [`records`](Self::records). If the stream yields no error,
+    /// the listing is complete.
     pub fn names(self) -> impl Stream<Item = Result<ListedName>> + Send + Unpin + use<> {
         self.client.names(self.selection)
     }
@@ -100,7 +109,7 @@ impl Listing {
         Arc::clone(&self.client)
     }
 
-    /// The time at which the age that was given to [`since`](Self::since) begins.
+    /// Returns the cutoff time implied by [`since`](Self::since), if an age was set.
     pub(crate) fn start_time(&self) -> Option<SystemTime> {
         let now = self.client.store.clock.now().wall;
         let age = self.selection.since?;

@@ -1,10 +1,10 @@
-//! What operators and supervisors do to records that they do not hold.
+//! Operations that operators and supervisors perform on records they don't hold.
 //!
-//! - [`break_lease`] and [`expire`] end the lease of another process.
-//! - [`forget`] erases the result of work that runs once.
-//! - [`prune`] deletes the records that nobody needs any more.
-//! - [`listing`] finds the records below a prefix, and changes nothing. Neither does [`waiters`],
-//!   which lists the queues.
+//! - [`break_lease`] and [`expire`] end another process's lease.
+//! - [`forget`] erases the result of run-once work.
+//! - [`prune`] deletes records that are no longer needed.
+//! - [`listing`] lists the records under a prefix, and [`waiters`] lists the queues. Both are
+//!   read-only.
 
 pub(crate) mod break_lease;
 pub(crate) mod expire;

@@ -1,4 +1,4 @@
-//! Finds the locks that somebody waits for, without reading all the others.
+//! Finds the locks that have waiters by listing the queues, so that other locks needn't be read.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -15,8 +15,10 @@ use crate::storage::{OnOutage, RecordStore};
 
 const CONCURRENT_READS: usize = 16;
 
-/// Reads the records below `prefix` whose queues have tickets, and keeps those that have waiters. A
-/// ticket may also be that of a holder.
+/// Returns the locks under `prefix` that have waiters.
+///
+/// Each lock with a ticket in its queue is read to confirm this, because a ticket can also belong
+/// to a holder.
 pub(crate) async fn find(store: Arc<RecordStore>, prefix: String) -> Result<Vec<LockInfo>> {
     let mut queued = BTreeMap::new();
     let mut tickets = store.list(&key::queues_root(&store.prefix));
@@ -36,7 +38,8 @@ pub(crate) async fn find(store: Arc<RecordStore>, prefix: String) -> Result<Vec<
     locks.try_filter(|lock| ready(!lock.waiters.is_empty())).try_collect().await
 }
 
-/// Going on without the tickets would report that nobody waits.
+/// Adds a hint to a permission error from listing the queues. We can't ignore the error, because
+/// without the tickets we would report that nobody is waiting.
 fn explain_denial(error: Error) -> Error {
     if error.kind() != ErrorKind::PermissionDenied {
         return error;

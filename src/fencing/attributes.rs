@@ -1,4 +1,4 @@
-//! The attributes of objects, from the texts that a program in another language passes.
+//! Builds object attributes from plain strings, for callers in other languages.
 
 use object_store::{Attribute, Attributes};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -11,12 +11,14 @@ const HEADERS: [(&str, Attribute); 5] = [
     ("Content-Type", Attribute::ContentType),
 ];
 
-/// Builds the argument of [`Fence::attributes`](super::Fence::attributes) from HTTP headers and
-/// metadata, each given by name and value. Header names are case-insensitive.
+/// Builds the argument for [`Fence::attributes`](super::Fence::attributes) from HTTP headers and
+/// metadata.
+///
+/// Both are given as `(name, value)` pairs. Header names are case-insensitive.
 ///
 /// # Errors
-/// [`InvalidOptions`](ErrorKind::InvalidOptions): objects have no such header, or HTTP cannot carry
-/// a name or a value.
+/// Returns [`InvalidOptions`](ErrorKind::InvalidOptions) if a header isn't supported on objects, or
+/// if a name or value can't be sent over HTTP.
 ///
 /// # Examples
 /// ```
@@ -52,7 +54,8 @@ fn header(name: &str) -> Result<Attribute> {
     Err(Error::new(ErrorKind::InvalidOptions, message))
 }
 
-/// Metadata travels in headers too, and `object_store` panics when it signs an invalid one.
+/// Checks that `name` and `value` form a valid HTTP header. This applies to metadata too, which is
+/// also sent in headers. `object_store` panics when it signs an invalid header.
 fn check_sendable(name: &str, value: &str) -> Result<()> {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
     let message = if name.is_empty() || !name.chars().all(is_allowed) {

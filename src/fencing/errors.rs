@@ -1,7 +1,9 @@
-//! The errors for writes that the store has refused.
+//! Errors for writes that the store refused.
 //!
-//! Callers must be able to tell two cases apart. After `Fenced`, a later holder exists, and they
-//! have to stop. After `Conflict`, someone has changed the object without a larger token.
+//! Callers need to distinguish two cases:
+//!
+//! - `Fenced`: a later holder exists, so the caller must stop.
+//! - `Conflict`: the object was changed by a writer that doesn't have a larger token.
 
 use object_store::path::Path;
 use proto::protocol::fencing::fenced_by;
@@ -10,14 +12,15 @@ use proto::types::token::FencingToken;
 
 use crate::storage::objects::FencedObject;
 
-/// The error for an object that has a larger token than `ours`. It is also counted in the metrics.
+/// Builds the error for an object whose token is larger than `ours`, and counts it in the metrics.
 pub(super) fn fenced(path: &Path, ours: FencingToken, by_token: FencingToken) -> Error {
     metrics::counter!("leaselock_fenced_total").increment(1);
     let message = format!("{path} was claimed by token {by_token}; {ours} is too old");
     Error::new(ErrorKind::Fenced, message).with_detail(by_token)
 }
 
-/// The error for a write over a claimed version, when the store has `current` instead.
+/// Builds the error for a refused write to a claimed object. `current` is what the store has in
+/// place of the version we claimed.
 pub(super) fn refused(path: &Path, ours: FencingToken, current: Option<&FencedObject>) -> Error {
     let Some(object) = current else {
         return conflict(format!("{path} was deleted after it was claimed"));
@@ -28,8 +31,10 @@ pub(super) fn refused(path: &Path, ours: FencingToken, current: Option<&FencedOb
     }
 }
 
-/// The error for a write whose id another program may have erased. It is no `Conflict`, because the
-/// store may have refused only a duplicate, and applied the original (hazard H1).
+/// Builds the error for a write whose id another program may have erased from the metadata.
+///
+/// This isn't a `Conflict`, because the store may have applied the original request and refused
+/// only a duplicate (hazard H1).
 pub(super) fn erased(path: &Path) -> Error {
     let message = format!(
         "another program has overwritten or deleted {path}, so it is unknown whether this write was \

@@ -1,9 +1,9 @@
-//! Writes under a fencing token.
+//! Writes that are protected by a fencing token.
 //!
-//! A holder first *claims* an object: it writes it back unchanged, with its token in the metadata.
-//! Each later `put` is conditional on the version that the claim or the previous `put` created. A
-//! successor's claim replaces that version, so the store refuses every later write of ours. We
-//! cannot claim again either, because we would find the larger token.
+//! A holder first *claims* an object by writing it back unchanged, with the holder's token in the
+//! metadata. Each later `put` is conditional on the version created by the claim or the previous
+//! `put`. When a later holder claims the object, that version is replaced, so the store refuses all
+//! our further writes. We can't reclaim the object either, because we would see the larger token.
 
 use std::fmt;
 use std::future::ready;
@@ -28,15 +28,18 @@ use crate::storage::key::object_path;
 use crate::storage::objects::{FencedObject, NewObject};
 use crate::storage::{OnAbsence, to_condition};
 
-/// Writes objects with a guard's fencing token: see [`LockGuard::fence`]. Cheap to clone.
+/// Writes objects using a guard's fencing token.
 ///
-/// It outlives its guard: the store alone checks its writes. Until a later holder claims an object,
-/// a write can only replace content that this holder knows, even without a lease.
+/// Create one with [`LockGuard::fence`]. It is cheap to clone.
+///
+/// A fence outlives its guard, because only the store checks its writes. Until a later holder
+/// claims an object, a write can only replace content that this holder knows about, even after the
+/// lease has ended.
 #[derive(Clone)]
 pub struct Fence {
     objects: Objects,
     token: FencingToken,
-    /// The guard's lease. A `LeaseGrant` has nothing to watch.
+    /// The guard's lease. `None` for a `LeaseGrant`, which has no lease state to watch.
     lease: Option<LeaseWatch>,
     attributes: Attributes,
 }
@@ -51,8 +54,10 @@ impl fmt::Debug for Fence {
 }
 
 impl LockGuard {
-    /// Writes objects with this guard's token, so that the store refuses late writes of earlier
-    /// holders: see [`fencing`](crate::fencing).
+    /// Returns a fence that writes objects with this guard's token.
+    ///
+    /// This makes the store refuse late writes from earlier holders. See
+    /// [`fencing`](crate::fencing).
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -75,40 +80,43 @@ impl Fence {
         Self { objects, token, lease, attributes: Attributes::new() }
     }
 
-    /// The guard's token.
+    /// Returns the guard's fencing token.
     pub fn token(&self) -> FencingToken {
         self.token
     }
 
-    /// The attributes of new objects, such as a content type and metadata. Existing objects keep
-    /// theirs.
+    /// Sets the attributes for new objects, such as a content type and metadata.
+    ///
+    /// Existing objects keep their own attributes.
     #[must_use]
     pub fn attributes(mut self, attributes: Attributes) -> Self {
         self.attributes = attributes;
         self
     }
 
-    /// Puts the guard's token on an object, and reads it. From then on, the store refuses every
-    /// write of an earlier holder. A path without an object can be claimed too; [`Objects::read`]
-    /// still returns `None` for it.
+    /// Reads an object and marks it with the guard's token.
     ///
-    /// It costs one read and one write of the whole object, and only the read if the token is there
-    /// already.
+    /// From then on, the store refuses all writes from earlier holders. You can also claim a path
+    /// where no object exists yet. [`Objects::read`] still returns `None` for that path.
+    ///
+    /// A claim costs one read and one write of the whole object. The write is skipped if the object
+    /// already has this token.
     ///
     /// # Errors
     /// - [`Fenced`](ErrorKind::Fenced): a later holder has claimed the object.
     /// - [`Lost`](ErrorKind::Lost): the guard's lease has ended.
-    /// - [`Conflict`](ErrorKind::Conflict): writers without a fence kept changing the object.
+    /// - [`Conflict`](ErrorKind::Conflict): unfenced writers kept changing the object.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
     ///   needs [padding](Objects#additions-to-your-objects).
-    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid, or belongs to
-    ///   a lock.
-    /// - [`UnfitStore`](ErrorKind::UnfitStore): the store has no conditional writes, or keeps no
-    ///   metadata.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid or belongs
+    ///   to a lock.
+    /// - [`UnfitStore`](ErrorKind::UnfitStore): the store doesn't support conditional writes or
+    ///   doesn't keep metadata.
     /// - Storage errors.
     ///
     /// # Cancel safety
-    /// The content stays the same. The object may have been claimed.
+    /// If the future is dropped, the object may or may not have been claimed. Its content is
+    /// unchanged either way.
     pub async fn claim(&self, path: impl AsRef<str>) -> Result<Claimed> {
         let path = object_path(path.as_ref())?;
         self.boxed_claim_path(path).await.map_err(|error| self.explain(error))
@@ -122,8 +130,9 @@ impl Fence {
         self.ensure_held()?;
         let mut requests = self.objects.begin_write(&path).await?;
         loop {
-            // A conflict shows us the object too, but that is out of date after the backoff. We would
-            // then only get past a former holder once it has stopped writing.
+            // Read again on every attempt. A conflict also returns the object, but that copy is out
+            // of date after the backoff. If we used it, our claim would succeed only once the
+            // former holder stopped writing.
             let current = requests.read(OnAbsence::Create).await?;
             let old_metadata = current.as_ref().and_then(|object| object.fence_metadata.as_ref());
             let metadata =
@@ -132,8 +141,8 @@ impl Fence {
                     Claim::AlreadyClaimed => {
                         return Ok(self.claimed(path, current.expect("only an object has a token")));
                     }
-                    // Reading alone would not do. Until the version changes, an earlier holder can
-                    // still write, and change what we have read.
+                    // Reading isn't enough. Until the version changes, an earlier holder can still
+                    // overwrite what we just read.
                     Claim::Write(metadata) => metadata,
                 };
 
@@ -154,18 +163,21 @@ impl Fence {
                     };
                     return Ok(self.claimed(path, stored));
                 }
-                // An unknown outcome is a plain error here: if the claim is applied later, only the
-                // token changes.
+                // An unknown outcome can be reported as an ordinary error. If the claim is applied
+                // later, it changes only the token.
                 WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => return Err(error),
-                // If a duplicate of our own write was in the way, the next pass finds our token.
+                // If we conflicted with a duplicate of our own write, the next attempt will find
+                // our token.
                 WriteOutcome::Conflict(_) => requests.back_off().await?,
             }
             self.ensure_held()?;
         }
     }
 
-    /// A claim locks out all smaller tokens. Safety does not depend on this check, but a holder that
-    /// knows of its loss should not start new work.
+    /// Fails if the guard's lease is no longer held.
+    ///
+    /// Safety doesn't depend on this check. But a claim locks out all smaller tokens, and a holder
+    /// that knows it has lost its lease shouldn't start new work.
     fn ensure_held(&self) -> Result<()> {
         match &self.lease {
             Some(lease) if !lease.is_held() => {
@@ -175,14 +187,17 @@ impl Fence {
         }
     }
 
-    /// Claims an object and replaces its content, whatever it was. Costs one read and one write.
+    /// Claims an object and overwrites it, regardless of its current content.
+    ///
+    /// Costs one read and one write.
     ///
     /// # Errors
-    /// As [`claim`](Self::claim), but never [`Lost`](ErrorKind::Lost). Also
-    /// [`Unconfirmed`](ErrorKind::Unconfirmed): the content may have been written.
+    /// Returns the same errors as [`claim`](Self::claim), except for [`Lost`](ErrorKind::Lost). It
+    /// can also return [`Unconfirmed`](ErrorKind::Unconfirmed), which means that the content may
+    /// have been written.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
+    /// Dropping the future doesn't stop a write that has already started.
     pub async fn put_fenced(&self, path: impl AsRef<str>, bytes: impl Into<Bytes>) -> Result<()> {
         let path = object_path(path.as_ref())?;
         self.overwrite(path, bytes.into()).await.map(drop).map_err(|error| self.explain(error))
@@ -195,22 +210,23 @@ impl Fence {
             .boxed()
     }
 
-    /// Writes an object that must not exist yet, such as an immutable data file:
-    /// [`Objects::put_new`] with the guard's token in the metadata.
+    /// Writes an object that must not exist yet, such as an immutable data file.
+    ///
+    /// This is like [`Objects::put_new`], but also stores the guard's token in the metadata.
     ///
     /// # Errors
-    /// As [`Objects::put_new`].
+    /// Returns the same errors as [`Objects::put_new`].
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
+    /// Dropping the future doesn't stop a write that has already started.
     pub async fn put_new(&self, path: impl AsRef<str>, bytes: impl Into<Bytes>) -> Result<()> {
         let path = object_path(path.as_ref())?;
         let (content, attributes) = (bytes.into(), self.attributes.clone());
         self.objects.create(path, content, attributes, self.token()).await
     }
 
-    /// Adds a hint if a write is refused although our lease is still held. The larger token then
-    /// probably belongs to another lock, so it would not help to acquire ours again.
+    /// Adds a hint to a `Fenced` error if our lease is still held. In that case the larger token
+    /// probably comes from a different lock, so reacquiring ours wouldn't help.
     fn explain(&self, error: Error) -> Error {
         let is_fenced = error.kind() == ErrorKind::Fenced;
         if !is_fenced || !self.lease.as_ref().is_some_and(LeaseWatch::is_held) {
@@ -225,20 +241,21 @@ impl Fence {
     }
 
     fn claimed(&self, path: Path, mut stored: FencedObject) -> Claimed {
-        // A repeated claim writes nothing, so the object may still have a time or a checksum.
+        // A repeated claim writes nothing, so the object may still carry a sync tool's modification
+        // time or checksum.
         stored.attributes = next_attributes(Some(&stored), &self.attributes);
         Claimed { fence: self.clone(), path, stored, ambiguous_writes: Vec::new() }
     }
 }
 
-/// An object with a holder's token on it: see [`Fence::claim`].
+/// An object that has been marked with a holder's token. Returned by [`Fence::claim`].
 pub struct Claimed {
     fence: Fence,
     path: Path,
-    /// The object as we last wrote or read it. The next `put` expects this version. The attributes
-    /// are already those for that `put`.
+    /// The object as we last wrote or read it. The next `put` is conditional on this version, and
+    /// the attributes have already been prepared for that `put`.
     stored: FencedObject,
-    /// The ids of our writes that may have been applied without our knowing, newest first.
+    /// The ids of our writes whose outcome is unknown, newest first.
     ambiguous_writes: Vec<WriteId>,
 }
 
@@ -252,17 +269,18 @@ impl fmt::Debug for Claimed {
 }
 
 impl Claimed {
-    /// The path.
+    /// Returns the object's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The token on the object.
+    /// Returns the token with which the object was claimed.
     pub fn token(&self) -> FencingToken {
         self.fence.token()
     }
 
-    /// The content at the claim or the last [`put`](Self::put); `None` if there was no object.
+    /// Returns the content as of the claim or the last [`put`](Self::put), or `None` if there was
+    /// no object.
     pub fn bytes(&self) -> Option<&Bytes> {
         if is_empty(self.stored.fence_metadata.as_ref()) {
             None
@@ -271,41 +289,47 @@ impl Claimed {
         }
     }
 
-    /// The version at the claim or the last [`put`](Self::put), for your own conditional requests.
+    /// Returns the version as of the claim or the last [`put`](Self::put), for use in your own
+    /// conditional requests.
     pub fn version(&self) -> UpdateVersion {
         to_condition(&self.stored.version)
     }
 
-    /// The attributes and metadata that the next [`put`](Self::put) writes, without the library's.
+    /// Returns the attributes and metadata that the next [`put`](Self::put) will write, excluding
+    /// the library's own metadata.
     pub fn attributes(&self) -> &Attributes {
         &self.stored.attributes
     }
 
-    /// The attributes and metadata, for changes that the next [`put`](Self::put) writes. A
-    /// [modification time or checksum](Objects#additions-to-your-objects) applies only to that `put`.
+    /// Returns a mutable reference to the attributes and metadata that the next [`put`](Self::put)
+    /// will write.
+    ///
+    /// A [modification time or checksum](Objects#additions-to-your-objects) set here applies only
+    /// to that `put`.
     pub fn attributes_mut(&mut self) -> &mut Attributes {
         &mut self.stored.attributes
     }
 
-    /// Replaces the claimed content, with one write. The store alone decides: the lease does not
-    /// matter.
+    /// Replaces the content of the claimed object in a single write.
     ///
-    /// After an error that leaves the outcome unknown, or a dropped future, call it again. It then
-    /// also replaces its own earlier content.
+    /// Only the store decides whether the write succeeds. The lease isn't checked.
+    ///
+    /// If an error leaves the outcome unknown, or the future is dropped, call `put` again. If the
+    /// earlier write was applied, the new call overwrites it.
     ///
     /// # Errors
     /// - [`Fenced`](ErrorKind::Fenced): a later holder has claimed the object.
-    /// - [`Conflict`](ErrorKind::Conflict): a writer without a fence has changed or deleted the
-    ///   object, and the content was not written.
-    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the content may have been written. In a bucket, you
-    ///   also get this if another program has overwritten or deleted the object. The message then says
-    ///   so, and you have to claim the object again.
+    /// - [`Conflict`](ErrorKind::Conflict): an unfenced writer has changed or deleted the object.
+    ///   The content was not written.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the content may have been written. On a bucket,
+    ///   you also get this error if another program has overwritten or deleted the object. In that
+    ///   case the message says so, and you must claim the object again.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
     ///   needs [padding](Objects#additions-to-your-objects).
     /// - Storage errors.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
+    /// Dropping the future doesn't stop a write that has already started.
     pub async fn put(&mut self, bytes: impl Into<Bytes>) -> Result<()> {
         self.boxed_put_content(bytes.into()).await.map_err(|error| self.fence.explain(error))
     }
@@ -326,8 +350,8 @@ impl Claimed {
                 fence_metadata: metadata.clone(),
             };
 
-            // The write counts as ambiguous from before it is sent, because this future may be
-            // dropped. The next `put` would otherwise take it for a stranger's, and fail.
+            // Record the write as ambiguous before sending it, in case this future is dropped.
+            // Otherwise the next `put` would mistake it for another writer's and fail.
             self.ambiguous_writes.insert(0, write_id);
             self.ambiguous_writes.truncate(MAX_WRITE_IDS);
             let result = requests.write(Some(&self.stored), new).await;
@@ -344,18 +368,18 @@ impl Claimed {
                     self.stored.fence_metadata = Some(metadata);
                     self.stored.attributes =
                         next_attributes(Some(&self.stored), &self.fence.attributes);
-                    // Without a version, another write has replaced ours already. We keep the
-                    // outdated one, so that the next `put` fails as it should.
+                    // No version means that another write has already replaced ours. Keep the
+                    // outdated version, so that the next `put` correctly fails.
                     if let Some(version) = version {
                         self.stored.version = version;
                     }
-                    // They all expected a version that is gone now, so none can be applied any
-                    // more.
+                    // Every ambiguous write was conditional on a version that no longer exists, so
+                    // none of them can still be applied.
                     self.ambiguous_writes.clear();
                     return Ok(());
                 }
-                // The last write was an earlier one of ours, so nobody has claimed the object
-                // since. We may write over it.
+                // The latest write is one of our own ambiguous writes, so nobody has claimed the
+                // object since, and we can overwrite it.
                 WriteResult::Refused(Some(current))
                     if current.last_write().is_some_and(is_ours) =>
                 {

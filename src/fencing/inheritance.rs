@@ -1,23 +1,26 @@
-//! Which attributes a write takes over from the version that it replaces.
+//! Decides which attributes a write inherits from the version that it replaces.
 //!
-//! Sync tools store a file's modification time or checksum in the object's metadata, and count on
-//! the next upload to erase it. If we kept it, they would skip a change of the same size, or reject
-//! the download as corrupt. That holds for a claim too, because its padding changes the bytes.
+//! Sync tools store a file's modification time or checksum in the object's metadata, and rely on
+//! the next upload to erase it. If we kept those values, the tools would miss a change that leaves
+//! the size the same, or reject the download as corrupt. This applies to claims too, because a
+//! claim's padding changes the object's bytes.
 
 use object_store::{Attribute, Attributes};
 use proto::protocol::fencing::is_empty;
 
 use crate::storage::objects::FencedObject;
 
-/// The metadata in which other tools describe an object's bytes, each with the source of its name.
-/// A copy can carry a name to another cloud, so all of them apply to every store.
+/// Metadata names that other tools use to describe an object's bytes, each annotated with its
+/// source. Copying an object can carry its metadata to another cloud, so the whole list applies to
+/// every store.
 const TIMES_AND_CHECKSUMS: [&str; 9] = [
-    // rclone: `metaMtime` in its backends `s3` and `googlecloudstorage`, and `modTimeKey` in `azureblob`.
+    // rclone: `metaMtime` in the `s3` and `googlecloudstorage` backends, `modTimeKey` in
+    // `azureblob`.
     "mtime",
-    // rclone: `metaMD5Hash` in `s3`. On the other two clouds its checksum is a property of the object,
-    // which we never copy.
+    // rclone: `metaMD5Hash` in `s3`. On the other two clouds, it keeps the checksum in an object
+    // property that we never copy.
     "md5chksum",
-    // s3cmd: `S3/S3.py`. It has both the time and the MD5.
+    // s3cmd: `S3/S3.py`. Contains both the time and the MD5.
     "s3cmd-attrs",
     // gsutil and `gcloud storage`: `posix_util.py` in each. rclone uses it too.
     "goog-reserved-file-mtime",
@@ -32,7 +35,8 @@ const TIMES_AND_CHECKSUMS: [&str; 9] = [
     "file-mtime",
 ];
 
-/// The attributes for a write over `current`, by a user who has chosen `of_new_objects`.
+/// Returns the attributes for a write that replaces `current`. `of_new_objects` are the attributes
+/// that the user configured for new objects.
 pub(super) fn next_attributes(
     current: Option<&FencedObject>,
     of_new_objects: &Attributes,
@@ -46,7 +50,8 @@ pub(super) fn next_attributes(
         .map(|(attribute, value)| (attribute.clone(), value.clone()))
         .collect();
 
-    // The user's own values are meant for the object's first content, which is still to come.
+    // The object is only an empty claim so far. Keep the user's own time and checksum, which
+    // describe the first content that will be written.
     if is_empty(current.fence_metadata.as_ref()) {
         for (attribute, value) in of_new_objects {
             if is_time_or_checksum(attribute) {

@@ -1,9 +1,12 @@
-//! Fencing: objects that a paused writer cannot overwrite, because the store refuses its write.
+//! Fencing, which makes the store refuse late writes from a lock's former holders.
 //!
-//! A lease cannot stop a process that pauses between a check of its guard and its write. A *fence*
-//! can. Each holder first puts its fencing token on the object, by compare-and-swap, and writes
-//! over the version that this created. Late writes of earlier holders expect a version that is
-//! gone. On S3, an object that changes under a fence [must be JSON](Objects#additions-to-your-objects).
+//! A lease can't stop a process that freezes between checking its guard and writing. A *fence* can.
+//! Each holder first marks the object with its fencing token by compare-and-swap, and then writes
+//! conditionally on the resulting version. A late write from an earlier holder fails, because it
+//! expects a version that no longer exists.
+//!
+//! On S3, an object that is modified through a fence
+//! [must be JSON](Objects#additions-to-your-objects).
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]

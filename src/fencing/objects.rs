@@ -1,9 +1,11 @@
-//! Objects on a store, changed by compare-and-swap.
+//! Reads the user's objects and updates them by compare-and-swap.
 //!
-//! Every write here reads the object, computes the new one, and writes it on the version that was
-//! read. The object's *fence metadata* has the largest token that has written it, and the ids of
-//! its last writes. A holder can *claim* a path that has no object yet. That leaves an object
-//! marked as empty, which readers must treat as absent.
+//! An update reads the object, computes the new content, and writes it conditionally on the version
+//! that was read. The object's *fence metadata* stores the largest token that has written to it,
+//! and the ids of its most recent writes.
+//!
+//! A holder can *claim* a path (mark it with its token) before any object exists there. This
+//! creates an object that is marked as empty, which readers must treat as absent.
 
 use std::fmt;
 use std::future::ready;
@@ -26,47 +28,55 @@ use crate::storage::key::object_path;
 use crate::storage::objects::{FencedObject, NewObject};
 use crate::storage::{OnAbsence, RecordStore};
 
-/// The token of a writer without a lock. No holder has it. Such a writer is never fenced out, and
-/// leaves the object's token as it is.
+/// The token used by writers that hold no lock. It is never issued to a holder. Such a writer is
+/// never fenced out, and leaves the object's token unchanged.
 const NO_TOKEN: FencingToken = FencingToken::ZERO;
 
-/// Objects on a store, read whole and changed by compare-and-swap. Cheap to clone.
+/// A handle for reading whole objects on a store and updating them by compare-and-swap.
 ///
-/// [`Store::objects`](crate::Store::objects) and [`Store::objects_on`](crate::Store::objects_on)
-/// return it, and [`LockGuard::fence`](crate::LockGuard::fence) makes a
-/// [`Fence`](crate::fencing::Fence) of it. Use it for small objects that change: a manifest, a
-/// pointer, a state file.
+/// Use it for small objects that change, such as a manifest, a pointer or a state file. Get one
+/// from [`Store::objects`](crate::Store::objects) or
+/// [`Store::objects_on`](crate::Store::objects_on), and pass it to
+/// [`LockGuard::fence`](crate::LockGuard::fence) to create a [`Fence`](crate::fencing::Fence). It
+/// is cheap to clone.
 ///
 /// # Paths
 ///
-/// A path is the object's key below the store's prefix, exactly as you write it, as in boto3 or pyarrow.
-/// You can also pass a [`Path`], which names the same object as in your own client.
+/// A path is the object's key relative to the store's prefix. It is used exactly as written, as in
+/// boto3 or pyarrow. You can also pass a [`Path`], which refers to the same object as it does in
+/// your own client.
 ///
 /// **To give the same string to your own client, use [`Path::parse`].** `Path::from`, `into` and
-/// [`Path::join`] percent-encode `%`, non-ASCII letters and some punctuation, so your client would store
-/// `city=Köln/a` as `city=K%C3%B6ln/a`.
+/// [`Path::join`] percent-encode `%`, non-ASCII letters and some punctuation, so your client would
+/// store `city=Köln/a` as `city=K%C3%B6ln/a`.
 ///
-/// A path is refused with [`InvalidName`](ErrorKind::InvalidName) if a segment is empty or ends in a
-/// dot, or if it has a backslash or a control character.
+/// A path is rejected with [`InvalidName`](ErrorKind::InvalidName) if it contains a backslash or a
+/// control character, or if any segment is empty or ends in a dot.
 ///
 /// # Additions to your objects
 ///
-/// Each object gets two metadata entries. `leaselocktoken` is the token of the last holder that
-/// claimed it. `leaselockmarks` lets a writer recognise its own write after a lost response. Your
-/// attributes and metadata stay, except for the modification times and checksums of sync tools, such
-/// as rclone's `mtime` and `md5chksum`, which describe the former bytes. Tags, ACLs, the storage class
-/// and the encryption become those of the bucket, or of the store's options.
+/// The library adds two metadata entries to each object:
+///
+/// - `leaselocktoken` is the token of the last holder that claimed the object.
+/// - `leaselockmarks` lets a writer recognise its own write after a lost response.
+///
+/// Your attributes and metadata are preserved. The exceptions are the modification times and
+/// checksums stored by sync tools, such as rclone's `mtime` and `md5chksum`, because they describe
+/// the old bytes. Tags, ACLs, the storage class and encryption are reset to the bucket's settings
+/// or the store's options.
 ///
 /// **On S3 and unknown stores**, [`claim`](crate::fencing::Fence::claim),
 /// [`put`](crate::fencing::Claimed::put), [`put_fenced`](crate::fencing::Fence::put_fenced) and
-/// [`update`](Self::update) add *padding*: 64 spaces and tabs, which [`read`](Self::read) removes.
-/// An ETag there is a digest of the body alone. Without the padding, a claim would not change the
-/// ETag, and a paused writer could still write.
+/// [`update`](Self::update) add *padding* to the content: 64 spaces and tabs, which
+/// [`read`](Self::read) removes. On these stores, the ETag is a digest of the body alone. Without
+/// padding, a claim wouldn't change the ETag, and a former holder that was frozen could still
+/// write.
 ///
-/// Other programs see the padding, and it would damage most formats. So on these stores **the
-/// content must be a JSON object or array, or JSON Lines of them**. Write other files under new
-/// names with [`put_new`](crate::fencing::Fence::put_new), which adds nothing. See also
-/// [`allow_padding`](Self::allow_padding) and [`etags_are_unique`](Self::etags_are_unique).
+/// Other programs see the padding, which would damage most formats. On these stores, therefore,
+/// **the content must be a JSON object or array, or JSON Lines of objects or arrays**. Write other
+/// files under new names with [`put_new`](crate::fencing::Fence::put_new), which adds no padding.
+/// See also [`allow_padding`](Self::allow_padding) and
+/// [`etags_are_unique`](Self::etags_are_unique).
 #[derive(Clone)]
 pub struct Objects {
     access: ObjectAccess,
@@ -93,46 +103,56 @@ impl Objects {
         }
     }
 
-    /// Limits the total duration of a call, with its uploads and downloads, and with its retries
-    /// after conflicts and storage errors. An attempt that begins near the end still gets the time
-    /// of a small request, and so does the read that finds out whether a write was applied.
+    /// Sets a timeout for each call as a whole.
     ///
-    /// Without this, a call retries for 60 s, and large objects get more time. An upload gets one
-    /// more second for each 10 kB, up to 15 minutes. A download goes on while bytes arrive.
+    /// The timeout covers uploads, downloads, and retries after conflicts and storage errors. An
+    /// attempt that starts near the deadline still gets enough time for a small request, and so
+    /// does the read that checks whether a write was applied.
+    ///
+    /// By default, a call retries for 60 s, with extra time for large objects. An upload gets one
+    /// more second per 10 kB, up to 15 minutes, and a download continues as long as bytes keep
+    /// arriving.
     #[must_use]
     pub fn timeout(mut self, limit: Duration) -> Self {
         self.access.timeout = Some(limit);
         self
     }
 
-    /// Allows [padding](Self#additions-to-your-objects) for content other than JSON, which is
-    /// otherwise refused where padding is needed. Such content gets it at its very end.
+    /// Sets whether content other than JSON may be [padded](Self#additions-to-your-objects).
     ///
-    /// Use it only if all readers of these objects ignore that, for example because they read
-    /// through this library. It damages CSV, YAML and many binary formats. Reading needs no option.
+    /// By default, such content is rejected on stores that need padding. With this option, the
+    /// padding is appended at its very end.
+    ///
+    /// Enable this only if every reader of these objects ignores the padding, for example because
+    /// it reads through this library. Padding damages CSV, YAML and many binary formats. You don't
+    /// need this option to read padded objects.
     #[must_use]
     pub fn allow_padding(mut self, yes: bool) -> Self {
         self.access.allows_padding = yes;
         self
     }
 
-    /// Declares that each write gets a new ETag, even with an identical body, so that nothing has
-    /// to be padded.
+    /// Declares that the store gives every write a new ETag, even if the body is identical.
     ///
-    /// **Unsafe on S3**: a paused writer would get through. The library knows this property of
-    /// Azure, Google Cloud Storage, directories and memory already.
+    /// Objects then need no padding. The library already knows that this is true of Azure, Google
+    /// Cloud Storage, directories and in-memory stores.
+    ///
+    /// **This is unsafe on S3**, where it would let a frozen former holder's write succeed.
     #[must_use]
     pub fn etags_are_unique(mut self, yes: bool) -> Self {
         self.access.etags_are_unique = yes;
         self
     }
 
-    /// Reads an object. Returns `None` if there is none, or only a claim on its path.
+    /// Reads an object.
+    ///
+    /// Returns `None` if the object doesn't exist, including when its path has only been claimed.
     ///
     /// # Errors
-    /// The store did not respond, the [path](Self#paths) is invalid
-    /// ([`InvalidName`](ErrorKind::InvalidName)), or the object's fencing metadata is corrupt
-    /// ([`UnreadableRecord`](ErrorKind::UnreadableRecord)).
+    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Self#paths) is invalid.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the object's fencing metadata is
+    ///   corrupt.
+    /// - The store didn't respond.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -145,32 +165,38 @@ impl Objects {
             .map(|stored| Object { stored }))
     }
 
-    /// Changes an object without a lock, by optimistic concurrency. `change` gets the old content,
-    /// or `None` without an object, and returns the new content, or `None` to write nothing. After
-    /// a conflict it is called again, with exponential backoff, until the
-    /// [`timeout`](Self::timeout). An object that changes more than a few times a second, or a slow
-    /// `change`, is better served by a lock.
+    /// Updates an object without a lock, using optimistic concurrency.
     ///
-    /// Returns the new content, if it was written. Do not use it on fenced objects: a holder that
-    /// has claimed the object gets a [`Conflict`](ErrorKind::Conflict).
+    /// `change` receives the current content, or `None` if the object doesn't exist. It returns the
+    /// new content, or `None` to write nothing. After a conflict, `change` is called again, with
+    /// exponential backoff, until the [`timeout`](Self::timeout) expires. Prefer a lock if the
+    /// object changes more than a few times a second, or if `change` is slow.
     ///
-    /// **If one writer changes an object with `update`, all must, or a change can be applied twice.**
-    /// Another client's write, even a conditional one, erases the metadata by which `update` recognises
-    /// its own, unless that client passes on the metadata that it has read. The Node.js package has no
-    /// `update`, so if it writes the object too, use a lock and a fence in all programs.
+    /// Returns the new content if it was written.
+    ///
+    /// Don't use this on fenced objects. A holder that has claimed the object would get a
+    /// [`Conflict`](ErrorKind::Conflict).
+    ///
+    /// **If one writer uses `update` on an object, all writers must, or a change can be applied
+    /// twice.** `update` recognises its own writes by the object's metadata. A write from another
+    /// client, even a conditional one, erases that metadata unless the client writes back the
+    /// metadata that it read. The Node.js package has no `update`, so if it also writes the object,
+    /// use a lock and a fence in every program.
     ///
     /// # Errors
-    /// - The error of `change`, for example if it cannot parse the content. Nothing is written then.
-    /// - [`Conflict`](ErrorKind::Conflict): other writers were faster until the timeout.
+    /// - Any error that `change` returns, for example because it can't parse the content. Nothing
+    ///   is written in that case.
+    /// - [`Conflict`](ErrorKind::Conflict): other writers kept getting there first until the
+    ///   timeout expired.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the change may have been written.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
     ///   needs [padding](Objects#additions-to-your-objects).
-    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid, or belongs to
-    ///   a lock.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid or belongs
+    ///   to a lock.
     /// - Storage errors.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
+    /// Dropping the future doesn't stop a write that has already started.
     pub async fn update<B: Into<Bytes>, E: From<Error>>(
         &self,
         path: impl AsRef<str>,
@@ -193,8 +219,8 @@ impl Objects {
         }
     }
 
-    /// As [`update`](Self::update), for a package whose user computes the new content on another
-    /// thread. The update waits for the future that `change` returns.
+    /// Like [`update`](Self::update), but awaits the future that `change` returns. Used by language
+    /// bindings that compute the new content on another thread.
     #[doc(hidden)]
     pub async fn update_async<F: Future<Output = Option<Bytes>>>(
         &self,
@@ -205,25 +231,26 @@ impl Objects {
         self.replace(path, NO_TOKEN, &Attributes::new(), OnAbsence::Report, change).await
     }
 
-    /// Writes an object that must not exist yet, such as an immutable data file under a unique
-    /// name. Costs one write, and needs no lock. A write whose response was lost is recognised, and
-    /// succeeds.
+    /// Writes an object that must not exist yet, such as an immutable data file with a unique name.
+    ///
+    /// This costs one write and needs no lock. If the write is applied but its response is lost,
+    /// the call recognises its own write and succeeds.
     ///
     /// # Errors
     /// - [`AlreadyExists`](ErrorKind::AlreadyExists): the object already exists.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the object may have been written.
-    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid, or belongs to
-    ///   a lock.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid or belongs
+    ///   to a lock.
     /// - Storage errors.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
+    /// Dropping the future doesn't stop a write that has already started.
     pub async fn put_new(&self, path: impl AsRef<str>, bytes: impl Into<Bytes>) -> Result<()> {
         let path = object_path(path.as_ref())?;
         self.create(path, bytes.into(), Attributes::new(), NO_TOKEN).await
     }
 
-    /// Begins an operation that writes `path`.
+    /// Starts an operation that writes to `path`.
     pub(super) fn begin_write<'a>(
         &'a self,
         path: &'a Path,
@@ -231,8 +258,10 @@ impl Objects {
         ObjectRequests::for_writing(&self.access, path).boxed()
     }
 
-    /// Replaces the object's content with what `change` makes of it, and starts over after each
-    /// conflict. Only a new object gets these `attributes`. `on_absence` may only be `Create` if `change`
+    /// Replaces the object's content with the output of `change`, starting over after each
+    /// conflict.
+    ///
+    /// `attributes` apply only if the object is new. `on_absence` may be `Create` only if `change`
     /// always returns content.
     pub(super) async fn replace<F: Future<Output = Option<Bytes>>>(
         &self,
@@ -244,12 +273,14 @@ impl Objects {
     ) -> Result<Option<Bytes>> {
         let mut requests = self.begin_write(&path).await?;
         loop {
-            // A conflict shows us the object too, but that is out of date after the backoff. A write
-            // over it would mostly lose again, and be unconfirmed once its list of ids has moved on.
+            // Read again on every attempt. A conflict also returns the object, but that copy is out
+            // of date after the backoff. A write based on it would usually conflict again, and
+            // would be unconfirmed if the object's list of write ids no longer reached back that
+            // far.
             let current = requests.read(on_absence).await?;
 
-            // The write is conditional on the version that we check here, so a later holder cannot
-            // claim the object in between.
+            // The write is conditional on the version checked here, so it can't succeed if a later
+            // holder claims the object in between.
             let metadata = current.as_ref().and_then(|object| object.fence_metadata.as_ref());
             if token != NO_TOKEN
                 && let Some(by) = fenced_by(metadata, token)
@@ -275,7 +306,7 @@ impl Objects {
         }
     }
 
-    /// Writes an object on the condition that there is none.
+    /// Writes an object only if it doesn't already exist.
     pub(super) fn create(
         &self,
         path: Path,
@@ -284,8 +315,8 @@ impl Objects {
         token: FencingToken,
     ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            // The object is not meant to change, so its ETag need not be unique. Padding would ruin
-            // most formats of data files.
+            // The object is never meant to change, so it doesn't need a unique ETag, and padding
+            // would corrupt most data file formats.
             let requests = self.begin_write(&path).await?.without_padding();
             let fence_metadata = next(None, token, requests.new_write_id());
             match requests.write(None, NewObject { content, attributes, fence_metadata }).await? {
@@ -298,7 +329,7 @@ impl Objects {
     }
 }
 
-/// An object as it was read.
+/// An object that was read from the store.
 #[derive(Clone)]
 pub struct Object {
     stored: FencedObject,
@@ -314,22 +345,22 @@ impl fmt::Debug for Object {
 }
 
 impl Object {
-    /// The content.
+    /// Returns the object's content.
     pub fn bytes(&self) -> &Bytes {
         &self.stored.content
     }
 
-    /// The content, without a copy.
+    /// Consumes the object and returns its content without copying.
     pub fn into_bytes(self) -> Bytes {
         self.stored.content
     }
 
-    /// The attributes and metadata, without the library's.
+    /// Returns the object's attributes and metadata, excluding the library's own metadata.
     pub fn attributes(&self) -> &Attributes {
         &self.stored.attributes
     }
 
-    /// The token of the last holder that claimed the object.
+    /// Returns the token of the last holder that claimed the object, if any.
     pub fn token(&self) -> Option<FencingToken> {
         self.stored
             .fence_metadata

@@ -1,9 +1,9 @@
-//! The requests of one operation on one object, with their common deadline.
+//! Sends the requests for one operation on one object, under a shared deadline.
 //!
-//! The hard part is a write that the store seems to have refused. A duplicate of it may have been
-//! applied first, and others may have written since. So every write carries a random *write id* in
-//! the object's metadata, in front of the ids of the writes before it. After a conflict, that list
-//! shows whether ours was applied.
+//! The hard case is a write that the store appears to have refused. A duplicate of the request may
+//! have been applied first, and other writers may have changed the object since. To detect this,
+//! every write prepends a random *write id* to a list in the object's metadata. After a conflict,
+//! that list shows whether our write was applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,19 +23,18 @@ use crate::storage::key;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, Padding};
 use crate::storage::{OnAbsence, RecordStore, Transfers};
 
-/// How long an operation retries, not counting the transfer of a large object.
+/// How long an operation keeps retrying, excluding the time spent transferring a large object.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A store, and how to send requests for its objects.
+/// A store, together with the settings for requests to its objects.
 #[derive(Clone, Debug)]
 pub(super) struct ObjectAccess {
-    /// Runs the requests in tasks of the library, where they complete even if the caller drops its
-    /// future.
+    /// Runs requests in library tasks, so that they complete even if the caller drops its future.
     pub(super) client: Arc<Client>,
     pub(super) store: Arc<RecordStore>,
-    /// The user's limit for a whole operation, with its retries and transfers.
+    /// The user's timeout for a whole operation, including retries and transfers.
     pub(super) timeout: Option<Duration>,
-    /// Whether the user has promised that equal bodies get different ETags.
+    /// Whether the user has declared that identical bodies get different ETags.
     pub(super) etags_are_unique: bool,
     /// Whether the user allows padding for content other than JSON.
     pub(super) allows_padding: bool,
@@ -53,33 +52,33 @@ impl ObjectAccess {
     }
 }
 
-/// The known outcome of a write.
+/// The outcome of a write, when it is known.
 pub(super) enum WriteResult {
-    /// It was applied. The version is unknown if another write has already replaced it.
+    /// The write was applied. The version is `None` if another write has already replaced it.
     Written(Option<Version>),
-    /// It was not applied, and never will be. This is the current object.
+    /// The write was not applied and never will be. Contains the current object, if there is one.
     Refused(Option<FencedObject>),
 }
 
-/// One operation on one object.
+/// The state shared by all requests of one operation on one object.
 #[derive(Debug)]
 pub(super) struct ObjectRequests<'a> {
     access: &'a ObjectAccess,
-    /// The path as the user gave it, for errors.
+    /// The path as the user gave it, used in error messages.
     path: &'a Path,
-    /// The path from the root of the store.
+    /// The full path, including the store's prefix.
     key: Path,
     retry: RetryPolicy,
     transfers: Arc<Transfers>,
     backoff: Backoff,
-    /// Whether to pad the body on a store whose ETags are digests. A claim rewrites the same
-    /// content, so without padding it would keep the ETag that an earlier holder expects (hazard
-    /// H3).
+    /// Whether to pad the body on stores whose ETags are content digests. A claim rewrites the same
+    /// content, so without padding the object would keep the ETag that an earlier holder expects
+    /// (hazard H3).
     padding: Padding,
 }
 
 impl<'a> ObjectRequests<'a> {
-    /// Begins an operation that only reads. Its timeout starts now.
+    /// Starts a read-only operation. The timeout runs from this call.
     pub(super) fn for_reading(access: &'a ObjectAccess, path: &'a Path) -> Self {
         let ObjectAccess { store, timeout, .. } = access;
         let key = store.prefix.parts().chain(path.parts()).collect();
@@ -87,7 +86,7 @@ impl<'a> ObjectRequests<'a> {
         let now = store.clock.now().boot;
         let transfers = Arc::new(Transfers::new(timeout.map(|timeout| now.plus(timeout))));
         let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT);
-        // One request gets half of the time, to leave room for another if it hangs.
+        // Give each request half the timeout, so that there's time to retry if it hangs.
         let retry = RetryPolicy {
             request: timeout / 2,
             until: now.plus(timeout),
@@ -106,10 +105,10 @@ impl<'a> ObjectRequests<'a> {
         }
     }
 
-    /// Begins an operation that writes, and checks the store unless that was done before.
+    /// Starts an operation that writes, first running the store check if it hasn't passed yet.
     ///
     /// # Errors
-    /// The path belongs to the library. The store is unfit, or does not answer.
+    /// Fails if the path is reserved for the library, or if the store is unfit or doesn't respond.
     pub(super) async fn for_writing(access: &'a ObjectAccess, path: &'a Path) -> Result<Self> {
         let requests = Self::for_reading(access, path);
         let store = Arc::clone(&access.store);
@@ -125,12 +124,12 @@ impl<'a> ObjectRequests<'a> {
         }
 
         // A store that ignores conditions or drops metadata would accept every late write. The
-        // check can be slow, so the timeout starts again after it.
+        // check can be slow, so restart the timeout afterwards.
         access.client.call(async move { store.ensure_verified_for_objects().await }).await?;
         Ok(Self::for_reading(access, path))
     }
 
-    /// Writes bodies exactly as they are given.
+    /// Disables padding, so that bodies are written exactly as given.
     pub(super) fn without_padding(self) -> Self {
         Self { padding: Padding::Unneeded, ..self }
     }
@@ -148,7 +147,8 @@ impl<'a> ObjectRequests<'a> {
         let retry = self.retry;
         let transfers = Arc::clone(&self.transfers);
         Box::pin(async move {
-            // A download that nobody waits for could otherwise fill the link for hours.
+            // Cancel the download if the caller goes away. It could otherwise saturate the link for
+            // hours.
             let (_dropped_with_caller, caller_gone) = oneshot::channel::<()>();
             let read = async move {
                 tokio::select! {
@@ -161,8 +161,11 @@ impl<'a> ObjectRequests<'a> {
         })
     }
 
-    /// Writes `new` if the object has the `expected` version, or is absent for `None`. A conflict
-    /// may hide that the write was applied: [`write`](Self::write) finds that out.
+    /// Writes `new` if the object has the `expected` version or, when that is `None`, doesn't
+    /// exist.
+    ///
+    /// The write may have been applied even if this reports a conflict. Use [`write`](Self::write)
+    /// to find out.
     pub(super) fn compare_and_swap(
         &self,
         expected: Option<&Version>,
@@ -174,7 +177,8 @@ impl<'a> ObjectRequests<'a> {
         let expected = expected.cloned();
         let Self { retry, padding, .. } = *self;
         Box::pin(async move {
-            // A write that still waits for its slot has sent nothing, and would only hold up others.
+            // If the caller goes away while the write is still waiting for a request slot, cancel
+            // it. Nothing has been sent yet, and it would only delay other requests.
             let (_dropped_with_caller, caller_gone) = oneshot::channel::<()>();
             let work = async move {
                 transfers.on_new_write();
@@ -192,10 +196,11 @@ impl<'a> ObjectRequests<'a> {
         })
     }
 
-    /// Writes `new` over `old`, and finds out whether it was applied.
+    /// Writes `new` over `old`, and determines whether the write was applied.
     ///
     /// # Errors
-    /// [`Unconfirmed`](ErrorKind::Unconfirmed): it may have been. Any other error: it was not.
+    /// [`Unconfirmed`](ErrorKind::Unconfirmed) means that the write may have been applied. Any
+    /// other error means that it wasn't.
     pub(super) async fn write(
         &self,
         old: Option<&FencedObject>,
@@ -219,9 +224,9 @@ impl<'a> ObjectRequests<'a> {
         match write_id.map(|write_id| outcome(write_id, before, after)) {
             Some(FencedWrite::Applied) => Ok(WriteResult::Written(None)),
             Some(FencedWrite::Refused) => Ok(WriteResult::Refused(conflict.current)),
-            // The list of write ids does not reach back to our write. We can then only rely on the
-            // refusal if no duplicate can have been sent. Guessing could make the caller apply its
-            // change twice.
+            // The list of write ids doesn't reach back to our write, so we can trust the refusal
+            // only if no duplicate could have been sent. A wrong guess could make the caller apply
+            // its change twice.
             Some(FencedWrite::Unknown) | None if conflict.never_applied => {
                 Ok(WriteResult::Refused(conflict.current))
             }
@@ -230,10 +235,11 @@ impl<'a> ObjectRequests<'a> {
         }
     }
 
-    /// Waits before the next attempt after a conflict.
+    /// Backs off after a conflict.
     ///
     /// # Errors
-    /// [`Conflict`](ErrorKind::Conflict): the timeout would pass.
+    /// Returns [`Conflict`](ErrorKind::Conflict) if the timeout would expire before the next
+    /// attempt.
     pub(super) fn back_off(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let store = Arc::clone(&self.access.store);

@@ -1,8 +1,8 @@
-//! What differs between Unix and Windows. Both files export the same names.
+//! Platform-specific code. The Unix and Windows modules export the same names.
 //!
-//! The directory store needs more of the system than a few calls: it relies on how Unix renames,
-//! links and deletes files that others have open. On Windows, `file://` is refused, and
-//! [`DirectoryStore`] is a type without values.
+//! The directory store can't be ported by swapping a few system calls, because it relies on Unix
+//! semantics for renaming, linking and deleting files that other processes have open. On Windows,
+//! `file://` URLs are rejected and [`DirectoryStore`] is an uninhabited type.
 
 #![cfg_attr(
     not(any(feature = "aws-base", feature = "gcp-base")),

@@ -1,4 +1,4 @@
-//! Linux, macOS and other Unix systems.
+//! Platform support for Linux, macOS and other Unix systems.
 
 use std::ffi::OsString;
 use std::fs::Metadata;
@@ -10,55 +10,56 @@ pub(crate) use leaselock_directory::DirectoryStore;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-/// What the text of an error contains if nothing listens at a port.
+/// Text that appears in an error message when nothing is listening on a port.
 pub(crate) const CONNECTION_REFUSED: &str = "Connection refused";
 
-/// What resolvers say if a name does not exist. An outage of the resolver reads differently.
+/// Resolver messages for a host name that doesn't exist. A DNS outage produces different messages.
 pub(crate) const UNKNOWN_HOST: &[&str] =
     &["Name or service not known", "Name does not resolve", "nodename nor servname"];
 
-/// Where a person finds out why no name can be resolved.
+/// The hint shown when no host name can be resolved.
 pub(crate) const RESOLVER_HINT: &str =
     "is this host online? Its DNS servers are in /etc/resolv.conf";
 
-/// The variable that names the user's home directory.
+/// The environment variable that holds the user's home directory.
 pub(crate) const HOME_VARIABLE: &str = "HOME";
 
-/// `gcloud` keeps its login in the folder [`GCLOUD_DIR`], below the one that this variable names.
+/// The environment variable that holds the parent of [`GCLOUD_DIR`], where `gcloud` stores its
+/// credentials.
 pub(crate) const GCLOUD_PARENT_VARIABLE: &str = "HOME";
 pub(crate) const GCLOUD_DIR: &str = ".config/gcloud";
 
-/// The time since the host booted, including the time for which it was suspended (hazard H7).
+/// Returns the time since the host booted, including time spent suspended (hazard H7).
 pub(crate) fn time_since_boot() -> Duration {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     let id = ClockId::Boottime;
-    // On macOS and iOS, CLOCK_MONOTONIC counts suspend.
+    // On macOS and iOS, CLOCK_MONOTONIC includes time spent suspended.
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
     let id = ClockId::Monotonic;
     Duration::try_from(clock_gettime(id)).unwrap_or_default()
 }
 
-/// The name that `hostname` prints.
+/// Returns the host name, as printed by `hostname`.
 pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// The form in which we keep the name of an environment variable.
+/// Normalises the name of an environment variable. On Unix, the name is unchanged.
 pub(crate) fn variable_name(name: OsString) -> OsString {
     name
 }
 
-/// How many files and connections this process may have open. `None` if there is no limit.
+/// Returns this process's limit on open files and connections, or `None` if there is no limit.
 pub(crate) fn max_open_files() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Whether a wait for a child has failed because something else has reaped it already.
+/// Whether waiting for a child process failed because something else had already reaped it.
 pub(crate) fn is_already_reaped(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::CHILD.raw_os_error())
 }
 
-/// Changes when a file is written or replaced.
+/// A fingerprint of a file that changes when the file is written or replaced.
 #[derive(PartialEq, Eq)]
 pub(crate) struct FileVersion {
     inode: u64,

@@ -1,4 +1,4 @@
-//! Windows.
+//! Platform support for Windows.
 
 #![allow(unsafe_code, reason = "three calls of the system; each block says why it is sound")]
 
@@ -17,30 +17,33 @@ use windows_sys::Win32::System::SystemInformation::{
     ComputerNamePhysicalDnsHostname, GetComputerNameExW,
 };
 
-/// What the text of an error contains if nothing listens at a port: `WSAECONNREFUSED`. Windows
-/// translates its messages, so we go by the number that Rust adds to them.
+/// Text that appears in an error message when nothing is listening on a port (`WSAECONNREFUSED`).
+/// Windows localises its messages, so we match the error number that Rust appends.
 pub(crate) const CONNECTION_REFUSED: &str = "(os error 10061)";
 
-/// The same for a name that does not exist: `WSAHOST_NOT_FOUND`.
+/// Text that appears in an error message when a host name doesn't exist (`WSAHOST_NOT_FOUND`).
 pub(crate) const UNKNOWN_HOST: &[&str] = &["(os error 11001)"];
 
-/// Where a person finds out why no name can be resolved.
+/// The hint shown when no host name can be resolved.
 pub(crate) const RESOLVER_HINT: &str = "is this host online? `ipconfig /all` shows its DNS servers";
 
-/// The variable that names the user's home directory.
+/// The environment variable that holds the user's home directory.
 pub(crate) const HOME_VARIABLE: &str = "USERPROFILE";
 
-/// `gcloud` keeps its login in the folder [`GCLOUD_DIR`], below the one that this variable names.
+/// The environment variable that holds the parent of [`GCLOUD_DIR`], where `gcloud` stores its
+/// credentials.
 pub(crate) const GCLOUD_PARENT_VARIABLE: &str = "APPDATA";
 pub(crate) const GCLOUD_DIR: &str = "gcloud";
 
-/// The time since the host booted, including the time for which it was suspended (hazard H7).
+/// Returns the time since the host booted, including time spent suspended (hazard H7).
 ///
-/// According to Microsoft, the performance counter has "the total number of ticks that have occurred
-/// since the Windows operating system was started, including the time when the machine was in a
-/// sleep state such as standby, hibernate, or connected standby":
+/// According to Microsoft, the performance counter gives "the total number of ticks that have
+/// occurred since the Windows operating system was started, including the time when the machine was
+/// in a sleep state such as standby, hibernate, or connected standby":
 /// <https://learn.microsoft.com/windows/win32/sysinfo/acquiring-high-resolution-time-stamps>.
-/// `Instant` reads the same counter at present, but does not promise to count suspend.
+///
+/// `Instant` currently reads the same counter, but doesn't guarantee that it includes time spent
+/// suspended.
 pub(crate) fn time_since_boot() -> Duration {
     let mut ticks = 0;
     let mut ticks_per_second = 0;
@@ -53,17 +56,19 @@ pub(crate) fn time_since_boot() -> Duration {
     duration_of(ticks.cast_unsigned(), ticks_per_second.cast_unsigned())
 }
 
-/// Whole seconds are split off first. At the usual 10 MHz, the ticks of half an hour would overflow
-/// if they were multiplied by the nanoseconds of a second.
+/// Converts performance counter ticks to a `Duration`.
+///
+/// Whole seconds are split off first to avoid overflow. At the usual 10 MHz, multiplying the full
+/// count by the nanoseconds per second would overflow after about half an hour.
 fn duration_of(ticks: u64, ticks_per_second: u64) -> Duration {
     let nanoseconds = (ticks % ticks_per_second) * 1_000_000_000 / ticks_per_second;
     Duration::from_secs(ticks / ticks_per_second) + Duration::from_nanos(nanoseconds)
 }
 
-/// The host's name in DNS, without its domain. Unlike `COMPUTERNAME`, it is neither in capitals nor
-/// cut to 15 characters. It is empty if the call fails.
+/// Returns the DNS host name without its domain, or an empty string if the call fails. Unlike
+/// `COMPUTERNAME`, it isn't uppercased or truncated to 15 characters.
 pub(crate) fn host_name() -> String {
-    // DNS allows 255 characters, and the call adds a zero.
+    // DNS allows 255 characters, plus one for the terminating NUL.
     const CAPACITY: u32 = 256;
     let mut name = [0; CAPACITY as usize];
     let mut length = CAPACITY;
@@ -78,25 +83,28 @@ pub(crate) fn host_name() -> String {
     String::from_utf16_lossy(&name[..length as usize])
 }
 
-/// The form in which we keep the name of an environment variable: in capitals.
+/// Normalises the name of an environment variable to uppercase.
 ///
-/// Windows ignores the case of names, so the providers' tools obey `Aws_Endpoint_Url` too. If we
-/// overlooked it, we would lock on another server than the user means.
+/// Variable names are case-insensitive on Windows, so the cloud providers' tools also honour
+/// `Aws_Endpoint_Url`. If we missed it, we would take locks on a different server from the one the
+/// user intended.
 pub(crate) fn variable_name(name: OsString) -> OsString {
     name.to_ascii_uppercase()
 }
 
-/// Windows has no setting that limits the files and connections of a process.
+/// Always returns `None`, because Windows has no setting that limits a process's open files and
+/// connections.
 pub(crate) fn max_open_files() -> Option<u64> {
     None
 }
 
-/// Never, because the exit code of a child stays for as long as we have its handle.
+/// Always returns `false`, because a child's exit code stays available while we hold its handle.
 pub(crate) fn is_already_reaped(_error: &io::Error) -> bool {
     false
 }
 
-/// Changes when a file is written, or is replaced by one that was written at another time.
+/// A fingerprint of a file that changes when the file is written, or is replaced by one written at
+/// a different time.
 #[derive(PartialEq, Eq)]
 pub(crate) struct FileVersion {
     size: u64,
@@ -114,8 +122,8 @@ impl FileVersion {
     }
 }
 
-/// Takes the place of the directory store. It has no values, so the code that treats directories
-/// compiles, but can never run.
+/// A stand-in for the directory store. The type is uninhabited, so code that handles directory
+/// stores compiles but can never run.
 #[derive(Clone, Debug)]
 pub(crate) enum DirectoryStore {}
 

@@ -1,13 +1,14 @@
-//! Tells a test when the tasks of a store have nothing left to do.
+//! Lets a test wait until all of a store's tasks are idle.
 //!
-//! A test that has moved time wants to see all that follows from it: a timer fires, its task sends
-//! a request, the response ends a lease. tokio cannot say when such a chain has ended, and to yield
-//! "often enough" fails when the tasks run on another thread. So we count the tasks that are
-//! running or have been woken. A task wakes the next one while it is still counted itself, so the
-//! count reaches zero only at the end of the chain.
+//! After advancing the clock, a test needs to wait for the whole chain of consequences. For
+//! example, a timer fires, its task sends a request, and the response ends a lease. tokio can't
+//! report when such a chain has finished, and yielding "often enough" doesn't work when the tasks
+//! run on another thread.
 //!
-//! Only [`FakeStore`](crate::testing::FakeStore) does this. The tasks of other stores are not
-//! wrapped.
+//! Instead, we count the tasks that are running or have been woken. A task is still counted when it
+//! wakes the next one, so the count reaches zero only at the end of the chain.
+//!
+//! Only [`FakeStore`](crate::testing::FakeStore) uses this. Other stores' tasks aren't wrapped.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -18,38 +19,38 @@ use tokio::sync::watch;
 
 use crate::runtime::mutex::Mutex;
 
-/// The number of tasks and calls that have work to do right now. Clones share it.
+/// Counts the tasks and calls that currently have work to do. Clones share the count.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Activity {
     count: watch::Sender<usize>,
 }
 
-/// Counts as work until it is dropped.
+/// A guard that adds one to the count until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Active {
     activity: Activity,
 }
 
 impl Activity {
-    /// Counts the caller as working, until it drops the result.
+    /// Counts the caller as active until it drops the returned guard.
     pub(crate) fn begin(&self) -> Active {
         self.count.send_modify(|count| *count += 1);
         Active { activity: self.clone() }
     }
 
-    /// Follows the count.
+    /// Subscribes to changes in the count.
     pub(crate) fn watch(&self) -> watch::Receiver<usize> {
         self.count.subscribe()
     }
 
-    /// Waits until every task waits for something, such as a timer or a call of the program.
+    /// Waits until every task is blocked on something, such as a timer or a call from the program.
     pub(crate) async fn idle(&self) {
-        // The channel cannot close, because we have its sender.
+        // The channel can't close, because we own its sender.
         let _ = self.watch().wait_for(|count| *count == 0).await;
     }
 
-    /// Wraps `task`, so that it counts from now until its first wait, and then from each wake-up
-    /// until its next wait.
+    /// Wraps `task` so that it is counted whenever it's runnable: from now until it first waits,
+    /// and then from each wake-up until it waits again.
     pub(crate) fn track<F: Future<Output = ()>>(
         &self,
         task: F,
@@ -61,8 +62,8 @@ impl Activity {
         async move {
             let _tracked = tracked;
             let waker = Waker::from(Arc::clone(&tracker));
-            // tokio interrupts a task that has done much in one go, and wakes it only later. In
-            // between it would look idle.
+            // Opt out of tokio's cooperative scheduling. It forces a busy task to yield and defers
+            // the wake-up, so the task would look idle in between.
             let mut task = pin!(tokio::task::unconstrained(task));
             poll_fn(|context| {
                 let _running = tracker.activity.begin();
@@ -80,18 +81,20 @@ impl Drop for Active {
     }
 }
 
-/// The waker of a tracked task. It counts the task before it lets the runtime know.
+/// The waker of a tracked task. Counts the task as active before forwarding the wake-up to the
+/// runtime.
 struct Tracker {
     activity: Activity,
     state: Mutex<TaskState>,
 }
 
 enum TaskState {
-    /// The task has the runtime's waker, and no wake-up is outstanding.
+    /// No wake-up is pending. Holds the runtime's waker for the task.
     Waiting(Waker),
-    /// The runtime is going to poll the task.
+    /// The task has been woken, and the runtime is going to poll it.
     Woken(#[allow(dead_code, reason = "it counts until it is dropped")] Active),
-    /// A waker may outlive its task. If it still counted, the store would never be idle again.
+    /// The task is gone, so wake-ups are ignored. A waker can outlive its task, and counting such a
+    /// wake-up would keep the store from ever being idle again.
     Ended,
 }
 
@@ -106,7 +109,7 @@ impl Wake for Tracker {
     }
 }
 
-/// Ends the tracking when the task has finished, or when its runtime has dropped it.
+/// Stops tracking a task when it finishes or its runtime drops it.
 struct EndsTracking(Arc<Tracker>);
 
 impl Drop for EndsTracking {

@@ -1,13 +1,16 @@
-//! The clocks that measure leases.
+//! The clocks used to measure leases.
 //!
-//! The library reads two clocks together, because each can be wrong in its own way. The monotonic
-//! clock ([`BootTime`]) is never set and counts while the host is suspended, but may stand still
-//! while a virtual machine is frozen. The wall clock ([`WallTime`]) catches up after such a freeze,
-//! but may be set back. A holder measures its lease by whichever has moved further: see
+//! The library reads two clocks together, because each can be wrong in a different way:
+//!
+//! - The monotonic clock ([`BootTime`]) is never set, and keeps counting while the host is
+//!   suspended. However, it may stop while a virtual machine is frozen.
+//! - The wall clock ([`WallTime`]) catches up after such a freeze, but can be set back.
+//!
+//! A holder measures its lease by whichever clock has advanced further. See
 //! [`ClockReading::since`].
 //!
-//! The library reads the time and sleeps only through a [`Clock`]. That is [`SystemClock`], unless
-//! a test or a simulation [replaces it](crate::StoreBuilder::clock).
+//! The library always reads the time and sleeps through a [`Clock`]. It uses [`SystemClock`] unless
+//! a test or simulation [replaces it](crate::StoreBuilder::clock).
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -18,31 +21,35 @@ pub use proto::types::time::{BootTime, ClockReading, WallTime};
 use crate::platform;
 use crate::runtime::tasks::with_timers;
 
-/// The clocks of one process, injected so that tests and simulations can move them.
+/// A process's source of time. Tests and simulations can supply their own to control the clocks.
 pub trait Clock: Send + Sync + fmt::Debug + 'static {
-    /// Reads both clocks. This must not block or allocate, because every call of
-    /// [`is_held`](crate::LockGuard::is_held) calls it.
+    /// Reads both clocks.
+    ///
+    /// This must not block or allocate, because it runs on every call to
+    /// [`is_held`](crate::LockGuard::is_held).
     fn now(&self) -> ClockReading;
 
-    /// Completes when the monotonic clock shows at least `until`. It may be late, but never early.
+    /// Completes once the monotonic clock has reached `until`. It may complete late, but never
+    /// early.
     fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()>;
 }
 
-/// The host's own clocks: one that counts through suspend, and the wall clock.
+/// The host's real clocks: a monotonic clock that includes time spent suspended, and the wall
+/// clock.
 ///
-/// [`std::time::Instant`] is no replacement: on Linux it stops while the host is suspended, and a
-/// lease would seem to last forever.
+/// [`std::time::Instant`] isn't a substitute. On Linux it stops while the host is suspended, so a
+/// lease would appear to last forever.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
-/// The longest time for which anything sleeps without looking at the clocks again.
+/// The maximum time to sleep before checking the clocks again.
 ///
-/// The timers of the runtime stop while the host is suspended, and none of them fires when the wall
-/// clock jumps. One long sleep could therefore end long after a lease has (hazard H7).
+/// The runtime's timers stop while the host is suspended, and don't fire when the wall clock jumps.
+/// A single long sleep could therefore return long after a lease had ended (hazard H7).
 pub(crate) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl SystemClock {
-    /// Reads the monotonic clock that counts suspend.
+    /// Reads the monotonic clock, which includes time spent suspended.
     fn boot() -> BootTime {
         BootTime::new(platform::time_since_boot())
     }
@@ -63,20 +70,21 @@ impl Clock for SystemClock {
                     return;
                 }
 
-                // We sleep in slices, because tokio's timer does not count a suspend of the host.
-                // The caller may be on any executor, and tokio's `sleep` would panic outside tokio.
+                // Sleep in short intervals, because tokio's timer stops while the host is
+                // suspended. `with_timers` is needed because the caller may be on any executor, and
+                // tokio's `sleep` panics outside a tokio runtime.
                 with_timers(|| tokio::time::sleep(left.min(CLOCK_CHECK_INTERVAL))).await;
             }
         })
     }
 }
 
-/// The work was not done within this timeout.
+/// The error returned by `timeout`. Contains the duration that elapsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no response within {} ms", .0.as_millis())]
 pub(crate) struct TimedOut(pub(crate) Duration);
 
-/// Runs `work`, and drops it if it is not done after `duration` by `clock`.
+/// Runs `work`, dropping it if it hasn't finished within `duration`, as measured by `clock`.
 pub(crate) async fn timeout<T>(
     clock: &dyn Clock,
     duration: Duration,
@@ -84,8 +92,9 @@ pub(crate) async fn timeout<T>(
 ) -> Result<T, TimedOut> {
     let sleep = clock.sleep_until(clock.now().boot.plus(duration));
 
-    // If both are ready, the work wins, so that a result which has arrived is not thrown away. A
-    // fixed order also keeps a simulation repeatable, since tokio would choose at random.
+    // Poll the work first, so that a result that has already arrived isn't discarded when both are
+    // ready. A fixed order also keeps simulations deterministic, since tokio would otherwise pick
+    // at random.
     tokio::select! {
         biased;
         output = work => Ok(output),

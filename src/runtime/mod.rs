@@ -1,10 +1,10 @@
-//! What the library needs from its surroundings: clocks, random numbers, environment
-//! variables, and a place for its tasks.
+//! The library's access to its environment: clocks, random numbers, environment variables and an
+//! async runtime.
 //!
-//! No other module reads a clock or draws a random number by itself. Each store is given a
-//! [`Clock`](clock::Clock) and a source of [`Randomness`](proto::types::rng::Randomness), and starts its tasks
-//! through [`Tasks`](tasks::Tasks). A test can therefore freeze or skew time, and the simulation
-//! can repeat a whole run from one seed.
+//! No other module reads a clock or generates a random number directly. Each store is given a
+//! [`Clock`](clock::Clock) and a source of [`Randomness`](proto::types::rng::Randomness), and
+//! spawns its tasks through [`Tasks`](tasks::Tasks). This lets tests freeze or skew time, and lets
+//! the simulation reproduce a whole run from a single seed.
 
 pub(crate) mod activity;
 pub mod clock;

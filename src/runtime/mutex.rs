@@ -1,13 +1,13 @@
-//! A mutex that a panic does not poison.
+//! A mutex that ignores poisoning.
 //!
-//! The library calls code of the user while it holds locks, such as a `tracing` subscriber or a
-//! clock. If a panic there poisoned the mutex, every later renewal or release that needs it would
-//! panic too (hazard H31).
+//! The library calls user code, such as a `tracing` subscriber or a clock, while holding mutexes.
+//! If a panic in that code poisoned a mutex, every later renewal or release that needed the mutex
+//! would panic too (hazard H31).
 
 use std::sync::{MutexGuard, PoisonError};
 
-/// Like [`std::sync::Mutex`], but usable after a panic. Whoever holds it must keep the value
-/// consistent wherever code of the user can run.
+/// Like [`std::sync::Mutex`], but still usable after a panic. While holding it, callers must keep
+/// the value consistent at every point where user code can run.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Mutex<T>(std::sync::Mutex<T>);
 
@@ -20,7 +20,7 @@ impl<T> Mutex<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `None` if the mutex is held.
+    /// Locks the mutex without blocking. Returns `None` if it is already locked.
     #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         use std::sync::TryLockError;

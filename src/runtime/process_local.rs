@@ -1,18 +1,18 @@
-//! A global value of which a forked child gets its own.
+//! A global value that isn't shared with forked children.
 //!
-//! A fork copies all memory, but only the thread that called it. The child must not use what the
-//! other threads were serving, such as a runtime or a connection, and a mutex that one of them held
-//! stays locked in the child for ever (hazard H22).
+//! A fork copies all memory, but only the calling thread. The child must not use anything that the
+//! other threads were driving, such as a runtime or a connection. Any mutex that one of those
+//! threads held also stays locked forever in the child (hazard H22).
 
 use std::sync::OnceLock;
 
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 use crate::runtime::mutex::Mutex;
 
-/// Like a [`OnceLock`], but with one value for each process. Values are never dropped.
+/// Like a [`OnceLock`], but with a separate value for each process. Values are never dropped.
 ///
-/// A `OnceLock` cannot be reset, so a child appends its value to that of its parent. The values
-/// form a list with one element for each generation of processes.
+/// A `OnceLock` can't be reset, so the values form a linked list with one node per generation of
+/// processes. A forked child appends its own value after its parent's.
 #[derive(Debug)]
 pub(crate) struct ProcessLocal<T> {
     first: OnceLock<Box<Generation<T>>>,
@@ -20,10 +20,10 @@ pub(crate) struct ProcessLocal<T> {
 
 #[derive(Debug)]
 struct Generation<T> {
-    /// The process that made the value.
+    /// The process that created the value.
     pid: u32,
     value: T,
-    /// Set only in the memory of a forked child.
+    /// The next generation. Only ever set in a forked child's copy of this memory.
     after_fork: OnceLock<Box<Self>>,
 }
 
@@ -32,12 +32,13 @@ impl<T> ProcessLocal<T> {
         Self { first: OnceLock::new() }
     }
 
-    /// The value of this process, which `create` makes at the first call.
+    /// Returns this process's value, calling `create` to initialise it on first use.
     pub(crate) fn get_or_init(&self, create: impl Fn() -> T) -> &T {
         self.get_or_derive(|_| create())
     }
 
-    /// The same, but `create` gets the value of the nearest ancestor that has one.
+    /// Like `get_or_init`, but passes `create` the value of the nearest ancestor process that has
+    /// one.
     fn get_or_derive(&self, create: impl Fn(Option<&T>) -> T) -> &T {
         let pid = std::process::id();
         let create = |ancestor: Option<&T>| {
@@ -55,9 +56,10 @@ impl<T> ProcessLocal<T> {
 
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 impl<T: Clone + Default> ProcessLocal<Mutex<T>> {
-    /// The value of this process, which in a forked child begins as a copy of its parent's.
+    /// Returns this process's value. In a forked child, it starts as a copy of the parent's.
     ///
-    /// If another thread held the mutex at the fork, the child begins with the default instead.
+    /// If another thread held the mutex at the time of the fork, the child starts with the default
+    /// value instead.
     pub(crate) fn get_or_inherit(&self) -> &Mutex<T> {
         self.get_or_derive(|ancestor| {
             let copy = ancestor.and_then(|mutex| mutex.try_lock()).map(|value| value.clone());

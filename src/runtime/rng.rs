@@ -1,12 +1,12 @@
-//! The only place that asks the system for random numbers.
+//! The library's only source of random numbers from the operating system.
 
 use proto::types::rng::Randomness;
 
-/// The operating system's randomness.
+/// Randomness from the operating system.
 ///
-/// We ask the system for every number. The state of a generator in our own memory would be copied
-/// by a fork, or by the cloning of a virtual machine, and both copies would then draw the same ids
-/// and nonces (hazard H22).
+/// Every number is requested from the system rather than from an in-process generator. Forking the
+/// process or cloning a virtual machine would copy a generator's state, and both copies would then
+/// produce the same ids and nonces (hazard H22).
 #[derive(Debug)]
 pub(crate) struct SystemRandomness;
 

@@ -1,11 +1,11 @@
-//! Where the library's tasks run.
+//! Spawns the library's tasks, and owns the runtime in which they run by default.
 //!
-//! Every request and renewal runs in a task of the library, and never in a future of the caller. A
-//! caller can therefore drop its future at any point without abandoning a write (hazard H16).
+//! Every request and renewal runs in a library task, never in the caller's future. The caller can
+//! therefore drop its future at any point without abandoning a write (hazard H16).
 //!
-//! By default these tasks run in the *dedicated runtime*: a tokio runtime with one thread, which
-//! all stores of the process share. A program then keeps its leases even if it blocks its own
-//! runtime (hazard H21), and it can drop a guard outside any runtime (hazard H15).
+//! By default, these tasks run in the *dedicated runtime*, a tokio runtime with one thread that is
+//! shared by all stores in the process. This lets a program keep its leases even if it blocks its
+//! own runtime (hazard H21), and drop a guard outside any runtime (hazard H15).
 
 use std::panic::catch_unwind;
 use std::sync::Arc;
@@ -21,28 +21,28 @@ use tokio::sync::oneshot;
 use crate::runtime::activity::{Active, Activity};
 use crate::runtime::process_local::ProcessLocal;
 
-/// Where a store's tasks run: renewals, waiters, and every request.
+/// Selects the runtime for a store's tasks, which include renewals, waiters and all requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TaskRuntime {
-    /// In the library's own runtime: one thread for the whole process, started at the first use. A
-    /// program that blocks all of its own threads keeps its leases.
+    /// Use the library's own runtime, which has one thread for the whole process and starts on
+    /// first use. A program keeps its leases even if it blocks all of its own threads.
     #[default]
     Dedicated,
-    /// In the tokio runtime in which the store is opened. This saves a thread switch, but a program
-    /// that blocks that runtime for longer than a lease loses the lease.
+    /// Use the tokio runtime in which the store is opened. This saves a thread switch, but a
+    /// program that blocks the runtime for longer than a lease lasts will lose that lease.
     Current,
 }
 
 impl TaskRuntime {
-    /// Finds or starts the runtime, and returns the handle with which a store spawns its tasks.
+    /// Finds or starts the runtime, and returns the handle that a store uses to spawn its tasks.
     ///
     /// # Errors
-    /// [`Internal`](ErrorKind::Internal) when the system refuses the thread,
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions) for `Current` outside a tokio runtime.
+    /// - [`Internal`](ErrorKind::Internal): the system refused to start the runtime's thread.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): `Current` was used outside a tokio runtime.
     pub(crate) fn start(self) -> Result<Tasks> {
         match self {
-            // The dedicated runtime never ends, so we need not watch for that.
+            // The dedicated runtime never shuts down, so it needs no shutdown probe.
             Self::Dedicated => {
                 Ok(Tasks { handle: dedicated_runtime()?, shutdown_probe: None, activity: None })
             }
@@ -57,32 +57,33 @@ impl TaskRuntime {
     }
 }
 
-/// How a task is to be started.
+/// How to start a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spawn {
-    /// With [`Tasks::spawn_inline`], which is faster for a caller that waits for the result.
+    /// Use [`Tasks::spawn_inline`], which is faster when the caller waits for the result.
     Inline,
-    /// With [`Tasks::spawn`], so that none of the work runs on the caller's thread.
+    /// Use [`Tasks::spawn`], so that none of the work runs on the caller's thread.
     Background,
 }
 
-/// Starts the tasks of one store. It works from any thread, inside and outside a runtime (hazard
-/// H15). If the runtime has shut down, new tasks are dropped without running.
+/// Spawns one store's tasks from any thread, inside or outside a runtime (hazard H15). If the
+/// store's runtime has shut down, new tasks are dropped without running.
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
     handle: Handle,
-    /// A channel that is closed once the runtime has shut down. `None` if it never does.
+    /// A channel that closes when the runtime shuts down. `None` if the runtime never shuts down.
     shutdown_probe: Option<Arc<oneshot::Sender<()>>>,
-    /// Only a fake store for tests has this.
+    /// Set only for the fake store used in tests.
     activity: Option<Activity>,
 }
 
 impl Tasks {
-    /// Uses a runtime of the program, which may shut down while the store is still in use.
+    /// Uses one of the program's runtimes, which may shut down while the store is still in use.
     fn on_callers_runtime(handle: Handle) -> Self {
-        // tokio cannot tell us whether a runtime has shut down, but it drops all tasks when it
-        // does. So we give a task the receiver of a channel on which nothing is ever sent. The task
-        // also ends when the last clone of `Tasks` drops the sender.
+        // tokio has no way to ask whether a runtime has shut down, but a runtime drops all its
+        // tasks when it does. So spawn a task that waits on a channel that never gets a message:
+        // dropping the task closes the channel. The task also ends when the last clone of `Tasks`
+        // drops the sender.
         let (shutdown_probe, receiver) = oneshot::channel();
         handle.spawn(async move {
             let _ = receiver.await;
@@ -90,7 +91,7 @@ impl Tasks {
         Self { handle, shutdown_probe: Some(Arc::new(shutdown_probe)), activity: None }
     }
 
-    /// Lets `activity` count the tasks that have work to do.
+    /// Enables tracking, so that `activity` counts the tasks that have work to do.
     pub(crate) fn tracked_by(self, activity: Activity) -> Self {
         Self { activity: Some(activity), ..self }
     }
@@ -99,12 +100,13 @@ impl Tasks {
         &self.handle
     }
 
-    /// Counts work that the caller does outside a task, if the tasks are tracked.
+    /// If tracking is enabled, returns a guard that counts work the caller does outside a task.
     pub(crate) fn begin_work(&self) -> Option<Active> {
         self.activity.as_ref().map(Activity::begin)
     }
 
-    /// Counts `task` if the tasks are tracked. It comes boxed, so that this is compiled only once.
+    /// Wraps `task` for counting if tracking is enabled. Takes a boxed future so that this code is
+    /// compiled only once.
     fn track(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         match &self.activity {
             Some(activity) => activity.track(task).boxed(),
@@ -112,28 +114,28 @@ impl Tasks {
         }
     }
 
-    /// Starts a task that no caller can cancel.
+    /// Spawns a task that no caller can cancel.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.handle.spawn(self.track(task.boxed()));
     }
 
-    /// As [`spawn`](Self::spawn), but runs the task on this thread up to its first wait. That saves
-    /// a switch of threads for a caller that waits for the result.
+    /// Like [`spawn`](Self::spawn), but runs the task on the current thread until it first waits.
+    /// This saves a thread switch when the caller waits for the result.
     pub(crate) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // The timers of a runtime that has shut down panic, and here they would do so on the
-        // caller's thread. We drop the task instead, as tokio's own `spawn` does.
+        // Timers panic once their runtime has shut down, and here the panic would be on the
+        // caller's thread. Drop the task instead, as tokio's own `spawn` does.
         if self.shutdown_probe.as_ref().is_some_and(|probe| probe.is_closed()) {
             return;
         }
 
-        // Timers and connections belong to the runtime in which they are created. They must not end
-        // up in the caller's, which may be blocked later or may not exist.
+        // Timers and connections belong to the runtime in which they are created, so enter the
+        // store's. The caller's runtime may be blocked later, or may not exist at all.
         let _entered = self.handle.enter();
 
         let _working = self.begin_work();
 
-        // This poll needs no real waker. The runtime polls every new task once, and the task then
-        // registers the runtime's waker.
+        // A no-op waker is enough here. The runtime polls every newly spawned task once, and the
+        // task registers the real waker at that point.
         let mut task = task.boxed();
         let first_poll = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         if first_poll.is_pending() {
@@ -142,26 +144,27 @@ impl Tasks {
     }
 }
 
-/// Runs `make_timer` inside a tokio runtime, without which creating a timer would panic. That is
-/// the caller's runtime if there is one, and otherwise the dedicated one.
+/// Calls `make_timer` inside a tokio runtime, because creating a timer outside one panics. Uses the
+/// caller's runtime if there is one, and otherwise the dedicated runtime.
 pub(crate) fn with_timers<T>(make_timer: impl FnOnce() -> T) -> T {
     let fallback = if Handle::try_current().is_ok() { None } else { dedicated_runtime().ok() };
     let _entered = fallback.as_ref().map(Handle::enter);
     make_timer()
 }
 
-/// The largest number of threads that look up addresses of stores.
+/// Maximum number of blocking threads, which perform DNS lookups for stores.
 const MAX_BLOCKING_THREADS: usize = 32;
 
-/// Threads stay once started, so that a process at its thread limit can still look up the address
-/// of a store.
+/// Keeps idle blocking threads alive indefinitely, so that a process that has reached its thread
+/// limit can still resolve a store's address.
 const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Starts a dedicated runtime, or returns the reason why that is not possible.
+/// Starts a dedicated runtime, or returns the reason why it couldn't be started.
 fn start_dedicated_runtime() -> Result<Runtime, String> {
-    // tokio panics if the system has no thread left, and our caller should get an error instead.
+    // tokio panics if the system can't create another thread. Turn that into an error.
     let started = catch_unwind(|| {
-        // Unlike a current-thread runtime, this kind makes progress without a call of `block_on`.
+        // Use a multi-thread runtime, because a current-thread runtime makes progress only inside
+        // `block_on`.
         tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .max_blocking_threads(MAX_BLOCKING_THREADS)
@@ -178,11 +181,12 @@ fn start_dedicated_runtime() -> Result<Runtime, String> {
     }
 }
 
-/// Returns the dedicated runtime of this process, and starts it at the first call. It always
-/// supports sockets and timers.
+/// Returns this process's dedicated runtime, starting it on first use. It always has I/O and timers
+/// enabled.
 fn dedicated_runtime() -> Result<Handle> {
-    // In a forked child, the runtimes of its ancestors have no threads, and would never run a task
-    // (hazard H22). The child can open stores in a new runtime, but cannot use those of its parent.
+    // A runtime inherited through a fork has no threads, so it would never run a task (hazard H22).
+    // The child gets a new runtime in which it can open stores, but it can't use its parent's
+    // stores.
     static RUNTIME: ProcessLocal<Result<Runtime, String>> = ProcessLocal::new();
 
     match RUNTIME.get_or_init(start_dedicated_runtime) {

@@ -1,8 +1,9 @@
-//! The environment variables of one store.
+//! A store's copy of the environment variables.
 //!
-//! A store gets a copy when it is opened, either of the process's variables or of those that the
-//! caller has given. Everything in it reads that copy. If any part asked the process instead, a
-//! store could end up with the server of one environment and the keys of another.
+//! When a store is opened, it copies either the process's variables or a set supplied by the
+//! caller. Every part of the store reads from that copy. If any part read the process's environment
+//! directly, the store could end up with the endpoint from one environment and the credentials from
+//! another.
 
 #![cfg_attr(
     not(all(feature = "aws-base", feature = "azure-base", feature = "gcp-base")),
@@ -24,7 +25,7 @@ pub(crate) struct Variables {
     by_name: Arc<BTreeMap<OsString, OsString>>,
 }
 
-// Written by hand, so that no secret gets into a log.
+// Implemented by hand to keep secrets out of logs.
 impl fmt::Debug for Variables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Variables").finish_non_exhaustive()
@@ -37,48 +38,52 @@ impl Variables {
         Self { by_name: Arc::new(variables.into_iter().map(normalize).collect()) }
     }
 
-    /// Those that this process has now.
+    /// Captures the process's current environment.
     pub(crate) fn of_process() -> Self {
         Self::new(env::vars_os())
     }
 
-    /// All of them, in the order of their names.
+    /// Iterates over all variables, sorted by name.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&OsString, &OsString)> {
         self.by_name.iter()
     }
 
-    /// The value as it is, even if it is empty. `None` also if it is not UTF-8.
+    /// Returns the value unmodified, even if it's empty. Returns `None` if it is unset or not
+    /// UTF-8.
     pub(crate) fn exact(&self, name: &str) -> Option<&str> {
         self.raw(name)?.to_str()
     }
 
-    /// The value without the white space around it, which people paste by accident. An empty one
-    /// counts as unset.
+    /// Returns the value without surrounding whitespace, which is often pasted in by accident. An
+    /// empty value counts as unset.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.exact(name).map(str::trim).filter(|value| !value.is_empty())
     }
 
-    /// The value as a path, unless it is empty.
+    /// Returns the value as a path. An empty value counts as unset.
     pub(crate) fn path(&self, name: &str) -> Option<PathBuf> {
         self.raw(name).filter(|value| !value.is_empty()).map(PathBuf::from)
     }
 
-    /// The home directory, in which the tools of the clouds keep their files.
+    /// Returns the home directory, where the cloud providers' tools keep their files.
     pub(crate) fn home(&self) -> Option<PathBuf> {
         if let Some(home) = self.path(HOME_VARIABLE) {
             return Some(home);
         }
-        // A service often has no such variable, and the system then knows its user's home. But
-        // `home_dir` would rather answer with the process's variable, which is not ours to use.
+        // Services often run without this variable, so fall back to the home directory that the
+        // system has for the user. Skip the fallback if the process has the variable, because
+        // `home_dir` would return that value, which isn't part of this set.
         let process_has_one = env::var_os(HOME_VARIABLE).is_some_and(|home| !home.is_empty());
         if process_has_one { None } else { env::home_dir() }
     }
 
-    /// A command whose program is looked up in our `PATH`, and gets exactly these variables.
+    /// Builds a command that runs with exactly these variables, and whose program is looked up in
+    /// this set's `PATH`.
     pub(crate) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        // With variables of its own, a command is started by `fork`. That is slower than
-        // `posix_spawn`, and can fail in a process that uses most of the memory.
+        // Override the environment only if it differs. A command with its own environment is
+        // started with `fork`, which is slower than `posix_spawn` and can fail if the process is
+        // using most of the memory.
         if *self != Self::of_process() {
             command.env_clear().envs(self.iter());
         }

@@ -1,10 +1,11 @@
-//! Breaks: an operator ends the lease of another process.
+//! Breaking a lease, which lets an operator end a lease that another process holds.
 //!
-//! Simply removing the holder's entry would admit the next holder while the broken one still works.
-//! So a break normally only adds a *pending break* to the record. The holder finds it at its next
-//! renewal and stops, and the entry stays until the holder releases it or it expires (hazard H47).
+//! Simply removing the holder's entry from the lock's record would let the next holder start while
+//! the old one is still working. A break therefore normally just adds a *pending break* to the
+//! record. The holder sees this at its next renewal and stops. Its entry stays in the record until
+//! it is released or expires (hazard H47).
 //!
-//! [`request`] has the public types, and [`operation`] carries a break out.
+//! [`request`] defines the public types, and [`operation`] performs the break.
 
 mod operation;
 mod request;
@@ -18,7 +19,7 @@ pub use crate::admin::break_lease::request::{Break, BreakOutcome};
 use crate::driver::LockTarget;
 use crate::lease::options::LockOptions;
 
-/// Breaks the lock `target` in a task of the library, so that a cancelled caller cannot leave the
+/// Breaks the lock `target`. Runs in a library task, so that cancelling the caller can't leave the
 /// break half done.
 pub(crate) fn run<'a>(
     target: &'a LockTarget,

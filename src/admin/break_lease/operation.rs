@@ -1,16 +1,21 @@
-//! Carries out a break: reads the lock's record, decides, and writes by compare-and-swap.
+//! Performs a break as a compare-and-swap loop on the lock's record.
 //!
-//! A *pending break* is a line in a record that tells one holder to stop. The holders that a break
-//! is aimed at are its *targets*. A holder with a lease of its own finds the pending break at its
-//! next renewal, and its entry keeps others out until it has stopped (hazard H47).
+//! A *pending break* is a notice in a record that tells one holder to stop. The holders being
+//! broken are the break's *targets*. A holder with its own lease sees the pending break at its next
+//! renewal, and its entry keeps contenders out until it has stopped (hazard H47).
 //!
-//! A holder under a ticket renews only the ticket's record, and would never see a pending break
-//! in the lock's. So we add the pending break to the ticket *first*, and to the lock afterwards.
-//! From the second write on, contenders let the entry expire by time. In the other order, a renewal
-//! of the ticket could still extend the holder's deadline past that expiry (hazard H48).
+//! A holder that is *under a ticket* renews only its queue ticket, which is a separate record, so
+//! it would never see a pending break in the lock's record. Breaking it takes two writes:
 //!
-//! A break that ended between the two would stop holders and keep their entries. So it retries, and
-//! a holder that is told by its ticket makes the second write itself if we have not.
+//! 1. Add the pending break to the ticket.
+//! 2. Add it to the lock's record. From then on, contenders let the entry expire by time.
+//!
+//! The order matters. If the lock were written first, a ticket renewal could still extend the
+//! holder's deadline past the entry's expiry (hazard H48).
+//!
+//! Giving up between the two writes would stop the holders but leave their entries in place. So the
+//! break retries, and a holder that finds a pending break in its ticket makes the second write
+//! itself if we haven't.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,21 +38,22 @@ use crate::driver::{RecordHandle, fetch_store_time, initial_token, list, tickets
 use crate::inspect::HolderInfo;
 use crate::storage::{RecordStore, check_counter};
 
-/// How often a break decides. On a record that keeps changing, its first writes lose their races, and
-/// it takes some more until its priority ticket has made the others wait.
+/// Maximum number of attempts at a break. On a busy record, the first writes conflict, and it then
+/// takes several more attempts for our priority ticket to pause the other writers.
 const MAX_ROUNDS: u32 = 3 * MAX_CONFLICTS;
 
-/// How many tickets a break writes at a time. A crowd has a thousand, and each needs a connection.
+/// Maximum number of concurrent ticket writes. A lock with many holders can have a thousand
+/// tickets, and each write needs a connection.
 const CONCURRENT_TICKETS: usize = 32;
 
-/// Whether the store's clock may prove that a lease has expired.
+/// Whether the store's clock may be used as proof that a lease has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StoreClock {
     Trusted,
     Ignored,
 }
 
-/// One break in progress.
+/// A break in progress.
 pub(super) struct BreakOperation<'a> {
     store: &'a RecordStore,
     /// The lock's record.
@@ -55,43 +61,43 @@ pub(super) struct BreakOperation<'a> {
     name: &'a str,
     request: Break,
     store_clock: StoreClock,
-    /// Whether a write that tells a holder to stop has been applied, or may have been.
+    /// Set once a write that tells a holder to stop has been applied, or might have been.
     may_have_written: AtomicBool,
 }
 
-/// What the attempts of one break have found so far. It survives a conflict.
+/// State that carries over from one attempt at a break to the next.
 #[derive(Default)]
 struct Progress {
     targets: Vec<HolderInfo>,
-    /// Each ticket that has the break of a target already, with that target.
+    /// The `(ticket id, target id)` pairs whose pending break was already added to the ticket.
     told: BTreeSet<(HolderId, HolderId)>,
-    /// What has become of those tickets.
+    /// The state in which we left each of those tickets.
     tickets: BTreeMap<Ticket, TicketOutcome>,
-    /// How many waiters the break puts out of the queue.
+    /// The number of waiters that the break removes from the queue.
     waiters: usize,
-    /// Where the queue has to start for that. A break that has chosen waiters has no targets.
+    /// The new start of the queue, which excludes those waiters. When set, `targets` is empty.
     queue_from: Option<WallTime>,
-    /// Whether a write of the lock's record has ended without an answer.
+    /// Whether we have sent a write to the lock's record without learning its outcome.
     has_ambiguous_write: bool,
     /// Whether we have replaced a corrupt record, or are about to.
     repaired: bool,
 }
 
-/// What a break does to a ticket, unless that has ended or expired.
+/// The change to make to a ticket that hasn't already ended or expired.
 #[derive(Clone, Copy)]
 enum TicketChange<'a> {
-    /// Tell its owner of these breaks. Its other entries stay held.
+    /// Notify the ticket's owner of these breaks. Other entries under the ticket stay held.
     AddBreaks(&'a [PendingBreak]),
     End,
 }
 
-/// The state in which a break has left a ticket.
+/// The state of a ticket after the break has processed it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TicketOutcome {
-    /// Its owner may still be working, and will find the pending breaks.
+    /// The owner may still be working, and will see the pending breaks.
     Open,
     Ended,
-    /// Its record was corrupt, and we have replaced it with an ended one.
+    /// The ticket was corrupt, so we replaced it with an ended one.
     Repaired,
 }
 
@@ -107,8 +113,8 @@ impl<'a> BreakOperation<'a> {
         }
     }
 
-    /// Breaks the lock, and decides again after each conflict. A corrupt record is replaced by one
-    /// of this `kind`, with this `limit` of permits.
+    /// Breaks the lock, retrying on conflicts. If the record is corrupt, its replacement has the
+    /// given `kind` and permit `limit`.
     pub(super) async fn execute(&self, kind: Kind, limit: u32) -> Result<BreakOutcome> {
         self.run_rounds(kind, limit).await.map_err(|error| {
             let is_refusal = matches!(error.kind(), ErrorKind::NotHeld | ErrorKind::TokenMismatch);
@@ -127,15 +133,16 @@ impl<'a> BreakOperation<'a> {
         let Break { by, reason, scope, .. } = &self.request;
         let by = operator_name(by.as_deref(), reason.as_deref())?;
 
-        // A store that ignores conditions would let our write replace a holder that came after our
-        // read.
+        // If the store ignored write conditions, we could overwrite a holder that acquired the lock
+        // after our read.
         self.store.ensure_basic_check().await?;
 
         let mut progress = Progress::default();
         let mut failures = 0;
         for round in 0..MAX_ROUNDS {
-            // Our priority ticket needs the whole check of the store, which can outlast all rounds. If
-            // the check fails, we go on racing without a ticket.
+            // We can't create a priority ticket until the full store check has finished, and the
+            // check could outlast all our attempts, so wait for it. If it fails, keep retrying
+            // without a ticket.
             if round == MAX_CONFLICTS && self.store.is_being_checked() {
                 let _ = Box::pin(self.store.ensure_verified()).await;
             }
@@ -176,7 +183,8 @@ impl<'a> BreakOperation<'a> {
             match self.save(self.handle, &snapshot, &next).await {
                 Ok(true) => {}
                 Ok(false) => continue,
-                // If we have replaced the corrupt record after all, we would break its next holder.
+                // Don't retry the replacement of a corrupt record. The write may have been applied,
+                // and a retry would then break the lock's next holder.
                 Err(error) if snapshot.record().is_none() => return Err(error),
                 Err(error) => {
                     self.pause_or_fail(error, &mut failures).await?;
@@ -201,7 +209,8 @@ impl<'a> BreakOperation<'a> {
         Err(too_many_conflicts(self.name))
     }
 
-    /// Writes `next` to `record` by compare-and-swap, and notes whether that may have had an effect.
+    /// Writes `next` to `record` by compare-and-swap, returning `false` on a conflict. Sets
+    /// `may_have_written` if the write was applied, or might have been despite a transient error.
     async fn save(
         &self,
         record: &RecordHandle,
@@ -215,8 +224,8 @@ impl<'a> BreakOperation<'a> {
         result
     }
 
-    /// Counts `error` among the `failures`, and pauses before the next attempt. Returns the error if
-    /// there is to be none.
+    /// Increments `failures` and backs off before the next attempt. Returns `error` instead if it
+    /// isn't transient or we are out of attempts.
     async fn pause_or_fail(&self, error: Error, failures: &mut u32) -> Result<()> {
         *failures += 1;
         if error.is_transient() && self.handle.back_off(*failures).await {
@@ -226,8 +235,8 @@ impl<'a> BreakOperation<'a> {
         }
     }
 
-    /// Removes those `tickets` whose owners are dead, and under which `written` has no
-    /// entry any more. The ticket of a holder that has yet to stop is for that holder to delete.
+    /// Deletes each ticket whose owner is dead and which no entry in `written` still uses. A holder
+    /// that hasn't stopped yet deletes its own ticket.
     async fn remove_tickets(&self, written: &Record, tickets: &BTreeMap<Ticket, TicketOutcome>) {
         let mut removals = Vec::new();
         for (ticket, outcome) in tickets {
@@ -240,8 +249,8 @@ impl<'a> BreakOperation<'a> {
         stream::iter(removals).buffer_unordered(CONCURRENT_TICKETS).collect::<()>().await;
     }
 
-    /// Chooses the targets in a valid record, writes to their tickets, and returns the lock's next
-    /// record.
+    /// Selects the targets in a valid record and adds the pending breaks to their tickets. Returns
+    /// the new lock record for the caller to write.
     async fn break_holders(
         &self,
         snapshot: &Snapshot,
@@ -251,9 +260,9 @@ impl<'a> BreakOperation<'a> {
     ) -> Result<Record> {
         let Break { scope, now: is_immediate, reason, .. } = &self.request;
 
-        // An earlier attempt may have taken effect although it looked like a conflict, and its
-        // target may have stopped and been succeeded since. Choosing again would break the
-        // successor.
+        // An earlier attempt may have been applied even though it looked like a conflict. Its
+        // target may since have stopped and been replaced by a new holder, so selecting targets
+        // again would break the wrong lease.
         let has_taken_effect = progress.has_ambiguous_write
             || progress.targets.iter().any(|target| {
                 matches!(why_entry_is_lost(current, target.id), EntryLost::Broken { .. })
@@ -261,7 +270,8 @@ impl<'a> BreakOperation<'a> {
         if !has_taken_effect && *scope == Scope::Force && current.holders.is_empty() {
             self.choose_waiters(snapshot, current, progress).await;
         }
-        // A holder that has come since is a living waiter, perhaps one that we have just let in.
+        // Once we have chosen to remove waiters, leave holders alone. Any holder that has appeared
+        // since is a live waiter, possibly one that we just unblocked.
         if let Some(start) = progress.queue_from {
             let mut next = current.clone();
             next.queue_from = next.queue_from.max(Some(start));
@@ -293,8 +303,9 @@ impl<'a> BreakOperation<'a> {
         let tickets = &progress.tickets;
         progress.repaired |= tickets.values().any(|outcome| *outcome == TicketOutcome::Repaired);
 
-        // An entry stays so that its holder can notice the break and stop. That is pointless if the
-        // lease has expired, if the holder does not renew, or if its ticket is over.
+        // Normally an entry stays in the record so that its holder can notice the break and stop.
+        // There's no point in waiting if the lease has expired, the holder doesn't renew, or its
+        // ticket has ended.
         let remove_all = *is_immediate || self.has_expired(snapshot.clone()).await;
         let remove_at_once = |entry: &HolderEntry| {
             let outcome = entry.ticket.as_ref().and_then(|ticket| tickets.get(ticket));
@@ -305,11 +316,13 @@ impl<'a> BreakOperation<'a> {
         Ok(break_lease(current, &breaks, remove_at_once, self.store.clock.now().wall))
     }
 
-    /// Notes where the queue of the free record `current` has to start in order to leave out all its
-    /// waiters, unless an earlier round has done that or we find none.
+    /// Sets `progress.queue_from` to just after the last waiter of the free lock `current`, which
+    /// drops all its waiters from the queue. Does nothing if an earlier attempt set it, or if there
+    /// are no waiters.
     ///
-    /// We must not end their tickets. A living waiter could still be admitted from an older listing,
-    /// and others would then remove its entry while it works. As it is, it just takes a new ticket.
+    /// We must not end the waiters' tickets instead. A live waiter could still be admitted from an
+    /// older listing, and other processes would then remove its entry while it was working. Moving
+    /// the start of the queue only makes a live waiter take a new ticket.
     async fn choose_waiters(&self, snapshot: &Snapshot, current: &Record, progress: &mut Progress) {
         if progress.queue_from.is_some() {
             return;
@@ -326,8 +339,8 @@ impl<'a> BreakOperation<'a> {
         }
     }
 
-    /// Ends the tickets that a corrupt record still shows, and returns a free record to replace
-    /// it.
+    /// Ends any tickets that can be salvaged from a corrupt record, and returns a free record to
+    /// replace it.
     async fn replace_corrupt(
         &self,
         kind: Kind,
@@ -337,31 +350,33 @@ impl<'a> BreakOperation<'a> {
         salvaged: &SalvagedFields,
     ) -> Result<Record> {
         let may_replace = match self.request.scope {
-            // We cannot check that the expected holder has the lock.
+            // We can't verify that the expected holder has the lock.
             Scope::Token(_) => false,
-            // What we cannot parse may be the valid, held lock of a newer version of the library.
+            // A record that we can't parse may be a valid, held lock written by a newer version of
+            // the library.
             Scope::OnlyCorrupt => !error.may_be_newer,
-            // A sound record that we have reached by another way has a holder whom we cannot tell
-            // to stop, because we would look for its ticket in the wrong folder (hazard H56).
+            // If the record is valid but was written through a different path, we can't tell its
+            // holder to stop: we would look for the holder's ticket in the wrong folder (hazard
+            // H56).
             Scope::Force => !error.is_other_place() || self.request.now,
         };
         if !may_replace {
             return Err(unreadable(self.name, error.clone()));
         }
 
-        // Fencing needs tokens to keep rising, so the counter restarts from the largest bound that
-        // we have: what this process has seen, what can be parsed, and the store's time (hazard
-        // H9).
+        // Fencing tokens must keep increasing, so restart the counter from the highest of three
+        // bounds: the tokens this process has seen, the token salvaged from the record, and the
+        // store's time (hazard H9).
         let issued = snapshot.token_floor().max(salvaged.token.unwrap_or(FencingToken::ZERO));
         let by_time =
             initial_token(self.store, snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await?;
         let counter = by_time.max(issued);
-        // If no token is left after it, we fail now, before we have ended any ticket.
+        // If the counter is exhausted, fail now, before ending any tickets.
         check_counter(self.handle.key(), counter)?;
 
-        // Holders under a ticket do not read the lock's record, and would not notice that it was
-        // replaced. We cannot name their entries in a pending break, so we end their whole
-        // tickets.
+        // Holders under a ticket don't read the lock's record, so they wouldn't notice its
+        // replacement. We don't know which entries to name in a pending break, so end each ticket
+        // entirely.
         let endings: Vec<_> = salvaged
             .tickets
             .iter()
@@ -372,8 +387,8 @@ impl<'a> BreakOperation<'a> {
         Ok(Record::free(kind, limit, counter))
     }
 
-    /// Whether the store's clock proves that all holders in `snapshot` have expired, so that a
-    /// newcomer could take over.
+    /// Whether the store's clock proves that every holder in `snapshot` has expired, so that a
+    /// contender could take over.
     async fn has_expired(&self, mut snapshot: Snapshot) -> bool {
         if self.store_clock == StoreClock::Ignored {
             return false;
@@ -384,15 +399,15 @@ impl<'a> BreakOperation<'a> {
         let no_tickets = TicketStatuses::new();
         let evidence = snapshot.evidence(store.clock.now(), Some(store.time_margin()), &no_tickets);
         let mut entries = snapshot.record().into_iter().flat_map(|record| &record.holders);
-        // An entry without a TTL of its own lives by its ticket, so the age of this record says
-        // nothing about it.
+        // An entry without its own TTL lasts as long as its ticket, so the age of this record can't
+        // show that it has expired.
         entries.all(|entry| {
             entry.own_ttl().is_some()
                 && matches!(check_expiry(entry, &evidence), Expiry::Expired(_))
         })
     }
 
-    /// Adds each of `breaks` to the ticket of its holder, unless an earlier round has done that.
+    /// Adds each of `breaks` to its holder's ticket, skipping any that an earlier attempt added.
     async fn tell_tickets(
         &self,
         current: &Record,
@@ -422,8 +437,7 @@ impl<'a> BreakOperation<'a> {
         Ok(())
     }
 
-    /// As [`try_change_ticket`](Self::try_change_ticket), with retries while the store is
-    /// unavailable.
+    /// Calls [`try_change_ticket`](Self::try_change_ticket), retrying on transient errors.
     async fn change_ticket(
         &self,
         ticket: &Ticket,
@@ -438,8 +452,8 @@ impl<'a> BreakOperation<'a> {
         }
     }
 
-    /// Applies `change` to `ticket`. An expired ticket is ended instead, and a corrupt one
-    /// is replaced if the break is forced.
+    /// Applies `change` to `ticket`, retrying on conflicts. An expired ticket is ended instead, and
+    /// a corrupt one is replaced if the break is forced.
     async fn try_change_ticket(
         &self,
         ticket: &Ticket,
@@ -454,8 +468,8 @@ impl<'a> BreakOperation<'a> {
 
             let (outcome, next) = match (snapshot.record(), snapshot.corruption()) {
                 (Some(open), _) if !open.holders.is_empty() => match change {
-                    // Nobody would read a pending break in an expired ticket. Ending it lets us
-                    // free the lock at once.
+                    // Nobody would read a pending break in an expired ticket. End the ticket
+                    // instead, so that we can free the lock immediately.
                     TicketChange::AddBreaks(breaks)
                         if !self.has_expired(snapshot.clone()).await =>
                     {
@@ -463,15 +477,15 @@ impl<'a> BreakOperation<'a> {
                     }
                     _ => (TicketOutcome::Ended, Some(ticket::end(open, now.wall))),
                 },
-                // A ticket without a holder or without a record has ended, and never returns.
+                // A ticket with no holder or no record has ended for good.
                 (_, None) => (TicketOutcome::Ended, None),
-                // Replacing the ticket would end all its entries, which is more than a token asks
-                // for.
+                // Replacing the ticket would end every entry under it, but the operator asked to
+                // break only the holder with this token.
                 (_, Some((error, _))) if matches!(self.request.scope, Scope::Token(_)) => {
                     return Err(unreadable_ticket(self.name, handle.key(), error.clone()));
                 }
-                // If the owner lives, its next renewal finds no entry of its own, and it loses the
-                // ticket (hazard H10).
+                // If the owner is alive, its next renewal finds its entry missing and treats the
+                // ticket as lost (hazard H10).
                 (_, Some(_)) => (TicketOutcome::Repaired, Some(Record::closed_ticket())),
             };
 
@@ -486,10 +500,10 @@ impl<'a> BreakOperation<'a> {
     }
 }
 
-/// Refuses a record in which `scope` selects no holder.
+/// Returns an error if `scope` matches no holder in `record`.
 fn check_has_target(name: &str, record: &Record, scope: Scope) -> Result<()> {
-    // The run that the operator wanted to stop has just succeeded. A break never touches a result,
-    // or the work would run again (hazard H55).
+    // The run that the operator wanted to stop has just succeeded. A break must leave the result
+    // alone, or the work would run again (hazard H55).
     if let Some(done) = &record.done
         && record.holders.is_empty()
     {
@@ -503,8 +517,8 @@ fn check_has_target(name: &str, record: &Record, scope: Scope) -> Result<()> {
         return Err(not_held(name, "nobody holds it"));
     }
 
-    // After a hand-off, the holder has a reserved token that its entry does not show. The operator
-    // may have got that token from the holder's log, so we accept it too.
+    // After a hand-off, the holder uses a reserved token that doesn't appear in its entry. Accept
+    // that token too, since the operator may have copied it from the holder's log.
     let Scope::Token(expected) = scope else { return Ok(()) };
     let has_token =
         |entry: &HolderEntry| entry.token == expected || record.may_have_issued(entry, expected);
@@ -520,14 +534,15 @@ fn check_has_target(name: &str, record: &Record, scope: Scope) -> Result<()> {
     Err(Error::new(ErrorKind::TokenMismatch, message))
 }
 
-/// Whether `token` is that of the entry `id`, or is reserved for its hand-offs.
+/// Whether `token` belongs to entry `id`, either as its own token or as one reserved for hand-offs.
 fn is_held_with(record: &Record, id: HolderId, token: FencingToken) -> bool {
     record.entry(id).is_some_and(|entry| record.may_have_issued(entry, token))
 }
 
-/// Refuses to free a lease at once on the strength of a token, if it may have been handed off. The
-/// operator only knows that the holder of that token has ended. A later holder of the same entry
-/// would work beside the next one.
+/// Rejects an immediate break by token if a target's lease may have been handed off.
+///
+/// The operator knows only that the holder of that token has stopped. A later holder sharing the
+/// same entry could still be working, and would overlap with the lock's next holder.
 fn check_not_handed_off(name: &str, record: &Record, targets: &[HolderInfo]) -> Result<()> {
     let mut entries = targets.iter().filter_map(|target| record.entry(target.id));
     let Some(entry) = entries.find(|entry| record.may_have_handed_off(entry)) else {
@@ -560,7 +575,7 @@ mod tests {
         FencingToken::new(value).unwrap()
     }
 
-    /// A lock whose holder has the token 7, and has reserved the tokens up to `counter`.
+    /// Builds a lock whose holder has token 7 and has reserved the tokens up to `counter`.
     fn held(counter: u64) -> Record {
         let id = HolderId::from_random(1);
         let ttl = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! What an operator asks for in a break, and what the break reports back.
+//! The request and result types for breaking a lease.
 
 use std::time::Duration;
 
@@ -10,14 +10,15 @@ use serde::Serialize;
 use crate::inspect::HolderInfo;
 use crate::inspect::this_process;
 
-/// A request to break a holder's lease: see [`Lock::break_lease`](crate::Lock::break_lease).
+/// A request to break a holder's lease, passed to [`Lock::break_lease`](crate::Lock::break_lease).
 ///
-/// The holder learns of it at its next renewal. The lock stays busy until the holder releases or
-/// drops its guard, or its time is over: about one TTL after the break at most.
+/// The holder learns of the break at its next renewal. The lock stays busy until the holder
+/// releases it, drops its guard, or lets the lease expire. This takes at most about one TTL after
+/// the break.
 ///
-/// The lock is free immediately, and **its holder may keep working**, in these cases:
-/// - The break is for [`now`](Self::now).
-/// - The lease has no automatic renewal, and was never renewed.
+/// In these cases the lock is freed immediately, and **its holder may keep working**:
+/// - The request uses [`now`](Self::now).
+/// - The lease has no automatic renewal and was never renewed.
 /// - The break replaces a corrupt record.
 #[derive(Clone, Debug)]
 #[must_use = "`break_lease` carries out the request"]
@@ -29,13 +30,13 @@ pub struct Break {
     pub(super) now: bool,
 }
 
-/// What a break may end.
+/// Which holders or records a break applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// The holder with this token. Corrupt records are errors, because they cannot show who holds
+    /// The holder with this token. A corrupt record is an error, because we can't tell who holds
     /// the lock.
     Token(FencingToken),
-    /// Every holder, and corrupt records too.
+    /// Every holder. Also replaces corrupt records.
     Force,
     /// Only a corrupt record.
     OnlyCorrupt,
@@ -45,71 +46,82 @@ pub(super) enum Scope {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct BreakOutcome {
-    /// The record's token counter. A break does not change it.
+    /// The record's token counter. A break doesn't change it.
     pub token: FencingToken,
-    /// The former holder.
+    /// The holder whose lease was broken.
     pub holder: Option<HolderInfo>,
-    /// The longest TTL of the holders that have yet to stop. `None` if all have left the record.
+    /// The longest TTL among the broken holders that haven't stopped yet, or `None` if all of them
+    /// have left the record.
     #[serde(rename = "pending_ms", serialize_with = "ms")]
     pub pending: Option<Duration>,
-    /// The number of waiters that a forced break of a lock without holders removed from the queue.
+    /// The number of waiters removed from the queue. Only a forced break of a lock with no holders
+    /// removes any.
     pub waiters: usize,
-    /// Whether a corrupt record was replaced: the lock's own, or that of a ticket of a holder.
+    /// Whether a corrupt record was replaced, either the lock's own or a holder's ticket.
     pub repaired: bool,
 }
 
 impl Break {
-    /// Breaks only the lease of the holder with this token. A holder that acquired the lock at the
-    /// store later is safe.
+    /// Breaks only the lease of the holder with this token.
     ///
-    /// Holders that pass one lease on by a [hand-off](crate::Lock::local_handoff) share one entry,
-    /// and the record does not show which of them has it. The token of any of them breaks that
-    /// lease, and so stops its current holder. For the same reason, the break is refused for such a
-    /// lease if it is for [`now`](Self::now).
+    /// A holder that later acquired the lock from the store is not affected.
+    ///
+    /// Holders that pass a lease along by [hand-off](crate::Lock::local_handoff) share one entry,
+    /// and the record doesn't show which of them currently has it. Any of their tokens therefore
+    /// breaks that lease and stops its current holder. For the same reason, a break by token that
+    /// uses [`now`](Self::now) is refused for such a lease.
     pub fn expecting(token: FencingToken) -> Self {
         Self { scope: Scope::Token(token), ..Self::force() }
     }
 
-    /// Breaks every holder. Also replaces a corrupt record: the lock's own, or that of a ticket of
-    /// a holder. A record whose holder has reached it by another prefix or link is only replaced
+    /// Breaks the lease of every holder.
+    ///
+    /// This also replaces a corrupt record, either the lock's own or a holder's ticket. If the
+    /// holder reached the record through a different prefix or link, the record is replaced only
     /// with [`now`](Self::now).
     ///
-    /// If nobody holds the lock, this empties its queue, in which a dead waiter may block the
-    /// others. Live waiters rejoin it, in any order.
+    /// If nobody holds the lock, this empties its queue, where a dead waiter may be blocking the
+    /// rest. Live waiters rejoin the queue in no particular order.
     pub fn force() -> Self {
         Self { scope: Scope::Force, reason: None, by: None, now: false }
     }
 
-    /// Replaces a corrupt record, or another program's lock file. Make sure that its writer has
-    /// stopped. A valid record stays, and is not [`repaired`](BreakOutcome::repaired). One that may
-    /// come from a newer version is an error.
+    /// Replaces a corrupt record or another program's lock file.
+    ///
+    /// Make sure that whatever wrote it has stopped. A valid record is left alone, and
+    /// [`repaired`](BreakOutcome::repaired) is then `false`. The break fails if the record may have
+    /// been written by a newer version of this library.
     pub fn unreadable() -> Self {
         Self { scope: Scope::OnlyCorrupt, ..Self::force() }
     }
 
-    /// Frees the lock immediately, for a holder that is dead. A live one overlaps with the next
-    /// holder until its next renewal: only fencing tokens stop it.
+    /// Frees the lock immediately, without waiting for the holder to stop.
+    ///
+    /// Use this when the holder is dead. A live holder keeps working alongside the next one until
+    /// its next renewal, and only fencing tokens can stop it.
     pub fn now(self) -> Self {
         Self { now: true, ..self }
     }
 
-    /// The reason, for the history. At most 1,024 bytes.
+    /// Sets the reason to record in the lock's history. Must be at most 1,024 bytes.
     pub fn reason(mut self, reason: impl Into<String>) -> Self {
         self.reason = Some(reason.into());
         self
     }
 
-    /// The operator, for the history. At most 1,024 bytes. Default: this process and its host.
+    /// Sets the operator's name to record in the lock's history.
+    ///
+    /// Defaults to this process and its host. Must be at most 1,024 bytes.
     pub fn by(mut self, by: impl Into<String>) -> Self {
         self.by = Some(by.into());
         self
     }
 }
 
-/// The name of an operator for the history: `by`, or else this process and its host.
+/// Returns the operator's name for the history: `by` if given, otherwise this process and its host.
 ///
 /// # Errors
-/// The name or the operator's reason is too long for a record.
+/// Fails if `by` or `reason` is too long to store in a record.
 pub(crate) fn operator_name(by: Option<&str>, reason: Option<&str>) -> Result<String> {
     if by.into_iter().chain(reason).any(|text| text.len() > MAX_TEXT) {
         let message = format!("the reason or name has more than {MAX_TEXT} bytes");

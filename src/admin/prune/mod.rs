@@ -1,10 +1,11 @@
-//! The options and the report of [`Store::prune`](crate::Store::prune), which deletes the records
-//! that nobody needs any more.
+//! Options and report types for [`Store::prune`](crate::Store::prune), which deletes records that
+//! are no longer needed.
 
-// A run checks the store, and then walks through a listing. It passes over what the listing shows to
-// be young, and gives each other object to the `Pruner`, which reads it and decides from that read
-// alone. The run has no lock and leaves no state, so it can stop anywhere, and several can run
-// together. It remembers nothing about an object that it has dealt with, apart from the counts.
+// A pruning run checks the store and then walks a listing. Objects that the listing shows to be
+// recent are skipped. The `Pruner` reads each remaining object and decides from that read alone.
+//
+// A run takes no lock and persists no state, so it can stop at any point, and several can run
+// concurrently. Once it has processed an object, it keeps nothing but the counts.
 
 mod options;
 mod pruner;
@@ -32,7 +33,7 @@ use crate::storage::{ListedRecord, may_lack_permission};
 const PERMISSIONS: &str = "pruning needs permission to list and read objects, to delete records \
      conditionally, and to write and delete below `.leaselock/`";
 
-/// Prunes the names that start with `prefix`, in a task of the library.
+/// Prunes the names that start with `prefix`. The work runs in a library task.
 pub(crate) async fn run(
     client: &Arc<Client>,
     prefix: &str,
@@ -44,7 +45,8 @@ pub(crate) async fn run(
     let progress = options.progress_view();
     progress.begin(is_dry_run);
 
-    // The check has a task of its own, so that it removes its scratch objects even if we are dropped.
+    // Run the check in its own task, so that it deletes its scratch objects even if this future is
+    // dropped.
     let store = Arc::clone(&client.store);
     let check = client.call(Box::pin(async move { store.check_deletion().await }));
     let check = check.await.map_err(explain_denial)?;
@@ -59,7 +61,8 @@ pub(crate) async fn run(
     };
     client.call_cancellable(Box::pin(walk.run())).await.map_err(explain_denial)?;
 
-    // A nightly job rarely reads the counts, and nobody would notice that the store keeps growing.
+    // Report objects of unknown age as an error. A nightly job rarely looks at the counts, so
+    // nobody would otherwise notice that the store keeps growing.
     let report = progress.report();
     match report.kept.get(&KeptReason::NoTime) {
         Some(&objects) => Err(ages_unknown(objects)),
@@ -67,7 +70,7 @@ pub(crate) async fn run(
     }
 }
 
-/// One pass through the store.
+/// A single pass over the store's objects.
 struct Walk {
     pruner: Pruner,
     prefix: String,
@@ -76,7 +79,7 @@ struct Walk {
     denials: Mutex<Option<Denials>>,
 }
 
-/// The objects that the store has not let us prune.
+/// Tracks the objects that we were denied permission to prune.
 struct Denials {
     first: Error,
     count: u64,
@@ -88,7 +91,8 @@ impl Walk {
         let width = store.concurrent_records();
         let is_whole_store = self.prefix.is_empty();
 
-        // Tickets come first. One that we ended for the sake of a record would look recent afterwards.
+        // Prune tickets before records. Pruning a record can end its tickets, and that write would
+        // make them look recent.
         if is_whole_store {
             let own_objects = store.list(&key::own_folder(&store.prefix));
             own_objects.try_for_each_concurrent(width, |it| self.visit_own(it)).await?;
@@ -124,23 +128,24 @@ impl Walk {
         self.count(&object.location, outcome)
     }
 
-    /// Adds what became of the object at `key` to the report.
+    /// Adds the outcome for the object at `key` to the report.
     ///
     /// # Errors
-    /// The run should end, because the other objects would fail in the same way.
+    /// Fails if the run should stop because the remaining objects would fail in the same way.
     fn count(&self, key: &Path, result: Result<PruneOutcome>) -> Result<()> {
         let error = match result {
             Ok(outcome) => {
                 tracing::debug!(%key, fate = ?outcome, "pruning processed an object");
                 self.progress.count(outcome);
-                // A young object has cost no request, and so does not show that the store answers.
+                // Skipping a recent object takes no request, so it doesn't show that the store is
+                // responding.
                 if outcome != PruneOutcome::Kept(KeptReason::Recent) {
                     self.unknown_in_a_row.store(0, Ordering::Relaxed);
                 }
                 return Ok(());
             }
-            // A legal hold, a blob lease or a policy may concern this object alone. If we stopped here,
-            // no run would ever reach those behind it.
+            // A legal hold, blob lease or policy may apply to just this object. Keep going, or no
+            // run would ever reach the objects listed after it.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 tracing::info!(%key, %error, "an object was not pruned");
                 self.denials.lock().get_or_insert(Denials { first: error, count: 0 }).count += 1;
@@ -153,14 +158,15 @@ impl Walk {
         tracing::debug!(%key, %error, "an object may not have been pruned");
         self.progress.count(PruneOutcome::Unknown);
         let in_a_row = self.unknown_in_a_row.fetch_add(1, Ordering::Relaxed) + 1;
-        // After two rounds of objects without a clear answer, we take the store to be down. Each of the
-        // others would only wait for its timeouts.
+        // Assume that the store is down after two full sets of concurrent requests in a row with no
+        // clear response. Each remaining object would only wait for its timeouts.
         let is_down = in_a_row >= 2 * self.pruner.store().concurrent_records();
         if is_down { Err(error) } else { Ok(()) }
     }
 }
 
-/// A store in memory never makes us wait, and the thread of this task also renews the leases.
+/// Yields to the runtime. An in-memory store never makes us wait, so pruning could otherwise starve
+/// the lease renewals that share this thread.
 async fn let_others_run() {
     tokio::task::yield_now().await;
 }
@@ -175,12 +181,13 @@ fn ages_unknown(objects: u64) -> Error {
     Error::new(ErrorKind::UnfitStore, message).with_hint(hint)
 }
 
-/// Locks need fewer permissions than pruning, so a denial comes as a surprise.
+/// Adds the required permissions to the hint of a permission error. Pruning needs more of them than
+/// locking does, so a denial can be surprising.
 fn explain_denial(error: Error) -> Error {
     if !may_lack_permission(&error) {
         return error;
     }
-    // The hint that is about this provider stays in front.
+    // Keep the provider-specific hint first.
     let hint = match error.hint() {
         Some(known) if !known.is_empty() => format!("{known}; {PERMISSIONS}"),
         _ => PERMISSIONS.to_owned(),

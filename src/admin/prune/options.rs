@@ -1,4 +1,4 @@
-//! What a caller asks [`Store::prune`](crate::Store::prune) to delete.
+//! Options for [`Store::prune`](crate::Store::prune).
 
 use std::time::Duration;
 
@@ -7,8 +7,10 @@ use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::admin::prune::report::PruneProgress;
 
-/// Options that select what [`Store::prune`](crate::Store::prune) deletes. By default, that is
-/// whatever has been unused for 30 days and holds nothing that a program could still want.
+/// Options that select what [`Store::prune`](crate::Store::prune) deletes.
+///
+/// By default, it deletes objects that have been unused for 30 days and contain nothing that a
+/// program could still need.
 #[derive(Clone, Debug)]
 #[must_use = "`Store::prune` uses the options"]
 pub struct PruneOptions {
@@ -27,58 +29,65 @@ impl Default for PruneOptions {
 }
 
 impl PruneOptions {
-    /// The default of [`older_than`](Self::older_than): 30 days.
+    /// The default for [`older_than`](Self::older_than): 30 days.
     pub const DEFAULT_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
-    /// The minimum value of [`older_than`](Self::older_than): one hour. A request that was sent
-    /// before a record's last write must have arrived, or have been dropped, before the record is
-    /// deleted.
+    /// The minimum for [`older_than`](Self::older_than): one hour.
+    ///
+    /// By the time a record is deleted, every request sent before its last write must have either
+    /// arrived or been dropped.
     pub const MIN_AGE: Duration = Duration::from_secs(3600);
 
-    /// The default options.
+    /// Creates the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How long an object must have been unused: at least an hour. Default: 30 days.
+    /// Sets how long an object must have been unused before it is deleted.
     ///
-    /// The store's clock and this host's must both show that age.
+    /// Defaults to 30 days. Must be at least one hour. The object must be this old by both the
+    /// store's clock and this host's.
     pub fn older_than(mut self, age: Duration) -> Self {
         self.rules.older_than = age;
         self
     }
 
-    /// Whether to delete records that have a [payload](crate::Payload), such as a cursor or the
-    /// address of a former leader. Default: no.
+    /// Sets whether to delete records that have a [payload](crate::Payload), such as a cursor or a
+    /// former leader's address.
+    ///
+    /// Defaults to `false`.
     pub fn payloads(mut self, on: bool) -> Self {
         self.rules.payloads = on;
         self
     }
 
-    /// Whether to delete records whose last holder crashed, failed or was stopped. The next holder
-    /// then does not learn that work may be half done, and a key that was
-    /// [given up](crate::once::Once::max_attempts) runs again. Default: no.
+    /// Sets whether to delete records whose last holder crashed, failed or was stopped.
+    ///
+    /// Defaults to `false`. Once such a record is deleted, the next holder isn't told that work may
+    /// be half done, and a key that was [given up on](crate::once::Once::max_attempts) runs again.
     pub fn crashes(mut self, on: bool) -> Self {
         self.rules.crashes = on;
         self
     }
 
-    /// Whether only to count what would be deleted. A dry run writes and deletes nothing but the
-    /// scratch objects with which it checks the store. Default: no.
+    /// Sets whether to only count what would be deleted.
+    ///
+    /// Defaults to `false`. A dry run writes and deletes nothing except the scratch objects that it
+    /// uses to check the store.
     pub fn dry_run(mut self, on: bool) -> Self {
         self.is_dry_run = on;
         self
     }
 
-    /// Keeps `progress` up to date. It shows the counts while the run goes on, and also after the
-    /// run has failed or been dropped.
+    /// Reports the counts to `progress` as the run proceeds. They remain available if the run fails
+    /// or is dropped.
     #[doc(hidden)]
     pub fn progress(mut self, progress: &PruneProgress) -> Self {
         self.progress = Some(progress.clone());
         self
     }
 
-    /// Lifts the bound of [`older_than`](Self::older_than), for verifiers whose requests are never
-    /// late by that much.
+    /// Removes the minimum on [`older_than`](Self::older_than). Meant for verifiers, whose requests
+    /// are never delayed for that long.
     #[cfg(feature = "__internals")]
     #[doc(hidden)]
     pub fn allow_any_age(mut self) -> Self {
@@ -90,15 +99,15 @@ impl PruneOptions {
         self.is_dry_run
     }
 
-    /// Where a run keeps its counts: in the caller's view, or else in one of its own.
+    /// Returns the caller's progress handle, or a new one if none was set.
     pub(super) fn progress_view(&self) -> PruneProgress {
         self.progress.clone().unwrap_or_default()
     }
 
-    /// The rules for the decision about each record.
+    /// Validates the options and returns the rules to apply to each record.
     ///
     /// # Errors
-    /// The age is too short.
+    /// Fails if `older_than` is below the minimum age.
     pub(super) fn check(&self) -> Result<Rules> {
         if self.rules.older_than < self.min_age {
             let message = format!(

@@ -1,4 +1,8 @@
-//! Prunes one object: reads it, has the protocol decide, and deletes it.
+//! Prunes one object at a time: reads it, asks the protocol whether it may be deleted, and deletes
+//! it if so.
+//!
+//! An object is a record, a *ticket* (a place in a lock's queue, on which a holder's entry may also
+//! depend), or a scratch object.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,30 +28,32 @@ use crate::storage::probes::delete::DeletionCheck;
 use crate::storage::records::delete::Deletion;
 use crate::storage::{RecordStore, last_modified};
 
-/// What all objects of one run share.
+/// Prunes individual objects, and holds the state shared across one run.
 pub(super) struct Pruner {
     client: Arc<Client>,
     rules: Rules,
     is_dry_run: bool,
     check: DeletionCheck,
     progress: PruneProgress,
-    /// The time of a store whose responses have no dates, which is too costly to ask for each object.
+    /// The cached time of a store whose responses have no dates. Fetching it for every object would
+    /// be too expensive.
     store_time: Mutex<Option<StoreTimeBounds>>,
 }
 
-/// What a read has shown of a ticket.
+/// The state of a ticket when we read it.
 enum TicketState {
-    /// It has no record.
+    /// The ticket has no record.
     Absent,
-    /// Its record has no holder. `stays` says why that may not be deleted yet.
+    /// The ticket has no holder. `stays` is the reason, if any, why it can't be deleted yet.
     Ended { status: TicketStatus, stays: Option<KeptReason> },
-    /// Its lease ran out long ago, but nobody has ended it. It has this TTL.
+    /// The ticket's lease, which has this TTL, expired long ago, but nobody has ended the ticket.
     Expired(Duration),
-    /// It may be alive, and stays for this reason.
+    /// The ticket may still be live, and is kept for this reason.
     MayBeLive(KeptReason),
 }
 
-/// A ticket that has to be ended before anything may rely on its end (hazard H25).
+/// An expired ticket, which must be explicitly ended before we can rely on it being dead (hazard
+/// H25).
 struct ExpiredTicket {
     record: RecordHandle,
     ttl: Duration,
@@ -70,7 +76,7 @@ impl Pruner {
 
     // Records
 
-    /// Prunes the record of a lock, or of work that runs once.
+    /// Prunes the record of a lock or a run-once key.
     pub(super) async fn prune_record(&self, listed: &ObjectMeta) -> Result<PruneOutcome> {
         if self.is_listed_as_young(listed) {
             return Ok(PruneOutcome::Kept(KeptReason::Recent));
@@ -103,8 +109,9 @@ impl Pruner {
         }))
     }
 
-    /// Decides about the `record` at `key`. If it can go, the tickets of its entries have ended
-    /// afterwards, except in a dry run.
+    /// Returns the reason to keep the `record` at `key`, or `None` if it can be deleted. Before
+    /// returning `None`, ends any expired tickets that the decision relied on, unless this is a dry
+    /// run.
     async fn reason_to_keep(
         &self,
         key: &Path,
@@ -128,7 +135,8 @@ impl Pruner {
                     TicketState::MayBeLive(_) => return Ok(Some(KeptReason::Held)),
                     TicketState::Absent => ticket::how_ended(None),
                     TicketState::Ended { status, .. } => status,
-                    // We decide as if it had been ended, so that a record which stays costs no write.
+                    // Treat the ticket as ended for now, and end it below. That saves a write if
+                    // the record turns out to be kept.
                     TicketState::Expired(ttl) => {
                         expired.push(ExpiredTicket {
                             record: self.lock_at(key)?.ticket(&ticket),
@@ -149,7 +157,7 @@ impl Pruner {
         Ok(None)
     }
 
-    /// The handle of the record at `key`, which must be that of a name.
+    /// Returns a handle to the record at `key`. The key must correspond to a lock's or key's name.
     fn lock_at(&self, key: &Path) -> Result<RecordHandle> {
         let name = key::record_name(&self.store().prefix, key).unwrap_or_default();
         self.client.record(Kind::Lock, &name)
@@ -157,7 +165,7 @@ impl Pruner {
 
     // Tickets
 
-    /// Prunes a `ticket` in the queue of the record at the key `lock`.
+    /// Prunes `ticket` from the queue of the record whose key is `lock`.
     pub(super) async fn prune_ticket(
         &self,
         listed: &ObjectMeta,
@@ -167,14 +175,16 @@ impl Pruner {
         if self.is_listed_as_young(listed) {
             return Ok(PruneOutcome::Kept(KeptReason::Recent));
         }
-        // Only a shared holder stays under its ticket, and may renew it late (hazard H64).
+        // On this store, a late renewal would recreate a deleted ticket. Only shared holders stay
+        // under their tickets and can send such a renewal (hazard H64).
         if self.check.updates_create && ticket.mode == Mode::Shared {
             return Ok(PruneOutcome::Kept(KeptReason::UnfitStore));
         }
 
-        // An entry whose ticket is gone counts as released or abandoned. So the dead ticket of a holder
-        // is the only trace of its crash. Even if crashes may go, the record may stay for another
-        // reason, and its history would then be wrong. Such a ticket only goes after its record.
+        // A holder's dead ticket is the only evidence of its crash, because an entry whose ticket
+        // is missing counts as released or abandoned. So delete such a ticket only after its lock's
+        // record. This applies even with `crashes` enabled: the record may be kept for another
+        // reason, and its history would then be wrong.
         let state = self.read_ticket(&listed.location).await?;
         let is_dead =
             matches!(state, TicketState::Expired(_) | TicketState::Ended { stays: None, .. });
@@ -193,10 +203,10 @@ impl Pruner {
         self.end_and_delete(record, state).await
     }
 
-    /// Deletes the dead tickets of the entries in `record`, which has just been deleted at the key
-    /// `lock`, and counts them.
+    /// Deletes and counts the dead tickets of the entries in `record`. Called after that record has
+    /// been deleted from the key `lock`.
     async fn delete_tickets_of_holders(&self, lock: &Path, record: &Record) -> Result<()> {
-        // A set, because the readers of one process share a ticket.
+        // Deduplicate, because the readers in one process share a ticket.
         let tickets: BTreeSet<_> =
             record.holders.iter().filter_map(|it| it.ticket.clone()).collect();
 
@@ -205,7 +215,8 @@ impl Pruner {
             let key = record.key().clone();
             let has_ended = match self.read_ticket(&key).await? {
                 TicketState::Ended { .. } => true,
-                // The entry of a broken holder expires by itself, so its ticket was not ended for it.
+                // A broken holder's entry expires independently of its ticket, so `reason_to_keep`
+                // didn't end this one.
                 TicketState::Expired(ttl) => self.end(&ExpiredTicket { record, ttl }).await?,
                 TicketState::Absent | TicketState::MayBeLive(_) => false,
             };
@@ -225,7 +236,8 @@ impl Pruner {
             return Ok(TicketState::MayBeLive(KeptReason::Unreadable));
         };
 
-        // A ticket's payload and history are of no use after its end.
+        // A ticket's payload and history are of no use once it has ended, so don't keep it for
+        // them.
         let rules = Rules { payloads: true, crashes: true, ..self.rules };
         let stays = match decide(
             record,
@@ -235,7 +247,7 @@ impl Pruner {
         ) {
             Verdict::Delete => None,
             Verdict::Keep(reason) => Some(reason),
-            // No ticket is under another.
+            // A valid ticket never depends on another ticket.
             Verdict::NeedsTickets(_) => Some(KeptReason::Unreadable),
         };
         Ok(match (record.holders.first(), stays) {
@@ -245,7 +257,7 @@ impl Pruner {
         })
     }
 
-    /// Deletes the ticket in `record`, if its `state` allows that.
+    /// Deletes the ticket `record` if its `state` allows, ending it first if it has expired.
     async fn end_and_delete(
         &self,
         record: RecordHandle,
@@ -258,7 +270,8 @@ impl Pruner {
                 return Ok(PruneOutcome::Kept(reason));
             }
             TicketState::Ended { stays: None, .. } => {}
-            // The deletion has no condition, so it would not notice a late renewal since our read.
+            // End the ticket first. The delete is unconditional, so it wouldn't detect a late
+            // renewal since our read.
             TicketState::Expired(ttl) => {
                 if !self.end(&ExpiredTicket { record, ttl }).await? {
                     return Ok(PruneOutcome::Kept(KeptReason::Held));
@@ -269,7 +282,8 @@ impl Pruner {
         Ok(PruneOutcome::Deleted(PrunedKind::Ticket))
     }
 
-    /// Ends a ticket as a contender would. Returns false if it may be alive after all.
+    /// Ends a ticket the same way a contender would. Returns `false` if the ticket may still be
+    /// live.
     async fn end(&self, ticket: &ExpiredTicket) -> Result<bool> {
         if self.is_dry_run {
             return Ok(true);
@@ -289,9 +303,10 @@ impl Pruner {
 
     // Other objects
 
-    /// Prunes an object that a check of the store or a question for its time has left behind.
+    /// Prunes a scratch object left behind by a store check or a query for the store's time.
     pub(super) async fn prune_scratch(&self, listed: &ObjectMeta) -> Result<PruneOutcome> {
-        // Even a verifier that allows any age must not spoil a check that is running.
+        // Enforce the minimum age even when a verifier allows any age, so that we don't disturb a
+        // running store check.
         let age = self.rules.older_than.max(PruneOptions::MIN_AGE);
         if let Some(reason) = self.reason_to_keep_object(listed, age).await? {
             return Ok(PruneOutcome::Kept(reason));
@@ -300,7 +315,7 @@ impl Pruner {
         Ok(PruneOutcome::Deleted(PrunedKind::Scratch))
     }
 
-    /// Removes the library's own folders that are empty, if the store has real ones.
+    /// Removes the library's own empty folders, on stores that have real directories.
     pub(super) async fn remove_empty_folders(&self) {
         if !self.is_dry_run {
             self.store().remove_empty_folders(self.rules.older_than).await;
@@ -313,16 +328,17 @@ impl Pruner {
 
     // Time
 
-    /// Whether the listing shows that a read would be wasted. Our own clock is enough for that,
-    /// because it has to agree to every deletion.
+    /// Whether the listing shows that the object is too recent to be worth reading. The local clock
+    /// is enough here, because we never delete an object that is recent by that clock.
     fn is_listed_as_young(&self, listed: &ObjectMeta) -> bool {
         let now = self.store().clock.now().wall;
         let written = last_modified(listed);
         written.is_some_and(|written| now.since(written) < self.rules.older_than)
     }
 
-    /// Why an object that is no record stays, or `None` if it certainly has this `age`. That takes
-    /// a read, because a listing does not tell the store's time.
+    /// Returns the reason to keep an object other than a record, or `None` if it is definitely
+    /// older than `age`. This needs a read, because a listing doesn't include the store's current
+    /// time.
     async fn reason_to_keep_object(
         &self,
         listed: &ObjectMeta,
@@ -341,7 +357,7 @@ impl Pruner {
         })
     }
 
-    /// When the object in `read` was written and what time it is, if the store tells both.
+    /// Returns the object's last-modified time and the store's current time, if both are available.
     async fn times_of(&self, read: &Read) -> Option<StoreTime> {
         let store = self.store();
         let last_modified = read.last_modified?;
@@ -360,7 +376,8 @@ impl Pruner {
         })
     }
 
-    /// The time of a store whose responses have no dates.
+    /// Returns the current time of a store whose responses have no dates, extrapolating from the
+    /// cached time when possible.
     async fn time_without_dates(&self) -> Option<StoreTimeBounds> {
         let store = self.store();
         let known = *self.store_time.lock();

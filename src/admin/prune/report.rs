@@ -1,4 +1,4 @@
-//! What [`Store::prune`](crate::Store::prune) has done, at its end and while it runs.
+//! The final report and live progress of [`Store::prune`](crate::Store::prune).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,36 +9,42 @@ use serde::{Serialize, Serializer};
 
 use crate::runtime::mutex::Mutex;
 
-/// The counts of one run of [`Store::prune`](crate::Store::prune). Objects that are not the
-/// library's are in none of them.
+/// The counts from one run of [`Store::prune`](crate::Store::prune).
+///
+/// Objects that don't belong to this library aren't counted.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct PruneReport {
-    /// Whether nothing was really deleted.
+    /// Whether this was a dry run, in which nothing was actually deleted.
     #[serde(rename = "dry_run")]
     pub is_dry_run: bool,
-    /// How many objects of each kind were deleted, or would be after a dry run. It has no zeros.
-    /// Pruners that run concurrently may count the same object.
+    /// The number of objects of each kind that were deleted, or in a dry run would have been.
+    ///
+    /// Zero counts are omitted. Concurrent runs may both count the same object.
     pub deleted: BTreeMap<PrunedKind, u64>,
-    /// How many objects were kept for each reason. It has no zeros.
+    /// The number of objects kept for each reason. Zero counts are omitted.
     pub kept: BTreeMap<KeptReason, u64>,
-    /// How many objects may or may not be gone, because the store gave no clear response. Either is
-    /// safe, and the next run deals with those that are left.
+    /// The number of objects that may or may not have been deleted, because the store gave no clear
+    /// response.
+    ///
+    /// Both outcomes are safe, and the next run handles any objects that remain.
     pub unknown: u64,
-    /// Why no record is deleted, if the store has failed the check of its conditional delete. The
-    /// error is of the kind [`UnfitStore`](crate::ErrorKind::UnfitStore), and its
-    /// [hint](Error::hint) says what to do instead. In JSON it is its message.
+    /// Set if the store failed the check for conditional deletes, in which case no records are
+    /// deleted.
+    ///
+    /// The error's kind is [`UnfitStore`](crate::ErrorKind::UnfitStore), and its
+    /// [hint](Error::hint) says what to do instead. In JSON, this field is the error's message.
     #[serde(serialize_with = "message_or_null")]
     pub unfit: Option<Error>,
 }
 
 impl PruneReport {
-    /// The number of deleted objects of all kinds.
+    /// Returns the total number of objects deleted.
     pub fn total_deleted(&self) -> u64 {
         self.deleted.values().sum()
     }
 
-    /// The number of objects that were kept for any reason.
+    /// Returns the total number of objects kept.
     pub fn total_kept(&self) -> u64 {
         self.kept.values().sum()
     }
@@ -51,16 +57,16 @@ impl PruneReport {
 pub enum PrunedKind {
     /// The record of a lock, read-write lock, semaphore or election.
     Lock,
-    /// The record of work that runs once, with its result if it has one.
+    /// The record of a run-once key, including its result if it has one.
     Once,
-    /// The place of a dead waiter in the queue of a lock.
+    /// A dead waiter's place in a lock's queue.
     Ticket,
-    /// An object that a process used to check the store or to read its time.
+    /// A temporary object that a process used to check the store or read its time.
     Scratch,
 }
 
 impl PrunedKind {
-    /// The kind's name as it is in JSON, such as `ticket`.
+    /// Returns the name used for this kind in JSON, such as `ticket`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Lock => "lock",
@@ -71,9 +77,10 @@ impl PrunedKind {
     }
 }
 
-/// A view of a run of [`Store::prune`](crate::Store::prune), which any thread can look at. Pass it to
-/// [`PruneOptions::progress`](crate::prune::PruneOptions::progress). Clones show the same run. Use
-/// one for each run at a time.
+/// A live view of a [`Store::prune`](crate::Store::prune) run, readable from any thread.
+///
+/// Pass it to [`PruneOptions::progress`](crate::prune::PruneOptions::progress). Clones show the
+/// same run. Don't share one between concurrent runs.
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 pub struct PruneProgress {
@@ -81,18 +88,20 @@ pub struct PruneProgress {
 }
 
 impl PruneProgress {
-    /// A view whose counts are all zero.
+    /// Creates a view with all counts at zero.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The counts so far. They remain after the run has ended, failed or been dropped, but then lack
-    /// the deletions that were in flight.
+    /// Returns the counts so far.
+    ///
+    /// They remain available after the run has ended, failed or been dropped, but don't include
+    /// deletions that were still in flight at that point.
     pub fn report(&self) -> PruneReport {
         self.report.lock().clone()
     }
 
-    /// Forgets an earlier run.
+    /// Resets the report for a new run.
     pub(super) fn begin(&self, is_dry_run: bool) {
         *self.report.lock() = PruneReport { is_dry_run, ..PruneReport::default() };
     }
@@ -112,16 +121,17 @@ impl PruneProgress {
     }
 }
 
-/// What became of one object.
+/// The outcome of pruning one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PruneOutcome {
     Deleted(PrunedKind),
     Kept(KeptReason),
-    /// The store gave no clear answer.
+    /// The store gave no clear response.
     Unknown,
-    /// It has gone since it was listed.
+    /// The object disappeared after it was listed.
     Absent,
-    /// It is the ticket of a crashed holder, which is deleted and counted if the lock's record is.
+    /// The object is a crashed holder's ticket. It is deleted and counted only if the lock's record
+    /// is deleted.
     LeftToRecord,
 }
 

@@ -1,8 +1,8 @@
-//! A small trait for stores that `object_store` does not support.
+//! A minimal trait for plugging in stores that `object_store` doesn't support.
 //!
-//! The library talks to every store through [`ObjectStore`], which is a lot to implement, and of
-//! which locks need little. A user implements the four methods of [`ConditionalStore`] instead, and
-//! the library presents them as an `ObjectStore` that refuses everything else.
+//! The library talks to every store through [`ObjectStore`], but that trait is large and locks need
+//! only a small part of it. You can implement the four methods of [`ConditionalStore`] instead. The
+//! library wraps them in an `ObjectStore` that rejects every other operation.
 
 use std::any::type_name;
 use std::collections::HashMap;
@@ -23,46 +23,57 @@ use object_store::{
 
 use crate::storage::backend::BoxError;
 
-/// An object as a [`ConditionalStore`] returns it.
+/// An object read from a [`ConditionalStore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredObject {
-    /// The whole content.
+    /// The object's full content.
     pub body: Bytes,
-    /// The metadata of the same write. Only fences need it: they refuse a store that does not keep
-    /// it.
+    /// The metadata stored by the write that produced this content. Only fences need it, and they
+    /// reject a store that doesn't keep metadata.
     pub metadata: HashMap<String, String>,
-    /// The write that made the content, for example an ETag. Each write has another version.
+    /// Identifies the write that produced this content, for example by its ETag. Every write has a
+    /// different version.
     pub version: String,
-    /// The time of that write by the store's clock, never by the writer's. [`UNIX_EPOCH`] if the
-    /// store does not say; then it cannot hold new locks.
+    /// The time of that write, according to the store's clock and never the writer's. Use
+    /// [`UNIX_EPOCH`] if the store doesn't report it. Such a store can't hold new locks.
     pub last_modified: SystemTime,
 }
 
-/// A custom storage backend: OpenDAL, another version of `object_store`, a key-value store.
+/// A custom storage backend, such as OpenDAL, another version of `object_store` or a key-value
+/// store.
 ///
-/// [`into_object_store`](Self::into_object_store) makes it a store for
-/// [`Store::from_object_store`](crate::Store::from_object_store).
+/// Call [`into_object_store`](Self::into_object_store) and pass the result to
+/// [`Store::from_object_store`](crate::Store::from_object_store). See the `conditional_store`
+/// example for an implementation.
 ///
-/// Keys have no leading slash. An error means that the outcome is unknown: the library reads the
-/// object back. The example `conditional_store` implements the trait.
+/// Keys have no leading slash. The library treats any error as an unknown outcome, and reads the
+/// object back to find out what happened.
 pub trait ConditionalStore: Send + Sync + 'static {
-    /// Reads an object as its last write left it. Returns `None` if there is no object.
+    /// Reads the latest version of an object, or returns `None` if it doesn't exist.
     ///
-    /// **All fields must come from one response, or a lock can get two holders with the same token.**
-    /// If you read the body and then ask for the version, another process can write in between, and
-    /// its version lets a decision about the old body overwrite its entry. The store check does not
-    /// notice that. A backend that needs two requests asks for the version first, and then reads the
-    /// body on the condition that it has this version, as with `if_match`. If it has another by then,
-    /// start over.
+    /// **All fields must come from a single response, or a lock can end up with two holders that
+    /// have the same token.** If you read the body and then fetch the version, another process can
+    /// write in between. The library would then pair the old body with the new version, and
+    /// overwrite that process's entry. The store check doesn't detect this mistake.
+    ///
+    /// If your backend needs two requests:
+    ///
+    /// 1. Fetch the version.
+    /// 2. Read the body on the condition that it still has that version, for example with
+    ///    `if_match`.
+    /// 3. If the version has changed, start over.
     fn read(
         &self,
         key: &str,
     ) -> impl Future<Output = Result<Option<StoredObject>, BoxError>> + Send;
 
-    /// Writes an object if it still has the `expected` version, or does not exist if that is
-    /// `None`. The check and the write must be atomic. Returns the new version, or `None` if the
-    /// condition does not hold. On S3, that is status 412, but also 404 after a deletion and 409 in
-    /// a race.
+    /// Writes an object if its version is still `expected`.
+    ///
+    /// If `expected` is `None`, the condition is that the object doesn't exist. Checking the
+    /// condition and writing must be one atomic step.
+    ///
+    /// Returns the new version, or `None` if the condition fails. S3 reports a failed condition as
+    /// status 412, but also as 404 after a deletion and as 409 in a race.
     fn write(
         &self,
         key: &str,
@@ -71,13 +82,13 @@ pub trait ConditionalStore: Send + Sync + 'static {
         metadata: HashMap<String, String>,
     ) -> impl Future<Output = Result<Option<String>, BoxError>> + Send;
 
-    /// Deletes an object. A missing object is not an error.
+    /// Deletes an object. Succeeds even if the object doesn't exist.
     fn delete(&self, key: &str) -> impl Future<Output = Result<(), BoxError>> + Send;
 
     /// Lists all keys that start with `prefix`.
     fn list(&self, prefix: &str) -> impl Future<Output = Result<Vec<String>, BoxError>> + Send;
 
-    /// Wraps this store as an `ObjectStore` for the library.
+    /// Wraps this store in an `ObjectStore` that the library can use.
     fn into_object_store(self) -> Arc<dyn ObjectStore>
     where
         Self: Sized,
@@ -86,9 +97,9 @@ pub trait ConditionalStore: Send + Sync + 'static {
     }
 }
 
-/// A [`ConditionalStore`] as an [`ObjectStore`]. The user's versions travel as ETags.
+/// Adapts a [`ConditionalStore`] to [`ObjectStore`], passing the user's versions as ETags.
 struct Adapter<S> {
-    /// Shared, because the streams of listings and deletions outlive the call that makes them.
+    /// In an `Arc` because the list and delete streams outlive the call that creates them.
     store: Arc<S>,
 }
 
@@ -104,14 +115,14 @@ impl<S> fmt::Display for Adapter<S> {
     }
 }
 
-/// Wraps an error of the user's store. We know nothing about it, so it must be a generic one, which
-/// the transport takes to mean that a write may have been applied.
+/// Wraps an error from the user's store. We know nothing about its cause, so it must become a
+/// generic error, which tells the transport that a write may have been applied.
 fn failed(source: BoxError) -> Error {
     Error::Generic { store: "ConditionalStore", source }
 }
 
-/// Refuses an operation that the four methods of the trait cannot provide, and that locks do not
-/// need. The transport takes this error as permanent, and as proof that nothing was written.
+/// Rejects an operation that the trait can't provide and that locks don't need. The transport
+/// treats this error as permanent, and as proof that nothing was written.
 fn unsupported<T>(operation: &str) -> Result<T> {
     Err(Error::NotImplemented {
         operation: operation.to_owned(),
@@ -119,16 +130,16 @@ fn unsupported<T>(operation: &str) -> Result<T> {
     })
 }
 
-/// Describes an object as `object_store` does. The user's version goes into the ETag, which is
-/// where `put_opts` and conditional reads look for it, and the version number stays empty.
+/// Builds an object's `ObjectMeta`. The user's version goes in the ETag, where `put_opts` and
+/// conditional reads look for it. The `version` field stays empty.
 fn meta(location: Path, size: usize, e_tag: Option<String>, written: SystemTime) -> ObjectMeta {
     ObjectMeta { location, last_modified: written.into(), size: size as u64, e_tag, version: None }
 }
 
 #[async_trait]
 impl<S: ConditionalStore> ObjectStore for Adapter<S> {
-    /// Turns a creation or a conditional update into the user's `write`, and its `None` into the
-    /// error for a failed condition.
+    /// Forwards a create or a conditional update to the user's `write`, and maps a `None` result to
+    /// a precondition error.
     async fn put_opts(
         &self,
         location: &Path,
@@ -137,14 +148,14 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
     ) -> Result<PutResult> {
         let expected = match options.mode {
             PutMode::Create => None,
-            // Our versions always have an ETag. Without one we would expect the empty version,
-            // because `None` would turn this into a creation.
+            // Our versions always have an ETag. If one is missing anyway, expect the empty version,
+            // because `None` would turn the update into a create.
             PutMode::Update(version) => Some(version.e_tag.unwrap_or_default()),
-            // The trait cannot express this, and the library never asks for it.
+            // The trait can't express an unconditional write, and the library never sends one.
             PutMode::Overwrite => return unsupported("an unconditional write"),
         };
 
-        // The trait has no place for other attributes, such as the content type.
+        // The trait supports only metadata, so drop other attributes such as the content type.
         let mut metadata = HashMap::new();
         for (attribute, value) in options.attributes.iter() {
             if let Attribute::Metadata(name) = attribute {
@@ -154,8 +165,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
 
         let write =
             self.store.write(location.as_ref(), expected.as_deref(), payload.into(), metadata);
-        // `None` says that the condition did not hold. As a generic error, each lost race would
-        // count as an outage.
+        // `None` means that the condition failed. Reporting it as a generic error would make every
+        // conflict look like an outage.
         let Some(e_tag) = write.await.map_err(failed)? else {
             let source = "the object has another version".into();
             return Err(Error::Precondition { path: location.to_string(), source });
@@ -163,11 +174,11 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         Ok(PutResult { e_tag: Some(e_tag), version: None, extensions: Default::default() })
     }
 
-    /// Reads the whole object from the user's store, even for a poll that then ends in "not
-    /// modified".
+    /// Reads the whole object from the user's store, even for a conditional read that results in
+    /// "not modified".
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        // The library reads whole objects only. Any other caller would take the whole body for its
-        // range.
+        // The library only reads whole objects. Reject ranges rather than ignoring them, or another
+        // caller would mistake the whole body for the range it asked for.
         if options.range.is_some() {
             return unsupported("a range read");
         }
@@ -177,7 +188,7 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
             Error::NotFound { path: location.to_string(), source: "there is no object".into() }
         })?;
 
-        // The trait has no conditional reads, so we evaluate `If-None-Match` here.
+        // The trait has no conditional reads, so evaluate `If-None-Match` here.
         let meta = meta(location.clone(), body.len(), Some(version), last_modified);
         options.check_preconditions(&meta)?;
 
@@ -191,8 +202,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         })
     }
 
-    /// Deletes the objects one after the other as the stream is polled, and yields each path or its
-    /// error. `object_store` deletes single objects through this too.
+    /// Deletes objects one at a time as the stream is polled, yielding each path or its error.
+    /// `object_store` also uses this method to delete a single object.
     fn delete_stream(
         &self,
         locations: BoxStream<'static, Result<Path>>,
@@ -208,23 +219,23 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         locations.and_then(delete).boxed()
     }
 
-    /// Lists the objects below the folder `prefix`, or all if there is none. The user's `list` runs
-    /// when the stream is first polled.
+    /// Lists the objects in the folder `prefix`, or all objects if it is `None`. The user's `list`
+    /// isn't called until the stream is first polled.
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let store = Arc::clone(&self.store);
         let prefix = prefix.cloned().unwrap_or_default();
         let list = async move {
             let keys = store.list(prefix.as_ref()).await.map_err(failed)?;
             let objects = keys.into_iter().filter_map(move |key| match Path::parse(key) {
-                // The trait lists keys only, so sizes, versions and times are unknown.
+                // The trait lists only keys, so the size, version and time are unknown.
                 Ok(path) if path.prefix_matches(&prefix) => {
                     Some(Ok(meta(path, 0, None, UNIX_EPOCH)))
                 }
-                // The user's store matches letters, but an object store matches whole segments:
-                // `jobs-old/x` is not below `jobs`.
+                // The user's store matches prefixes by character, but `ObjectStore` matches whole
+                // segments: `jobs-old/x` isn't under `jobs`.
                 Ok(_) => None,
-                // The key is no valid path. The listing fails, instead of looking complete without
-                // it.
+                // The key isn't a valid path. Fail rather than skip it, so that the listing doesn't
+                // look complete when it isn't.
                 Err(error) => Some(Err(Error::from(error))),
             });
             Ok::<_, Error>(stream::iter(objects))

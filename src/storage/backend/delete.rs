@@ -1,7 +1,7 @@
-//! The deletion of one version of an object, which [`ObjectStore`] lacks.
+//! Conditional delete, which [`ObjectStore`] doesn't provide.
 //!
-//! This file has it for the stores in this process and for directories, and
-//! `cloud/delete.rs` for buckets. Both can go once `object_store` has such a request.
+//! This file implements it for in-process stores and directories, and `cloud/delete.rs` implements
+//! it for buckets. Both can be removed once `object_store` supports it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,25 +20,27 @@ use object_store::{
 };
 use tokio::sync::RwLock;
 
-/// The conditional delete of a store that is not reached over HTTP.
+/// Conditional delete for stores that aren't accessed over HTTP.
 #[async_trait]
 pub trait ConditionalDelete: fmt::Debug + Send + Sync {
-    /// Deletes the object at `key` if it has this `version`, in one atomic step.
+    /// Atomically deletes the object at `key` if it has this `version`.
     ///
     /// # Errors
-    /// `Precondition` if it has another version, and that or `NotFound` if it is absent. After any
-    /// other error, the deletion may have been applied, or may still be.
+    /// Returns `Precondition` if the object has a different version, and either `Precondition` or
+    /// `NotFound` if it doesn't exist. After any other error, the delete may have been applied, or
+    /// may be applied later.
     async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()>;
 }
 
-/// The deletions of a bucket.
+/// Delete requests for a bucket.
 #[async_trait]
 pub(in crate::storage) trait HttpDelete: fmt::Debug + Send + Sync {
-    /// Deletes the object at `key`, whatever its version, by an ordinary `DELETE` and not by a batch.
+    /// Deletes the object at `key` unconditionally, using a plain `DELETE` rather than a batch
+    /// request.
     async fn delete(&self, key: &Path) -> Result<()>;
 
-    /// As [`ConditionalDelete::delete_if`], for the object that was read from `address`. The request
-    /// carries `extensions` to our connector.
+    /// Like [`ConditionalDelete::delete_if`], for the object that was read from `address`.
+    /// `extensions` are passed to our HTTP connector with the request.
     async fn delete_if(
         &self,
         address: &Uri,
@@ -47,33 +49,37 @@ pub(in crate::storage) trait HttpDelete: fmt::Debug + Send + Sync {
     ) -> Result<()>;
 }
 
-/// The way in which one store deletes conditionally.
+/// How a store performs conditional deletes.
 #[derive(Clone, Debug)]
 pub(in crate::storage) enum Deleter {
     ByKey(Arc<dyn ConditionalDelete>),
-    /// `object_store` does not reveal the URL of a key, so we take that of the read.
+    /// Deletes by URL. `object_store` doesn't expose a key's URL, so we reuse the one from the
+    /// read.
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     ByAddress(Arc<dyn HttpDelete>),
 }
 
-/// One version of an object, as a read has found it.
+/// The version of an object to delete, as found by a read.
 #[derive(Debug)]
 pub(crate) struct DeleteTarget {
     pub(in crate::storage) key: Path,
-    /// In the form in which the store wants its conditions.
+    /// The version, in the form that the store expects in a condition.
     pub(in crate::storage) version: UpdateVersion,
-    /// The URL of the read, if it went to a bucket.
+    /// The URL that the object was read from, if the store is a bucket.
     pub(in crate::storage) address: Option<Uri>,
 }
 
 impl DeleteTarget {
-    /// The same condition for the record at `key`, which lies directly below the store's prefix and
-    /// has a name that needs no encoding. `self` must be a scratch object.
+    /// Returns a target with the same version, but for the record at `key`.
+    ///
+    /// `self` must be a scratch object. `key` must be directly under the store's prefix, and its
+    /// name must not need URL encoding.
     pub(in crate::storage) fn redirected_to(&self, key: Path) -> Self {
         let address = self.address.as_ref().and_then(|address| {
             let address = address.to_string();
             let without_query = address.split('?').next()?;
-            // The scratch folder is `.leaselock`. Google's client encodes its dot.
+            // Cut the URL at the scratch folder, `.leaselock`. Google's client percent-encodes the
+            // dot.
             let (before, _) = without_query.rsplit_once("leaselock")?;
             let prefix = before.strip_suffix('.').or(before.strip_suffix("%2E"))?;
             format!("{prefix}{}", key.filename()?).parse().ok()
@@ -83,7 +89,7 @@ impl DeleteTarget {
 }
 
 impl Deleter {
-    /// Sends the deletion once.
+    /// Sends the delete request once, without retrying.
     pub(in crate::storage) async fn send(
         &self,
         target: &DeleteTarget,
@@ -99,12 +105,12 @@ impl Deleter {
     }
 }
 
-/// The error for a request that is not sent.
+/// Builds the error for a request that we can't send.
 pub(in crate::storage) fn unsupported(why: &'static str) -> Error {
     Error::NotSupported { source: why.into() }
 }
 
-/// The error for an object that does not have the expected version.
+/// Builds the error for an object that doesn't have the expected version.
 pub(crate) fn not_current(key: &Path) -> Error {
     Error::Precondition { path: key.to_string(), source: "that version is not current".into() }
 }
@@ -118,11 +124,12 @@ impl ConditionalDelete for DirectoryStore {
     }
 }
 
-/// The store of `memory://`: that of `object_store`, with a conditional delete.
+/// The store behind `memory://`. Adds conditional delete to `object_store`'s in-memory store.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct MemoryStore {
     objects: InMemory,
-    /// Writes share this. A conditional delete has it alone between its comparison and its deletion.
+    /// Writes hold this in shared mode. A conditional delete holds it exclusively, so that no write
+    /// can come between its version check and the deletion.
     turn: RwLock<()>,
 }
 

@@ -1,50 +1,54 @@
-//! Tells whether two opened stores are the same one.
+//! Determines whether two opened stores are really the same store.
 //!
-//! That cannot always be known: some servers choose the tenant by the credentials, and give each
-//! tenant a bucket of the same name. So each user of an identity errs on its own harmless side:
+//! We can't always know. Some servers select a tenant based on the credentials, and each tenant can
+//! have a bucket with the same name. So each caller compares identities in the way that makes a
+//! mistake harmless for it:
 //!
-//! - A quorum compares only addresses. It would rather refuse two tenants of one server, which the
-//!   user notices at once, than give one bucket two votes.
-//! - A forked Python process compares addresses too, and refuses a store that has another one than in
-//!   its parent. Its credentials may have been rotated meanwhile, so it cannot compare more.
-//! - The detection of work that waits for itself compares the whole identity, or it would refuse
-//!   valid work for another tenant.
+//! - A quorum compares only addresses. Rejecting two tenants of one server is an error that the
+//!   user notices immediately, which is better than giving one bucket two votes.
+//! - A forked Python process also compares only addresses, and rejects a store whose address
+//!   differs from the one it had in the parent. It can't compare more, because the credentials may
+//!   have been rotated in the meantime.
+//! - Deadlock detection for work that would wait for itself compares the whole identity. Otherwise
+//!   it would reject valid work on another tenant.
 //!
-//! Since an identity can be wrong, it may be a reason to refuse a call, but never to grant a lock.
+//! Because an identity can be wrong, it may be used to refuse a call, but never to grant a lock.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// Tells a store from the others that this host uses.
+/// Distinguishes a store from the other stores that this host uses.
 ///
-/// It is made from the settings that are in effect, whether they come from the URL, an option, a
-/// variable or a profile. Both parts are digests, because settings may be secret.
+/// It is derived from the effective settings, whether they come from the URL, an option, an
+/// environment variable or a profile. Both fields are digests, because settings may be secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StoreIdentity {
-    /// The server and the bucket, or the directory. It is equal for the spellings of a store that
-    /// we can recognise, which two DNS names of one server are not. A quorum refuses two members
-    /// with one address as listed twice. Prefixes do not count, because all prefixes of one bucket
-    /// fail together. Those who compare locks and not stores add the prefix or the key themselves.
+    /// Identifies the server and bucket, or the directory. A quorum rejects two members with the
+    /// same address as duplicates.
+    ///
+    /// Different spellings of a store get the same address where we can recognise them, but two DNS
+    /// names for one server don't. The prefix isn't included, because all prefixes in a bucket fail
+    /// together. Callers that compare locks rather than stores add the prefix or key themselves.
     pub(crate) address: u64,
-    /// Everything else that could make one address lead to different objects, such as the account.
-    /// It can only be compared within one process.
+    /// Covers everything else that could make the same address lead to different objects, such as
+    /// the account. Only comparable within one process.
     access: u64,
 }
 
 impl StoreIdentity {
-    /// Keeps only digests of `address`, which says where the store is, and of `access`. That is the
-    /// settings and the profile for a bucket.
+    /// Creates an identity from digests of `address`, the store's location, and `access`, which for
+    /// a bucket is its settings and profile.
     pub(in crate::storage) fn new(address: impl Hash, access: impl Hash) -> Self {
         Self { address: digest(address), access: digest(access) }
     }
 
-    /// The identity of the same bucket, when it is used with this source of credentials.
+    /// Returns the identity of the same bucket when accessed with this source of credentials.
     #[cfg(feature = "__http")]
     pub(in crate::storage) fn with_credentials(self, source: impl Hash) -> Self {
         Self { access: digest((self.access, source)), ..self }
     }
 }
 
-/// A hash that is the same at each call. It is not cryptographic.
+/// Computes a deterministic, non-cryptographic hash.
 fn digest(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

@@ -1,27 +1,28 @@
-//! Bounds the number of requests that one store has in flight.
+//! Limits the number of requests that a store has in flight.
 //!
-//! Each request needs a connection or some open files, and so file descriptors, of which a process
-//! may have as few as 256. Without a bound, a program that takes hundreds of locks at once uses them
-//! all up, and can no longer open its own files.
+//! Each request needs file descriptors for its connection or open files, and a process may have as
+//! few as 256. Without a limit, a program that takes hundreds of locks at once would exhaust them
+//! and be unable to open its own files.
 //!
-//! A request that finds no free slot waits, and its timeout only begins when it has one. The slots
-//! are shared out so that urgent requests never wait behind a crowd of others:
+//! A request must get a *slot* before it is sent, and its timeout starts only once it has one. Each
+//! class of request may use only a *share* of the slots, so that urgent requests never queue behind
+//! a flood of less urgent ones:
 //!
-//! | request | may fill | because |
+//! | request | share | reason |
 //! | --- | --- | --- |
-//! | of a holder, above all a renewal | all slots | a late renewal costs the lease |
-//! | any other write | three quarters | a new lease is measured from before its write waits here |
-//! | any other read | half | it begins new work, which can wait |
-//! | a large upload | a third | it can take minutes, and must leave room for the requests of locks |
-//! | a read of a user's object | a third | the same, since we do not know its size beforehand |
+//! | from a holder, especially a renewal | all slots | a late renewal loses the lease |
+//! | any other write | three quarters | time spent waiting here counts against a new lease |
+//! | any other read | half | it starts new work, which can wait |
+//! | a large upload | a third | it can take minutes, and must leave slots for lock requests |
+//! | a read of a user's object | a third | it may be just as large, and we can't know in advance |
 //!
-//! Each share is a semaphore, and a request takes a permit of its own share and then of each larger
-//! one. A crowd of reads therefore waits at the smallest semaphore, and only as many as that admits
-//! can be ahead of a write at the next.
+//! Each share is a semaphore. A request takes a permit from its own share, and then from each
+//! larger one. A flood of reads therefore queues at the smallest semaphore, and only the reads that
+//! it lets through can be ahead of a write at the next one.
 //!
-//! This cannot deadlock. All requests take their permits in the same order, and none waits for a
-//! second slot while it has one. Credentials are fetched by another client, without a slot. Nor does
-//! it add randomness to a simulation, since tokio's semaphores serve their waiters in order.
+//! This can't deadlock, because all requests take permits in the same order and none waits for a
+//! second slot while holding one. Credentials are fetched by a separate client that needs no slot.
+//! Simulations also stay deterministic, because tokio's semaphores serve waiters in order.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -32,39 +33,39 @@ use crate::platform;
 use crate::runtime::clock::{self, Clock, TimedOut};
 use crate::runtime::mutex::Mutex;
 
-/// The fewest slots that a store can have. That leaves renewals four of their own.
+/// The minimum number of slots. It leaves four reserved for renewals.
 pub(in crate::storage) const MIN_SLOTS: usize = 16;
 
-/// How many requests one store may have in flight, and how many idle connections it keeps, unless the
-/// option `max_requests` says otherwise.
+/// Returns the default limit on a store's in-flight requests and idle connections. The
+/// `max_requests` option overrides it.
 ///
-/// That is an eighth of the process's file descriptors, so that most of them stay free even beside
-/// the three stores of a quorum. Beyond 256, more connections would mainly get us throttled. These
-/// numbers are judgment calls.
+/// The default is an eighth of the process's file descriptor limit, so that most descriptors stay
+/// free even with the three stores of a quorum. It is capped at 256, because more connections would
+/// mostly just get us throttled. These numbers are judgment calls.
 pub(in crate::storage) fn max_in_flight() -> usize {
     let descriptors = platform::max_open_files().unwrap_or(u64::MAX);
     (descriptors / 8).clamp(MIN_SLOTS as u64, 256) as usize
 }
 
-/// On whose behalf requests are sent.
+/// Who a request is sent for, which determines the slots that it may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Priority {
     Ordinary,
-    /// The holder of a lease. Its reads count too, because a renewal may need a read-back.
+    /// A lease holder. This includes its reads, because a renewal may need to read the record back.
     Holder,
-    /// The check of the store, which needs no slots. If its racing writes were sent one after the
-    /// other, a store that lets two writers win would pass. It bounds its requests itself.
+    /// The store check, which bypasses the slots and limits its own requests. If the limiter
+    /// serialised its racing writes, a store that lets two writers win would pass the check.
     Check,
 }
 
 tokio::task_local! {
-    /// This belongs to the task, and is no argument, because it has to reach every request that an
-    /// operation leads to, such as the read-back of a write.
+    /// A task-local rather than an argument, because the priority must apply to every request that
+    /// an operation causes, such as the read-back after a write.
     static PRIORITY: Priority;
 }
 
 impl Priority {
-    /// Gives this priority to all requests that `work` sends.
+    /// Applies this priority to every request that `work` sends.
     pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         PRIORITY.scope(self, work)
     }
@@ -74,36 +75,36 @@ impl Priority {
     }
 }
 
-/// What a request does.
+/// The kind of request that needs a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage) enum Access {
     Read,
     Write,
     /// A read of one of the user's objects.
     Download,
-    /// A write of a large one.
+    /// A write of a large user object.
     Upload,
 }
 
-/// The slots of one store, and the requests that wait for them.
+/// Hands out one store's slots, and queues the requests that are waiting for them.
 #[derive(Debug)]
 pub(in crate::storage) struct RequestLimiter {
     pub(in crate::storage) slots: usize,
-    /// The shares of reads, of all ordinary requests, and of all requests.
+    /// The shares for reads, for all ordinary requests, and for all requests, in that order.
     shares: [Semaphore; 3],
     downloads: Semaphore,
     uploads: Semaphore,
     finished: Mutex<Finished>,
 }
 
-/// How many requests have ended so far.
+/// Running totals of finished requests.
 #[derive(Clone, Copy, Debug, Default)]
 struct Finished {
     in_time: u64,
     timed_out: u64,
 }
 
-/// The right to have one request in flight, until it is dropped.
+/// Permission to have one request in flight. Dropping it frees the slot.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct Slot<'a> {
     permits: [Option<SemaphorePermit<'a>>; 4],
@@ -121,12 +122,12 @@ impl RequestLimiter {
         }
     }
 
-    /// Waits for a slot, for as long as the requests ahead of us are answered.
+    /// Waits for a slot. Keeps waiting as long as the requests ahead of us are getting responses.
     ///
     /// # Errors
-    /// For the length of `timeout`, requests have timed out and none has ended otherwise. The store
-    /// is then down. If we kept waiting, each request ahead of us would take its whole timeout, and
-    /// our caller would only learn of the outage after minutes.
+    /// Fails if, during a whole `timeout` interval, some requests timed out and none finished in
+    /// any other way. That means the store is down. If we kept waiting, every request ahead of us
+    /// would use up its full timeout, and our caller wouldn't learn of the outage for minutes.
     pub(in crate::storage) async fn wait_for_slot(
         &self,
         access: Access,
@@ -135,8 +136,9 @@ impl RequestLimiter {
     ) -> Result<Slot<'_>, TimedOut> {
         let mut slot = Slot::default();
         for (permit, share) in slot.permits.iter_mut().zip(self.shares_for(access)) {
-            // This overtakes nobody, because a semaphore hands freed permits to its waiters first.
-            // The wait is boxed, so that it does not enlarge the future of every request.
+            // `try_acquire` can't jump the queue, because the semaphore gives freed permits to its
+            // waiters first. The slow path is boxed so that it doesn't enlarge every request's
+            // future.
             *permit = match share.try_acquire() {
                 Ok(permit) => Some(permit),
                 Err(_) => Some(Box::pin(self.wait_for_permit(share, clock, timeout)).await?),
@@ -145,12 +147,12 @@ impl RequestLimiter {
         Ok(slot)
     }
 
-    /// Whether such a request of the current task would get a slot at once.
+    /// Whether the current task could get a slot for this kind of request without waiting.
     pub(in crate::storage) fn has_free_slot(&self, access: Access) -> bool {
         self.shares_for(access).all(|share| share.available_permits() > 0)
     }
 
-    /// The shares of which such a request of the current task needs a permit.
+    /// Returns the shares from which the current task needs a permit for this kind of request.
     fn shares_for(&self, access: Access) -> impl Iterator<Item = &Semaphore> {
         let (own, common) = match (Priority::current(), access) {
             (Priority::Ordinary, Access::Download) => (Some(&self.downloads), &self.shares[..]),
@@ -169,10 +171,10 @@ impl RequestLimiter {
         clock: &dyn Clock,
         timeout: Duration,
     ) -> Result<SemaphorePermit<'a>, TimedOut> {
-        // A timeout of zero would make this a busy loop.
+        // Enforce a minimum, or a zero timeout would turn this into a busy loop.
         let interval = timeout.max(Duration::from_millis(100));
 
-        // The future outlives each interval, or we would lose our place in the queue.
+        // Reuse the same future across intervals, so that we keep our place in the queue.
         let mut acquire = pin!(share.acquire());
         loop {
             let before = *self.finished.lock();
@@ -188,8 +190,8 @@ impl RequestLimiter {
         }
     }
 
-    /// Takes in that a request has ended before its timeout, with any result, or that a part of a
-    /// large download has arrived.
+    /// Called when a request finishes before its timeout, with any result, or when a chunk of a
+    /// large download arrives.
     pub(in crate::storage) fn on_finished_in_time(&self) {
         self.finished.lock().in_time += 1;
     }
@@ -209,7 +211,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// A clock on which each sleep is over when it is polled for the second time.
+    /// A clock whose sleeps complete on their second poll.
     #[derive(Debug)]
     struct HastyClock;
 
@@ -231,7 +233,7 @@ mod tests {
         priority.scope(limiter.wait_for_slot(access, &HastyClock, TIMEOUT)).boxed()
     }
 
-    /// Takes all slots that such requests get without waiting, and at most 100.
+    /// Takes every slot that this kind of request can get without waiting, up to 100.
     fn fill(limiter: &RequestLimiter, priority: Priority, access: Access) -> Vec<Slot<'_>> {
         let take = || request(limiter, priority, access).now_or_never().map(Result::unwrap);
         std::iter::from_fn(take).take(100).collect()

@@ -1,9 +1,12 @@
-//! An opened client, and what we may assume about each kind of store. Begin with [`OpenedStore`] and [`Backend`].
+//! Opened store clients, and what we may assume about each kind of store.
 //!
-//! - [`delete`] adds a conditional delete to a client, and [`limit`] bounds its requests in flight.
-//! - [`identity`] tells whether two clients lead to the same store.
-//! - [`version`] reads an object's version and time from a response.
-//! - [`conditional_store`] makes a client of a backend that the user has written.
+//! Start with [`OpenedStore`] and [`Backend`]. The submodules provide the rest:
+//!
+//! - [`delete`] adds conditional delete to a client.
+//! - [`limit`] limits a client's in-flight requests.
+//! - [`identity`] determines whether two clients point to the same store.
+//! - [`version`] extracts an object's version and timestamp from a response.
+//! - [`conditional_store`] turns a user-written backend into a client.
 
 pub mod conditional_store;
 pub(crate) mod delete;
@@ -25,50 +28,55 @@ use crate::storage::backend::limit::RequestLimiter;
 
 pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 
-/// The kind of a store.
+/// The kind of storage behind a store.
 #[derive(Clone, Debug)]
 pub(crate) enum Backend {
-    /// The memory of this process.
+    /// This process's memory.
     Memory,
-    /// A directory, on a local disk or on a network share.
+    /// A directory on a local disk or a network share.
     Directory(DirectoryStore),
-    /// A bucket behind our own HTTP connector, which observes all requests and responses.
+    /// A bucket accessed through our own HTTP connector, which sees every request and response.
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     Cloud {
-        /// Whether conditions compare a digest of the body, as on S3. Azure and Google give each
-        /// write a new version instead.
+        /// Whether conditions compare a digest of the body, as on S3. Azure and Google Cloud give
+        /// every write a new version instead.
         has_digest_etags: bool,
     },
-    /// The caller's own [`ObjectStore`], about which we have to assume the worst.
+    /// A caller-supplied [`ObjectStore`]. We know nothing about it, so we assume the worst.
     Custom,
 }
 
-/// How often one request of ours can reach the store.
+/// How many times a single request can reach the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// Nothing lies between us and the store, so an error describes the only delivery.
+    /// We access the store directly, so an error always refers to the only delivery.
     AtMostOnce,
-    /// A client, a proxy or a file server may send a duplicate. An error may then be about the
-    /// duplicate, while the original was applied (hazard H1).
+    /// A client, proxy or file server may resend the request. An error may then refer to the
+    /// duplicate even though the original was applied (hazard H1).
     MayDuplicate,
 }
 
 impl Backend {
-    /// Whether an error can hide an applied write, which is so wherever a network may be involved.
-    /// If a write that was applied were reported as failed, it would leave an entry in the record
-    /// that nobody releases. Memory and local disks see each write once, so a rejection there
-    /// proves that this write was not applied.
+    /// Returns whether requests can be duplicated, in which case an error can hide an applied
+    /// write.
+    ///
+    /// This is possible whenever a network may be involved. It matters because reporting an applied
+    /// write as failed would leave an entry in the record that nobody releases. Memory and local
+    /// disks see each write once, so there a rejection proves that the write wasn't applied.
     pub(super) fn delivery(&self) -> Delivery {
         if self.is_local() { Delivery::AtMostOnce } else { Delivery::MayDuplicate }
     }
 
-    /// Whether no network is involved. Conditional writes are then atomic by construction, so the
-    /// store is used without the check of its conditions. A wrong "yes" could give a lock two
-    /// holders, while a wrong "no" costs that check and some extra reads.
+    /// Whether the store is accessed without a network.
     ///
-    /// A directory on a share, which `share` names if there is one, is not local: a network file
-    /// system may send a request twice, and may let two writers win. Unknown file systems, and all
-    /// directories outside Linux, count as shares. The caller's own store may be anything.
+    /// Conditional writes on a local store are atomic by construction, so we skip checking them.
+    /// When in doubt, return `false`: a wrong `true` could give a lock two holders, while a wrong
+    /// `false` costs only that check and some extra reads.
+    ///
+    /// A directory on a network share, which `share` reports, isn't local. A network file system
+    /// may send a request twice, and may let two writers win. Unknown file systems count as shares,
+    /// as do all directories on systems other than Linux. A caller-supplied store could be
+    /// anything.
     pub(super) fn is_local(&self) -> bool {
         match self {
             Self::Memory => true,
@@ -77,13 +85,14 @@ impl Backend {
         }
     }
 
-    /// Whether two writes of equal bodies may get the same version (hazard H3).
+    /// Whether two writes with identical bodies may get the same version (hazard H3).
     ///
-    /// A conditional write would then overlook a change that was made since its read. Records
-    /// always differ by their nonce, but on such a store the users' objects are padded to make them
-    /// differ, unless they are written only once or the user vouches for the store. Memory and
-    /// directories give each write a new version, whatever its body. The caller's own store may be
-    /// S3, and a needless padding costs less than a lost update.
+    /// If so, a conditional write could miss a change made since its read. Records are safe,
+    /// because each has a different nonce. Users' objects are padded on such a store to make them
+    /// differ, unless they are written only once or the user vouches for the store.
+    ///
+    /// Memory and directories give every write a new version, regardless of its body. A
+    /// caller-supplied store could be S3, and unnecessary padding costs less than a lost update.
     pub(super) fn may_repeat_versions(&self) -> bool {
         match self {
             Self::Memory | Self::Directory(_) => false,
@@ -93,44 +102,45 @@ impl Backend {
     }
 }
 
-/// The client of a cloud store.
+/// A client for a cloud store.
 pub(super) trait Bucket: ObjectStore + PaginatedListStore {}
 
 impl<S: ObjectStore + PaginatedListStore> Bucket for S {}
 
-/// How to list a cloud store page by page.
+/// The client and settings for listing a cloud store page by page.
 #[derive(Clone, Debug)]
 pub(super) struct BucketListing {
     pub(super) bucket: Arc<dyn Bucket>,
-    /// Whether the store refuses a prefix that does not end in a slash, as S3 Express does.
+    /// Whether the store rejects prefixes that don't end in a slash, as S3 Express does.
     pub(super) needs_whole_folders: bool,
-    /// Whether to let a listing start after a key. Only S3 needs that, to skip its delete markers.
+    /// Whether a listing may start after a given key. Only S3 needs this, to skip its delete
+    /// markers.
     pub(super) takes_offset: bool,
 }
 
-/// A client of a store, and where it leads.
+/// A client for a store, together with what we know about that store.
 #[derive(Clone)]
 pub(super) struct OpenedStore {
     pub(super) objects: Arc<dyn ObjectStore>,
     /// `None` if we have no conditional delete for this store.
     pub(super) deleter: Option<Deleter>,
     pub(super) backend: Backend,
-    /// `None` unless it is a cloud store.
+    /// Set only for cloud stores.
     pub(super) listing: Option<BucketListing>,
     pub(super) prefix: Path,
-    /// `None` for memory and for the caller's own store, which we cannot compare with others.
+    /// `None` for in-memory and caller-supplied stores, which we can't compare with other stores.
     pub(super) identity: Option<StoreIdentity>,
-    /// Stores that share a client share its bound on requests too. Otherwise a program that opens
-    /// a store for each task would have no bound at all.
+    /// The limit on in-flight requests. Stores that share a client also share its limiter, or a
+    /// program that opened a store per task would effectively have no limit.
     ///
-    /// `None` for memory, which needs no file descriptors, and usually for the caller's own store,
-    /// whose connections are the caller's to bound.
+    /// `None` for in-memory stores, which need no file descriptors. Usually also `None` for a
+    /// caller-supplied store, where limiting connections is up to the caller.
     pub(super) limiter: Option<Arc<RequestLimiter>>,
 }
 
 impl OpenedStore {
-    /// The caller's own store, whose location we do not know. Without an identity, a quorum
-    /// cannot notice that it was opened twice.
+    /// Wraps a caller-supplied store. We don't know its location, so it has no identity, and a
+    /// quorum can't detect that it was opened twice.
     pub(super) fn custom(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         Self {
             objects,

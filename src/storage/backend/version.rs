@@ -1,21 +1,22 @@
-//! What `object_store` says about one write of an object: its version, and its `Last-Modified` time.
+//! Converts the versions and `Last-Modified` times that `object_store` reports to and from our own
+//! types.
 
 use object_store::{ObjectMeta, PutResult, UpdateVersion};
 use proto::storage::Version;
 
 use crate::runtime::clock::WallTime;
 
-/// The version of an object that was read.
+/// Returns the version of an object that was read.
 pub(in crate::storage) fn version_of(meta: &ObjectMeta) -> Version {
     Version::new(meta.e_tag.clone(), meta.version.clone())
 }
 
-/// The version that an acknowledged write has created. It is empty if the response named none.
+/// Returns the version created by an acknowledged write. It is empty if the response had none.
 pub(in crate::storage) fn created_version(result: PutResult) -> Version {
     Version::new(result.e_tag, result.version)
 }
 
-/// The condition for a write that replaces `version`.
+/// Returns the precondition for a write that replaces `version`.
 pub(crate) fn to_condition(version: &Version) -> UpdateVersion {
     UpdateVersion {
         e_tag: version.e_tag().map(str::to_owned),
@@ -23,12 +24,12 @@ pub(crate) fn to_condition(version: &Version) -> UpdateVersion {
     }
 }
 
-/// When the object was written by the store's clock, or `None` if the store does not say.
+/// Returns when the object was written, by the store's clock, or `None` if the store doesn't say.
 ///
-/// `object_store` reports a missing header as the year 1970. If we believed that, every lease would
-/// seem to have expired half a century ago, and be taken over at once (hazard H23).
+/// `object_store` reports a missing header as a date in 1970. Trusting that date would make every
+/// lease look decades past its expiry, and it would be taken over immediately (hazard H23).
 pub(crate) fn last_modified(meta: &ObjectMeta) -> Option<WallTime> {
-    // Any limit between 1970 and the first real write would do.
+    // Any cutoff between 1970 and the first real write would work.
     const YEAR_2000: WallTime = WallTime::from_micros(946_684_800_000_000);
 
     let time = WallTime::from_micros(meta.last_modified.timestamp_micros());

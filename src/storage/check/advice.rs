@@ -1,6 +1,7 @@
-//! Which features work on a store, given what it has answered, and what to change if one does not.
+//! Works out from a store's responses which features it supports, and how to fix those that don't
+//! work.
 //!
-//! Plain locks only read and write their records. The other features need more of a store:
+//! Plain locks only read and write their own records. The other features need more from the store:
 //!
 //! | feature | listing | deletion | the store's clock | conditional deletion of records |
 //! | --- | --- | --- | --- | --- |
@@ -17,60 +18,61 @@ use serde::{Serialize, Serializer};
 
 use crate::storage::transport::error::{is_refusal, may_lack_permission};
 
-/// What an operator can do on a store without a safe conditional delete.
+/// Advice for operators whose store has no safe conditional delete.
 pub(in crate::storage) const INSTEAD_OF_PRUNING: &str = "put a date into the names of your locks, and let a \
      bucket lifecycle rule expire the prefixes that will never be used again. Never delete records \
      whose names are still in use";
 
 const TRY_AGAIN: &str = "try again";
 
-/// A part of leaselock that has its own requirements for a store.
+/// A part of leaselock that has its own requirements on the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Feature {
-    /// Locks with one holder, elections and work that runs once. All other features build
-    /// on them.
+    /// Locks with a single holder, elections and run-once work. All other features build on these.
     PlainLocks,
-    /// Fair locks, read-write locks and semaphores, whose waiters each have an object of their own.
+    /// Fair locks, read-write locks and semaphores, which store a separate object for each waiter.
     Queues,
-    /// The expiry of the results of work that runs once.
+    /// Expiry of the results of run-once work.
     Retention,
-    /// [`Store::prune`](crate::Store::prune).
+    /// Deleting unused records with [`Store::prune`](crate::Store::prune).
     Pruning,
 }
 
-/// Whether a feature works.
+/// Whether a feature works on a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Status {
-    /// Nothing that it needs has failed.
+    /// None of the feature's requirements failed.
     Works,
-    /// It works only for the names that a policy allows. A diagnosis cannot tell which, if any.
+    /// The feature works only for the names that an access policy allows. The diagnosis can't tell
+    /// which names those are, or whether there are any.
     Limited,
     /// The store gave no clear response. Try again.
     Unclear,
-    /// It does not work with these credentials on this store.
+    /// The feature doesn't work on this store with these credentials.
     Fails,
 }
 
-/// A store's support for one feature, according to a diagnosis.
+/// How well a store supports one feature, according to a diagnosis.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Support {
-    /// The feature.
+    /// The feature that was tested.
     pub feature: Feature,
-    /// Whether it works.
+    /// Whether the feature works.
     pub status: Status,
-    /// Why it does not, with the most certain reason first. The [hint](Error::hint) of each says what
-    /// to change. The kind is `Unavailable` for an unclear response, `PermissionDenied` for a denial,
-    /// and mostly `UnfitStore` otherwise.
+    /// The reasons why the feature doesn't work, most certain first.
+    ///
+    /// Each error's [hint](Error::hint) says what to change. Its kind is `Unavailable` for an
+    /// unclear response, `PermissionDenied` for a denial, and usually `UnfitStore` otherwise.
     pub problems: Vec<Error>,
 }
 
 impl Feature {
     const ALL: [Self; 4] = [Self::PlainLocks, Self::Queues, Self::Retention, Self::Pruning];
 
-    /// The feature as a lowercase string, such as `plain_locks`.
+    /// Returns the feature's name as a lowercase identifier, such as `plain_locks`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::PlainLocks => "plain_locks",
@@ -81,7 +83,7 @@ impl Feature {
     }
 }
 
-/// The feature for people, such as `plain locks`.
+/// Formats the feature's human-readable name, such as `plain locks`.
 impl fmt::Display for Feature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -94,7 +96,7 @@ impl fmt::Display for Feature {
 }
 
 impl Status {
-    /// The status as a word in lower case, such as `works`.
+    /// Returns the status as a lowercase word, such as `works`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Works => "works",
@@ -119,7 +121,7 @@ impl Support {
     }
 }
 
-/// The fields are `feature`, `status` and `problems`. Each problem has `seen` and `remedy`.
+/// Serialises the fields `feature`, `status` and `problems`. Each problem has `seen` and `remedy`.
 impl Serialize for Support {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
@@ -140,25 +142,25 @@ impl Serialize for Support {
     }
 }
 
-/// What has come of the requests that features need beyond those of plain locks.
+/// The results of probing the requests that features need in addition to those of plain locks.
 #[derive(Debug)]
 pub(in crate::storage) struct ProbeResults {
-    /// The write of a record with a name that nobody has chosen.
+    /// Writing a record under an arbitrary name.
     pub(in crate::storage) write_record: Result<()>,
     pub(in crate::storage) write_ticket: Result<()>,
-    /// The listing of the library's own objects.
+    /// Listing the library's own objects.
     pub(in crate::storage) list_own: Result<()>,
     pub(in crate::storage) list_records: Result<()>,
-    /// The plain deletion of the library's own objects.
+    /// Deleting the library's own objects, without a condition.
     pub(in crate::storage) delete_own: Result<()>,
-    /// Whether the condition of a delete is safe.
+    /// Checking that conditional deletes are safe.
     pub(in crate::storage) conditional_delete: Result<()>,
-    /// The read and the conditional deletion of a record.
+    /// Reading a record and deleting it conditionally.
     pub(in crate::storage) delete_record: Result<()>,
     pub(in crate::storage) clock: Result<()>,
 }
 
-/// The features of a store that can hold locks.
+/// Turns probe results into a verdict on each feature, for a store that can hold locks.
 pub(in crate::storage) fn judge(probes: ProbeResults) -> Vec<Support> {
     let write_ticket = problem(
         probes.write_ticket,
@@ -205,7 +207,8 @@ pub(in crate::storage) fn judge(probes: ProbeResults) -> Vec<Support> {
     let delete_record =
         problem(probes.delete_record, "records cannot be deleted", as_pruner, INSTEAD_OF_PRUNING);
 
-    // Each of these fails if the one before it does, and would then only suggest a wrong remedy.
+    // Report only the first of these problems. Each failure causes the later ones, whose remedies
+    // would be misleading.
     let deletion = delete_own.clone().or(conditional_delete).or(delete_record);
     let locks = plain_locks(probes.write_record);
     if let (Status::Fails | Status::Unclear, [problem, ..]) = (locks.status, &locks.problems[..]) {
@@ -214,7 +217,8 @@ pub(in crate::storage) fn judge(probes: ProbeResults) -> Vec<Support> {
     let mut queues =
         Support::new(Feature::Queues, [write_ticket, list_own, delete_own].into_iter().flatten());
     let mut retention = Support::new(Feature::Retention, clock.clone());
-    // These two write records as well, so they work for no more names than plain locks do.
+    // Queues and retention also write records, so any limit on names for plain locks applies to
+    // them too.
     for support in [&mut queues, &mut retention] {
         if support.status == Status::Works {
             support.status = locks.status;
@@ -234,7 +238,8 @@ fn plain_locks(write_record: Result<()>) -> Support {
         "let the requests for all keys below the prefix reach the store",
     );
     match problem {
-        // A policy may well limit a job to the names of its application, so that is no failure.
+        // It's reasonable for a policy to restrict a job to its own application's names, so a
+        // denial doesn't count as a failure.
         Some(problem) if problem.kind() == ErrorKind::PermissionDenied => {
             Support { feature, status: Status::Limited, problems: vec![problem] }
         }
@@ -242,7 +247,7 @@ fn plain_locks(write_record: Result<()>) -> Support {
     }
 }
 
-/// The features of a store on which this `problem` keeps even plain locks from working.
+/// Returns the verdict on each feature when `problem` prevents even plain locks from working.
 pub(in crate::storage) fn without_locks(problem: &Error) -> Vec<Support> {
     let consequence = Error::new(problem.kind(), "plain locks have to work first");
     let support = |feature| {
@@ -252,10 +257,10 @@ pub(in crate::storage) fn without_locks(problem: &Error) -> Vec<Support> {
     Feature::ALL.map(support).into()
 }
 
-/// Why a store has not passed its check, or `None` if it has.
+/// Returns the reason why the store didn't pass the store check, or `None` if it passed.
 ///
-/// That is the first failure, or else the first unclear step. A failure comes first because it is
-/// final, and the user should not be told to try again.
+/// The reason is the first failed step, or else the first unclear one. Failures take precedence
+/// because they are final, and the user shouldn't be told to try again.
 pub(in crate::storage) fn problem_of_check(
     steps: &leaselock_check::Diagnosis<Error>,
 ) -> Option<Error> {
@@ -266,7 +271,7 @@ pub(in crate::storage) fn problem_of_check(
         Some(error) if may_lack_permission(error) => {
             error.clone().with_hint(missing_permission(finding.check, error))
         }
-        // Missing credentials or an outage do not make the store unfit.
+        // Keep the original error. Missing credentials or an outage don't make the store unfit.
         Some(error) => error.clone(),
         None if finding.verdict == Verdict::Unclear => {
             Error::new(ErrorKind::Unavailable, "the store gave too few clear responses")
@@ -282,14 +287,15 @@ pub(in crate::storage) fn problem_of_check(
     })
 }
 
-/// What to allow, if `denial` has ended the step `check`. The steps before it have passed.
+/// Returns a hint about which permission to grant, given that the step `check` ended in `denial`
+/// and all earlier steps passed.
 fn missing_permission(check: &str, denial: &Error) -> String {
     let general = denial.hint().unwrap_or("allow reading, writing and listing below the prefix");
     match check {
         step::UPDATE => {
             "allow replacing objects, which on Google Cloud needs storage.objects.delete".to_owned()
         }
-        // These two read an object that does not exist.
+        // Both steps read an object that doesn't exist.
         step::MISSING | step::DELETE => {
             "allow listing the bucket (on S3, s3:ListBucket). Without that, a store may respond \
              with \"access denied\" instead of \"not found\" for a lock that is new"
@@ -299,12 +305,14 @@ fn missing_permission(check: &str, denial: &Error) -> String {
     }
 }
 
-/// Describes the failure of a `trial`, with the remedy that fits its cause.
+/// If `trial` failed, returns an error that describes the failure, with a remedy suited to its
+/// cause.
 fn problem(trial: Result<()>, what: &str, if_denied: &str, if_refused: &str) -> Option<Error> {
     let error = trial.err()?;
     let (kind, remedy) = match error.kind() {
-        // A status such as 400 objects to the request, whatever kind a lock would report for it. The
-        // store has just served hundreds of other requests, so it is no outage either.
+        // A status such as 400 means that the store rejects this kind of request, whatever error
+        // kind a lock would report for it. It can't be an outage either, since the store has just
+        // served hundreds of other requests.
         _ if is_refusal(&error) => (ErrorKind::UnfitStore, if_refused),
         ErrorKind::PermissionDenied => (ErrorKind::PermissionDenied, if_denied),
         ErrorKind::Unavailable => (ErrorKind::Unavailable, TRY_AGAIN),

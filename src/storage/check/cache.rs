@@ -1,21 +1,25 @@
-//! The check cache: a small text object in the store which says that the store has passed its
-//! check, or was proved unfit.
+//! The check cache, a small text object that records whether the store passed the store check or
+//! was proved unfit.
 //!
-//! The check takes some 700 requests, which is too much for every start of a short program. So the
-//! first process that runs it leaves a line in `.leaselock/checked-1`, and others read that:
+//! The check takes about 700 requests, too many to repeat every time a short-lived program starts.
+//! So the first process to run it writes a line to `.leaselock/checked-1`, and later processes just
+//! read that line:
 //!
 //! ```text
 //! 1798162800 false false true<TAB>https://s3.eu-west-1.amazonaws.com/bucket/locks/. "AmazonS3"
 //! ```
 //!
-//! Before the tab is the result, a [`CachedCheck`]. After it is the *origin*, which describes the
-//! place and the server that were checked. A reader only believes the line whose origin is that of
-//! its own read. Otherwise a bucket that was copied to a server which ignores conditions would
-//! bring its good result along (hazard H52). There is one line for each origin, because one store
-//! may be reached through several endpoints or mounts.
+//! The part before the tab is the result, a [`CachedCheck`]. The part after it is the *origin*,
+//! which describes the location and server that were checked. One store may be reached through
+//! several endpoints or mounts, so there is one line per origin.
 //!
-//! In place of a pass, a line can have a [`Proof`]. Every change of the cache is a compare-and-swap
-//! that has first looked for one, so a check that passes by luck cannot replace it.
+//! A reader trusts only the line that matches the origin of its own read. Otherwise, copying a
+//! bucket to a server that ignores conditions would carry the passing result along with it (hazard
+//! H52).
+//!
+//! Instead of a pass, a line can hold a [`Proof`] that the store is unfit. Every change to the
+//! cache is a compare-and-swap that first looks for a proof, so a check that passes by luck can't
+//! overwrite one. Only a check that the user requests after a repair can *lift* a proof.
 
 use std::fmt;
 use std::str::FromStr;
@@ -33,54 +37,56 @@ use crate::storage::check::proof::Proof;
 use crate::storage::transport::error::{OnAbsence, RequestError};
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 
-/// The `tracing` target of the events which say that the store may not deserve our trust. No call
-/// returns these as errors, so the command prints them even without `-v`, and relies on this name.
+/// The `tracing` target for events warning that the store may be untrustworthy. No call returns
+/// these as errors, so the CLI prints them even without `-v`. It depends on this exact name.
 pub(super) const ALERT_TARGET: &str = "leaselock::store_check";
 
-/// The name of the object. Raise its number when the check gets stricter.
+/// The name of the cache object. Increment the number whenever the check becomes stricter.
 pub(super) const OBJECT_NAME: &str = "checked-1";
-/// How long a result is fresh. After that it is refreshed, because a server can be replaced without
-/// any sign. The value trades the cost of checks against how long such a server goes unnoticed.
+/// How long a result stays fresh. Older results are refreshed, because a server can be replaced
+/// without any visible sign. The value trades the cost of checks against how long such a
+/// replacement goes unnoticed.
 const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
-/// From this age on, a result earns a warning: the processes that use it may all be too short-lived
-/// to refresh it.
+/// The age at which a result triggers a warning. The processes that use it may all be too
+/// short-lived to refresh it.
 const OVERDUE_AFTER: Duration = Duration::from_secs(90 * 24 * 3600);
-/// How far in the future a result may be dated. One from a clock that was years ahead would
-/// otherwise stay fresh for years. A day allows for hosts whose clocks are merely wrong by a time zone.
+/// How far in the future a result may be dated and still be fresh. Without this limit, a result
+/// from a clock that was years ahead would stay fresh for years. One day tolerates hosts whose
+/// clocks are only off by a time zone.
 const MAX_AHEAD: Duration = Duration::from_secs(24 * 3600);
-/// The largest number of passes. The oldest ones make room. Without a limit, changing endpoints
-/// would grow the object beyond `MAX_BYTES`. An origin that loses its line merely runs the check
-/// again.
+/// Maximum number of passes in the cache. The oldest are evicted first. Without a limit, changing
+/// endpoints would grow the object past `MAX_BYTES`. An evicted origin just runs the check again.
 const MAX_LINES: usize = 32;
-/// A larger object is not downloaded, and counts as empty. The limit protects our memory from a
-/// foreign object, and leaves 2 KiB for each line.
+/// Maximum size of the cache. A larger object isn't downloaded, and is treated as empty. This
+/// bounds our memory use if another program wrote the object, and allows 2 KiB per line.
 const MAX_BYTES: usize = 64 << 10;
 
-/// How often we try to write a pass, or to remove one. The first attempt may lose a race against
-/// the line of another origin, or meet a brief outage.
+/// Number of attempts to write or remove a pass. The first may conflict with an update to another
+/// origin's line, or hit a brief outage.
 const PASS_ATTEMPTS: usize = 2;
-/// How often we try to write a proof, whose loss would cost far more than another check.
+/// Number of attempts to write a proof. Losing a proof would cost far more than repeating a check.
 const PROOF_ATTEMPTS: u32 = 5;
-/// The pause before a request is repeated. Some stores accept only one write a second to an object.
+/// The delay before retrying a request. Some stores accept only one write per second to an object.
 const PAUSE: Duration = Duration::from_millis(1100);
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 
-/// A check that the store has passed.
+/// A cached result of a check that the store passed.
 ///
-/// Its text is the time in Unix seconds, and then whether the bucket has versions, whether it wants
-/// ETags without quotes, and whether it keeps metadata.
+/// Its text form has four fields: the time in Unix seconds, whether the bucket is versioned,
+/// whether it expects ETags without quotes, and whether it keeps metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CachedCheck {
     pub(super) passed_at: WallTime,
-    /// The quirks that the check has found.
+    /// The store's quirks, as detected by the check.
     pub(super) dialect: Dialect,
 }
 
 impl CachedCheck {
-    /// Whether the result needs no refresh at `now`. `since` is zero for a later
-    /// time, so the first test concerns results from the past, and the second those from the
-    /// future.
+    /// Whether the result is still fresh at `now`.
+    ///
+    /// `since` saturates at zero, so the first comparison only affects results dated in the past,
+    /// and the second only those dated in the future.
     pub(super) fn is_fresh(&self, now: WallTime) -> bool {
         now.since(self.passed_at) < VALID_FOR && self.passed_at.since(now) < MAX_AHEAD
     }
@@ -94,16 +100,17 @@ impl fmt::Display for CachedCheck {
     }
 }
 
-/// The text is not that of a [`CachedCheck`].
+/// The error for text that can't be parsed as a [`CachedCheck`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MalformedCheck;
 
 impl FromStr for CachedCheck {
     type Err = MalformedCheck;
 
-    /// Parses the part of a line before its tab. We accept exactly four fields: to guess at a
-    /// damaged line, or at one of another version, could skip the check, while a refusal only
-    /// repeats it.
+    /// Parses the part of a line before the tab.
+    ///
+    /// Requires exactly four fields. Guessing at a damaged line, or one from another version, could
+    /// wrongly skip the check, whereas rejecting it only repeats the check.
     fn from_str(text: &str) -> Result<Self, MalformedCheck> {
         fn parse<T: FromStr>(field: &str) -> Result<T, MalformedCheck> {
             field.parse().map_err(|_| MalformedCheck)
@@ -113,7 +120,7 @@ impl FromStr for CachedCheck {
         let [seconds, has_versions, bare_e_tags, keeps_metadata] = fields[..] else {
             return Err(MalformedCheck);
         };
-        // With 32 bits, the conversion to microseconds cannot overflow.
+        // Parse as `u32`, so that the conversion to microseconds can't overflow.
         let seconds: u32 = parse(seconds)?;
         Ok(Self {
             passed_at: WallTime::from_micros(i64::from(seconds) * MICROS_PER_SECOND),
@@ -126,34 +133,37 @@ impl FromStr for CachedCheck {
     }
 }
 
-/// What the cache says about the place and the server that we are talking to.
+/// A cached pass for the location and server that we are talking to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CacheHit {
-    /// The store has passed recently enough, with these quirks. The caller skips the check.
+    /// The store passed recently enough, with these quirks. The caller skips the check.
     Fresh(Dialect),
-    /// The store has passed once, but the result is too old or dated too far ahead. The caller
-    /// skips the check all the same, and sees to a refresh in the background.
+    /// The store passed, but the result is too old or dated too far in the future. The caller still
+    /// skips the check, but arranges a refresh in the background.
     Stale(Dialect),
 }
 
-/// What the line of our origin says.
+/// The cache's entry for our origin.
 #[derive(Debug)]
 pub(super) enum Entry {
     Pass {
         hit: CacheHit,
-        /// Whether it is so old that its user should be warned.
+        /// Whether the pass is old enough that the user should be warned.
         is_overdue: bool,
     },
     Proof(Proof),
-    /// There is no cache, no line for our origin, or one that we cannot parse. A line of another
-    /// origin must not count, because that server may honour conditions while ours does not.
+    /// The cache doesn't exist, has no line for our origin, or has one that we can't parse. Lines
+    /// for other origins must not count, because their servers may honour conditions while ours
+    /// doesn't.
     Missing,
 }
 
-/// Reads the cache. `None` if that fails, which is no error because the caller can check the store
-/// itself. [`update`] then looks for a proof again.
+/// Looks up our origin in the cache.
+///
+/// Returns `None` if the read fails. That isn't an error, because the caller can check the store
+/// itself, and [`update`] will then look for a proof again.
 pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<Entry> {
-    // The first acquisition of a process waits for this read.
+    // Hedge this read, because the process's first acquisition waits for it.
     let object = match transport.get_hedged(&key(transport), None, MAX_BYTES, timeout).await {
         Ok(object) => object,
         Err(RequestError::NotFound { .. }) => return Some(Entry::Missing),
@@ -174,21 +184,21 @@ pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<
     Some(Entry::Pass { hit, is_overdue: now.since(check.passed_at) >= OVERDUE_AFTER })
 }
 
-/// The proofs in the cache that concern other origins than `ours`, each after its origin. There are
-/// none if the read fails.
+/// Returns the `(origin, proof)` pairs for all origins other than `ours`, or an empty list if the
+/// read fails.
 pub(super) async fn other_proofs(transport: &Transport, ours: &str) -> Vec<(String, Proof)> {
     let Ok(cache) = Snapshot::read(transport, OnAbsence::Report).await else { return Vec::new() };
     let others = lines(&cache.text).filter(|line| line.origin != ours);
     others.filter_map(|line| Some((printable(line.origin), Proof::parse(line.check)?))).collect()
 }
 
-/// A change to the line of one origin, after a check that has found no proof.
+/// A change to one origin's line, made after a check that produced no proof.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CacheUpdate<'a> {
-    /// The store has just passed, with these quirks. The pass may replace the proof that it `lifts`,
-    /// but no other.
+    /// The store has just passed, with these quirks. The pass may replace the proof in `lifts`, but
+    /// no other proof.
     Insert { dialect: Dialect, lifts: Option<&'a Proof> },
-    /// The store has just failed, so other processes must not rely on an earlier pass.
+    /// The store has just failed, so other processes must stop relying on an earlier pass.
     Remove,
 }
 
@@ -198,13 +208,14 @@ impl CacheUpdate<'_> {
     }
 }
 
-/// Changes the line of `origin`, with conditions in the form that `dialect` asks for. Returns the
-/// proof that the line has afterwards, if any.
+/// Applies `update` to the line for `origin`, formatting write conditions as `dialect` requires.
+/// Returns the proof that remains in the line afterwards, if any.
 ///
-/// If the write fails we only warn, because the result of our own check stands without the cache.
+/// A failed write only logs a warning, because the result of our own check is valid without the
+/// cache.
 ///
 /// # Errors
-/// The cache cannot be read for now, so it may have a proof.
+/// Fails if the cache can't be read at the moment, since it might contain a proof.
 pub(super) async fn update(
     transport: &Transport,
     origin: &str,
@@ -217,11 +228,12 @@ pub(super) async fn update(
     };
     let mut failures: Vec<RequestError> = Vec::new();
     loop {
-        // We also read after the last attempt, because it may have lost against a proof.
+        // Read after the last attempt too, because that attempt may have conflicted with the write
+        // of a proof.
         let old = match Snapshot::read(transport, on_absence).await {
             Ok(old) => old,
-            // S3 gives this answer about a cache that does not exist, to a user who may not list. Such
-            // a user could never get a lock if we insisted.
+            // S3 denies a read of a missing object if the user may not list the bucket. Failing
+            // here would mean that such a user could never acquire a lock.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 warn_of_unrecorded_result(transport);
                 return Ok(None);
@@ -233,7 +245,8 @@ pub(super) async fn update(
             return Ok(proof);
         }
         if failures.len() == PASS_ATTEMPTS {
-            // A conflict mostly means that other processes are just writing the same result.
+            // Don't warn about a conflict, which usually means that other processes are writing the
+            // same result.
             if !failures.last().is_some_and(RequestError::is_precondition_failure) {
                 warn_of_unrecorded_result(transport);
             }
@@ -257,18 +270,19 @@ pub(super) async fn update(
     }
 }
 
-/// Writes `proof` into the line of `origin`, and returns whether a read has shown it there.
+/// Writes `proof` to the line for `origin`. Returns whether a later read confirmed it.
 ///
-/// The conditional writes of this store are not atomic, so its acknowledgement is not enough. Another
-/// process may be writing that its check has passed. The store can test the condition of that write,
-/// apply ours, and then apply the other over it. So we give such a write time to arrive, read the
-/// cache back, and write again if the proof has gone.
+/// An acknowledgement isn't enough, because this store's conditional writes aren't atomic. Suppose
+/// that another process is writing a pass. The store could test that write's condition, apply our
+/// write, and then apply the pass on top of it. So we wait for any such write to land, read the
+/// cache back, and write again if the proof is gone.
 pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proof) -> bool {
     let text = proof.to_string();
     let dialect = Dialect { bare_e_tags: proof.bare_e_tags(), ..Dialect::default() };
 
-    // An earlier proof has to be replaced, because a check that is under way may be about to lift
-    // it. One that appears after our first read is as new as ours, and serves as well.
+    // An existing proof must be replaced, because a check that is already running may be about to
+    // lift it. A proof that appears after our first read is as recent as ours, so it will do just
+    // as well.
     let mut first_read: Option<Option<Proof>> = None;
     for attempts_left in (0..=PROOF_ATTEMPTS).rev() {
         if let Ok(old) = Snapshot::read(transport, OnAbsence::Create).await {
@@ -290,16 +304,16 @@ pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proo
     false
 }
 
-/// The cache as one read has found it.
+/// The contents of the cache at the time of one read.
 struct Snapshot {
     text: String,
-    /// `None` if there is no cache yet.
+    /// `None` if the cache doesn't exist yet.
     version: Option<Version>,
     read_at: WallTime,
 }
 
 impl Snapshot {
-    /// Reads the cache, and tries once more after a transient error.
+    /// Reads the cache, retrying once after a transient error.
     async fn read(transport: &Transport, on_absence: OnAbsence) -> Result<Self> {
         let key = key(transport);
         let get = || transport.get(&key, None, MAX_BYTES, CHECK_REQUEST_TIMEOUT);
@@ -333,7 +347,8 @@ impl Snapshot {
         Proof::parse(result_of(&self.text, origin))
     }
 
-    /// Writes the cache with `result` in the line of `origin`, or without that line.
+    /// Writes the cache back with the line for `origin` set to `result`, or removed if `result` is
+    /// `None`.
     async fn replace(
         &self,
         transport: &Transport,
@@ -342,7 +357,7 @@ impl Snapshot {
         dialect: Dialect,
     ) -> Result<(), RequestError> {
         let text = replace_line(&self.text, origin, result);
-        // Without the condition, we could overwrite a proof, or bring back a pass that another process
+        // An unconditional write could overwrite a proof, or restore a pass that another process
         // has just removed.
         let mode = dialect.condition(self.version.as_ref().map(to_condition));
         let (key, attributes) = (key(transport), uncached("text/plain"));
@@ -360,42 +375,45 @@ fn warn_of_unrecorded_result(transport: &Transport) {
     tracing::warn!(%folder, "the result of the check was not recorded");
 }
 
-/// Describes, in one line, the place and the server from which `object` came.
+/// Returns a one-line description of the location and server that `object` came from.
 ///
-/// `object` must lie in the scratch folder. All objects there have the same origin, so the one that
-/// a check finds for its own objects is the one that readers of the cache will find.
+/// `object` must be in the scratch folder. All objects there have the same origin, so the origin
+/// that a check computes from its own objects matches the one that readers compute from the cache.
 pub(super) fn origin(transport: &Transport, object: &FetchedObject) -> String {
-    // A directory has no server to ask. Its path and its mount stand in, so that the same files are
-    // checked again when they are reached by another kind of mount.
+    // A directory has no server to identify, so use its path and mount instead. The same files are
+    // then checked again if they are reached through a different kind of mount.
     if let Backend::Directory(directory) = transport.backend() {
         return format!("{:?} {}", directory.share().unwrap_or_default(), transport.prefix());
     }
-    // Only a store in memory and the caller's own have no response, and they do not use the cache.
+    // Only in-memory and caller-supplied stores have no response, and they don't use the cache.
     let Some(response) = &object.response else { return String::new() };
 
     let uri = &response.uri;
     let scheme = uri.scheme_str().unwrap_or_default();
-    // A user and a password before the host must not be written into the bucket.
+    // Strip any user name and password, which must not be written to the bucket.
     let authority = uri.authority().map_or("", |authority| authority.as_str());
     let host = authority.rsplit('@').next().unwrap_or_default();
-    // We cut the path at the scratch folder, `/.leaselock/`. Some clients encode its slashes and
-    // its dot, so we search for the letters alone.
+    // Cut the path at the scratch folder, `/.leaselock/`. Some clients percent-encode its slashes
+    // and dot, so search for the letters alone.
     let (folder, _) = uri.path().rsplit_once("leaselock").unwrap_or_default();
-    // A proxy that weakens ETags breaks conditional writes, even in front of a good server. So the
-    // way through it is another origin, which has to pass its own check.
+    // A proxy that weakens ETags breaks conditional writes, even in front of a good server. So
+    // access through such a proxy counts as a separate origin, which must pass its own check.
     let weak = if version_of(&object.meta).is_weak() { " weak" } else { "" };
 
     format!("{scheme}://{host}{folder} {:?}{weak}", response.server)
 }
 
-/// Where the cache is: `.leaselock/checked-1` below the store's prefix, so each prefix has its own.
+/// Returns the cache's key, `.leaselock/checked-1` under the store's prefix. Each prefix has its
+/// own cache.
 fn key(transport: &Transport) -> Path {
     transport.scratch_folder().join(OBJECT_NAME)
 }
 
-/// The time by which a result is dated, and its age is judged. We prefer the store's, on which all
-/// hosts agree, so that one host's wrong clock cannot make results expire early or late. A
-/// directory, or a response without a trustworthy date, leaves only ours.
+/// Returns the current time for dating results and computing their age.
+///
+/// Prefers the store's clock, which all hosts share, so that one host's wrong clock can't make
+/// results expire early or late. Falls back to the local clock for a directory, or if the response
+/// has no trustworthy date.
 pub(super) fn current_time(transport: &Transport, store_time: Option<StoreTimeBounds>) -> WallTime {
     match store_time {
         Some(bounds) => bounds.at_least,
@@ -403,33 +421,38 @@ pub(super) fn current_time(transport: &Transport, store_time: Option<StoreTimeBo
     }
 }
 
-/// One line of the cache. Its check stays text, so that we can copy lines that we cannot parse.
+/// One line of the cache. `check` is left unparsed, so that we can preserve lines that we don't
+/// understand.
 struct Line<'a> {
     check: &'a str,
     origin: &'a str,
 }
 
-/// The text of the cache, which is empty if the object is too large or not UTF-8. Readers then
-/// miss, and the next update replaces the damage.
+/// Returns the cache's text, or an empty string if the object is too large or isn't UTF-8. In that
+/// case lookups miss, and the next update replaces the damaged object.
 pub(super) fn text_of(object: &FetchedObject) -> &str {
     let body = object.body.as_deref().unwrap_or_default();
     std::str::from_utf8(body).unwrap_or_default()
 }
 
-/// The lines of `text`. One without a tab has no origin, so it is skipped, and an update drops it.
+/// Splits `text` into lines. A line without a tab has no origin, so it is skipped here and dropped
+/// by the next update.
 fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     let pairs = text.lines().filter_map(|line| line.split_once('\t'));
     pairs.map(|(check, origin)| Line { check, origin })
 }
 
-/// The text before the tab in the line of `origin`. It is empty if there is no such line.
+/// Returns the text before the tab in the line for `origin`, or an empty string if there is no such
+/// line.
 fn result_of<'a>(text: &'a str, origin: &str) -> &'a str {
     lines(text).find(|line| line.origin == origin).map_or("", |line| line.check)
 }
 
-/// The `old` text without the line of `origin`, and with `check`, if there is one, as its new first
-/// line. The lines of other origins stay, or their processes would have to check again. The newest
-/// come first, so the limits drop the oldest. Proofs come before passes, which are cheap to lose.
+/// Returns `old` with the line for `origin` replaced by `check`, or removed if `check` is `None`.
+///
+/// Other origins' lines are kept, so that their processes don't have to repeat the check. Proofs go
+/// before passes, which are cheap to lose. Within each group the newest line goes first, so the
+/// size limits drop the oldest.
 fn replace_line(old: &str, origin: &str, check: Option<&str>) -> String {
     let ours = check.map(|check| Line { check, origin });
     let others = lines(old).filter(|line| line.origin != origin);
@@ -439,7 +462,7 @@ fn replace_line(old: &str, origin: &str, check: Option<&str>) -> String {
     let mut text = String::new();
     for Line { check, origin } in proofs.into_iter().chain(passes.into_iter().take(MAX_LINES)) {
         let line = format!("{check}\t{origin}\n");
-        // Readers would take a larger cache for an empty one.
+        // Readers would treat an oversized cache as empty.
         if text.len() + line.len() <= MAX_BYTES {
             text.push_str(&line);
         }

@@ -1,14 +1,16 @@
-//! Lets one of many processes check the store, while the others wait for its result.
+//! Picks one process to run the store check while the others wait for its result.
 //!
-//! When 2,000 processes start on a new prefix, 2,000 checks would make the store throttle them all.
-//! So a process first writes the *claim*, the object `.leaselock/checking`, and only the one whose
-//! conditional write succeeds runs the check. It rewrites the claim every two seconds as a sign of
-//! life, and deletes it when its pass is in the check cache. A claim that stays unchanged for too
-//! long is taken over. If the store fails the check, the claim stays and says why.
+//! If 2,000 processes started on a new prefix and each ran the check, the store would throttle them
+//! all. So each process first tries to write the *claim*, the object `.leaselock/checking`, and
+//! only the one whose conditional write succeeds runs the check.
 //!
-//! The claim is not a lock, and cannot be: nobody knows yet whether the store honours conditions.
-//! It only saves requests. Two checks at once do no harm, so a process that has any lasting trouble
-//! with the claim checks without it. Trust in the store never comes from here.
+//! That process rewrites the claim every two seconds as a heartbeat, and deletes it once the pass
+//! is in the check cache. If the store fails the check, the claim is left in place and records the
+//! reason. A claim that stays unchanged for too long is taken over.
+//!
+//! The claim isn't a lock, and can't be one, because we don't yet know whether the store honours
+//! conditions. It only saves requests, and is never a reason to trust the store. Concurrent checks
+//! are harmless, so a process that has persistent trouble with the claim runs the check without it.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,39 +27,40 @@ use crate::storage::check::cache;
 use crate::storage::transport::error::{MissingETag, RequestError};
 use crate::storage::transport::{Transport, uncached};
 
-/// After this time without a sign of life, a process that needs the result takes the claim over. It
-/// allows for two signs of life and for dates that are rounded to seconds.
+/// How long a claim may go without a heartbeat before a process that needs the result takes it
+/// over. Allows for two heartbeats, plus timestamps that are rounded to whole seconds.
 pub(super) const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shortest time between two attempts at a refresh. Nobody waits for one, and if all processes
-/// end before it does, each attempt costs hundreds of requests in vain.
+/// Minimum time between attempts to refresh a cached result. Nobody waits for a refresh, so if
+/// every process exits before it finishes, each attempt wastes hundreds of requests.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 const OBJECT_NAME: &str = "checking";
-/// The pause between two signs of life. Some stores accept only one write a second to an object.
+/// The interval between heartbeats. Some stores accept only one write per second to an object.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// The shortest pause of a waiter. A random part of up to twice as much spreads a crowd out.
+/// Minimum delay between a waiter's attempts. Up to twice this is added as jitter.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
-/// After this time a waiter checks for itself. The checks of others may all end without a result
-/// that it can use, for example because they cannot write the cache.
+/// How long a waiter waits before running the check itself. Other processes' checks may never
+/// produce a result that it can use, for example because they can't write the cache.
 const MAX_WAIT: Duration = Duration::from_secs(60);
-/// How many attempts in a row may fail, while the claim shows no progress, before we do without it.
+/// How many consecutive attempts may fail while the claim stays unchanged. After that, we run the
+/// check without the claim.
 const MAX_SETBACKS: u32 = 3;
-/// A larger claim is not downloaded, and counts as one that nobody holds.
+/// Maximum size of a claim. A larger one isn't downloaded, and is treated as free.
 const MAX_BYTES: usize = 16 << 10;
 
-/// What came of an attempt to get the claim.
+/// The outcome of an attempt to take the claim.
 pub(super) enum Turn<'a> {
-    /// We have the claim, and should check.
+    /// We hold the claim and should run the check.
     Ours(Claim<'a>),
-    /// Another process is checking, or the store is busy. Pause, and try again.
+    /// Another process is running the check, or the store is busy. Pause and try again.
     NotYet,
-    /// A check has failed while we were waiting, with this message.
+    /// Another process's check failed with this message while we were waiting.
     Unfit(String),
-    /// The claim does not work for us, so we should check without it.
+    /// We can't use the claim, and should run the check without it.
     Uncoordinated,
 }
 
-/// A process that wants the store to be checked.
+/// The state of a process that is trying to take the claim, or waiting for another process's check.
 pub(super) struct Claimant<'a> {
     transport: &'a Transport,
     id: String,
@@ -66,7 +69,7 @@ pub(super) struct Claimant<'a> {
     began: BootTime,
     /// The claim as we last read it. `None` before the first read.
     seen: Option<Sighting>,
-    /// The failed requests since the claim last changed.
+    /// The number of failed requests since the claim last changed.
     setbacks: u32,
 }
 
@@ -84,29 +87,32 @@ impl<'a> Claimant<'a> {
         Self { transport, id, patience, began: transport.now(), seen: None, setbacks: 0 }
     }
 
-    /// Reads the claim, and writes it if it is free or abandoned.
+    /// Reads the claim, and tries to take it if it is free or abandoned.
     pub(super) async fn try_claim(&mut self) -> Turn<'a> {
         if self.transport.now().since(self.began) >= MAX_WAIT {
             return Turn::Uncoordinated;
         }
         let found = match read(self.transport).await {
             Ok(found) => found,
-            // A crowd gets throttled. Any other error is for the check itself to retry and report.
+            // Throttling is expected when many processes start at once. Leave any other error for
+            // the check itself to retry and report.
             Err(error) if error.is_throttled() => return self.on_setback(),
             Err(_) => return Turn::Uncoordinated,
         };
 
         if let Some(failure) = self.new_failure(&found) {
-            // The text comes from the store, and will be shown on a terminal.
+            // Replace control characters, because this text comes from the store and will be shown
+            // on a terminal.
             return Turn::Unfit(failure.message.replace(char::is_control, " "));
         }
         let unchanged_for = self.on_read(&found);
 
-        // A process that is killed after three seconds never sees a claim unchanged for long, so we
-        // also go by the claim's date. A wrong date costs a second check at worst.
+        // Use the claim's timestamp as well as our own observations. A process that is killed after
+        // three seconds never watches long enough to see that a claim is abandoned. At worst, a
+        // wrong timestamp causes a second check.
         let is_abandoned = found.age.max(unchanged_for) >= self.patience;
         match &found.body.checker {
-            // An earlier write of ours was applied, although we got no clear answer.
+            // One of our earlier writes was applied, even though we got no clear response.
             Some(checker) if *checker == self.id => return Turn::Ours(self.claim()),
             Some(_) if !is_abandoned => return Turn::NotYet,
             _ => {}
@@ -115,7 +121,7 @@ impl<'a> Claimant<'a> {
         let body = Body { checker: Some(self.id.clone()), ..found.body };
         match write(self.transport, found.version, body).await {
             Ok(()) => Turn::Ours(self.claim()),
-            // A store without ETags would fail every attempt like this. The check reports that.
+            // On a store without ETags, every attempt would fail this way. Let the check report it.
             Err(RequestError::Indeterminate(cause)) if cause.is::<MissingETag>() => {
                 Turn::Uncoordinated
             }
@@ -130,8 +136,9 @@ impl<'a> Claimant<'a> {
         self.transport.pause_until(self.transport.now().plus(pause)).await;
     }
 
-    /// The failure of our own server, if it was recorded since our previous read. One that was there
-    /// before we came may be from before a repair.
+    /// Returns the claim's failure if it concerns our server and was recorded since our previous
+    /// read. A failure that was already there at our first read is ignored, because the store may
+    /// have been fixed since.
     fn new_failure<'f>(&self, found: &'f Found) -> Option<&'f Failure> {
         let previous = self.seen.as_ref()?;
         let failure = found.body.failure.as_ref()?;
@@ -139,7 +146,7 @@ impl<'a> Claimant<'a> {
         if is_new && failure.origin == found.origin { Some(failure) } else { None }
     }
 
-    /// Notes what we have read, and returns for how long we have seen the claim like this.
+    /// Records a read of the claim, and returns how long we have seen the claim unchanged.
     fn on_read(&mut self, found: &Found) -> Duration {
         let now = self.transport.now();
         if let Some(seen) = &self.seen
@@ -163,14 +170,15 @@ impl<'a> Claimant<'a> {
     }
 }
 
-/// The claim, in the hands of the process that checks. If it is dropped, it ages and is taken over.
+/// The claim, as held by the process that runs the check. If this is dropped, the claim times out
+/// and another process takes it over.
 pub(super) struct Claim<'a> {
     transport: &'a Transport,
     id: String,
 }
 
 impl Claim<'_> {
-    /// Awaits `check`, and meanwhile shows the waiters that we are alive.
+    /// Awaits `check`, sending heartbeats in the meantime.
     pub(super) async fn keep_during<T>(&self, check: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
@@ -179,14 +187,14 @@ impl Claim<'_> {
         }
     }
 
-    /// Deletes the claim. A user who may not delete leaves it to age.
+    /// Deletes the claim. If we lack permission to delete, the claim is left to time out.
     pub(super) async fn release(self) {
         self.transport
             .delete_best_effort(&key(self.transport), self.transport.optional_request_timeout())
             .await;
     }
 
-    /// Frees the claim, and tells those who wait that the server of `origin` has failed the check.
+    /// Frees the claim, and tells the waiters that the server at `origin` failed the check.
     pub(super) async fn end_with_failure(self, origin: String, message: String) {
         let failure = Some(Failure { checker: self.id.clone(), origin, message });
         self.rewrite(|_| Body { failure, ..Body::default() }).await;
@@ -199,7 +207,8 @@ impl Claim<'_> {
         }
     }
 
-    /// Changes the claim if it is still ours. If that fails, a waiter soon checks for itself.
+    /// Applies `change` to the claim if we still hold it. If this fails, a waiter will soon run the
+    /// check itself.
     async fn rewrite(&self, change: impl FnOnce(Body) -> Body) {
         if let Ok(found) = read(self.transport).await
             && found.body.checker.as_ref() == Some(&self.id)
@@ -210,35 +219,37 @@ impl Claim<'_> {
     }
 }
 
-/// The content of the claim, as JSON.
+/// The claim's JSON body.
 #[derive(Debug, Default, Deserialize, Serialize)]
 struct Body {
-    /// The id of the process that is checking, if one is.
+    /// The id of the process that is running the check, if any.
     checker: Option<String>,
-    /// Differs in each write, because S3 gives equal bodies equal versions.
+    /// Changes on every write, because S3 gives identical bodies the same version.
     nonce: u64,
-    /// The latest failure. The next checker keeps it, or waiters who poll slowly would miss it.
+    /// The most recent failure. The next checker preserves it, so that waiters that poll slowly
+    /// don't miss it.
     failure: Option<Failure>,
 }
 
-/// A check that has found the store unfit.
+/// The report of a check that found the store unfit.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 struct Failure {
-    /// Tells this failure from an earlier one with the same message.
+    /// The checker's id, which distinguishes this failure from an earlier one with the same
+    /// message.
     checker: String,
-    /// The server that has failed, as the check cache describes it.
+    /// The server that failed, in the form used by the check cache.
     origin: String,
     message: String,
 }
 
-/// The claim as it was read. The default stands for none.
+/// The result of reading the claim. The default value means that there is no claim.
 #[derive(Default)]
 struct Found {
     version: Option<Version>,
     body: Body,
-    /// The time since its last write. Zero if the store does not say.
+    /// The time since the claim was last written, or zero if the store doesn't say.
     age: Duration,
-    /// The server that has answered this read.
+    /// The server that responded to this read.
     origin: String,
 }
 
@@ -255,14 +266,14 @@ async fn read(transport: &Transport) -> Result<Found, RequestError> {
     let bytes = object.body.as_deref().unwrap_or_default();
     Ok(Found {
         version: Some(version_of(&object.meta)),
-        // A damaged claim is a free one, so the next checker replaces it.
+        // Treat a damaged claim as free, so that the next checker replaces it.
         body: serde_json::from_slice(bytes).unwrap_or_default(),
         age: last_modified(&object.meta).map_or(Duration::ZERO, |written| now.since(written)),
         origin: cache::origin(transport, &object),
     })
 }
 
-/// Writes the claim if it has the `expected` version, or is absent if that is `None`.
+/// Writes the claim if it has the `expected` version or, when that is `None`, doesn't exist.
 async fn write(
     transport: &Transport,
     expected: Option<Version>,
@@ -283,7 +294,8 @@ async fn write(
     };
 
     let mut written = put(Dialect::default()).await;
-    // Only the check will tell whether this store wants ETags without their quotes.
+    // Until the check has run, we don't know whether this store expects ETags without quotes, so
+    // try both forms.
     let has_quotes = expected.as_ref().and_then(Version::e_tag).is_some_and(|it| it.contains('"'));
     if has_quotes && written.as_ref().is_err_and(RequestError::is_precondition_failure) {
         written = put(Dialect { bare_e_tags: true, ..Dialect::default() }).await;

@@ -1,9 +1,9 @@
-//! The report of [`Store::diagnose`](crate::Store::diagnose): whether a store can hold locks, step
-//! by step.
+//! The report from [`Store::diagnose`](crate::Store::diagnose), which shows step by step whether a
+//! store can hold locks.
 
-// The steps themselves are in the crate `leaselock-check`, which can check any `Subject`. This file
-// makes our transport such a subject, so that the check meets the store exactly as locks will: with
-// the same timeouts, the same classification of errors, and the same defences against login pages.
+// The steps are defined in the `leaselock-check` crate, which can check any `Subject`. This file
+// implements `Subject` on top of our transport, so that the check sees the store exactly as locks
+// do, with the same timeouts, error classification and defences against login pages.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,22 +33,22 @@ use crate::storage::check::providers;
 use crate::storage::transport::error::{MissingETag, RequestError};
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 
-/// The result of one step.
+/// The result of one step of the store check.
 pub type Finding = check::Finding<Error>;
-/// The results of the steps of one check.
+/// The results of all steps of one check.
 pub(in crate::storage) type Steps = check::Diagnosis<Error>;
 
-/// The report about one store, as these credentials see it.
+/// A report on one store, as seen with the current credentials.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Diagnosis {
     /// The result of each step, in order.
     pub findings: Vec<Finding>,
-    /// The store's properties, as far as the steps have shown them.
+    /// The store's properties, as far as the steps could determine them.
     #[doc(hidden)]
     pub dialect: Dialect,
-    /// Whether each feature works, and what to change if not.
-    /// [`diagnose_together`](crate::Store::diagnose_together) only judges plain locks.
+    /// Whether each feature works, and what to change if it doesn't.
+    /// [`diagnose_together`](crate::Store::diagnose_together) reports only on plain locks.
     #[doc(hidden)]
     pub features: Vec<Support>,
 }
@@ -58,14 +58,18 @@ impl Diagnosis {
         Self { findings: steps.findings, dialect: steps.dialect, features }
     }
 
-    /// Whether the store can hold plain locks: no step failed, and none was unclear. Rare faults may
-    /// stay undetected. Other features may still not work, which `leaselock doctor` reports.
+    /// Returns whether the store can hold plain locks, meaning that no step failed or was unclear.
+    ///
+    /// Rare faults may go undetected. Other features may not work even if this returns `true`, and
+    /// `leaselock doctor` reports on those.
     pub fn is_fit(&self) -> bool {
         !self.findings.iter().any(Finding::speaks_against)
     }
 
-    /// A feature that jobs may need, and that is not known to work. One that fails comes before one
-    /// that is unclear. Pruning does not count, because jobs should have no right to delete records.
+    /// Returns a feature that jobs may need but that isn't known to work, if there is one.
+    ///
+    /// A failing feature takes precedence over an unclear one. Pruning is ignored, because jobs
+    /// shouldn't have permission to delete records.
     #[doc(hidden)]
     pub fn obstacle(&self) -> Option<&Support> {
         let first = |status| {
@@ -76,7 +80,7 @@ impl Diagnosis {
     }
 }
 
-/// The fields are `fit`, `features` and `findings`.
+/// Serialises the fields `fit`, `features` and `findings`.
 impl Serialize for Diagnosis {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut fields = serializer.serialize_struct("Diagnosis", 3)?;
@@ -88,14 +92,15 @@ impl Serialize for Diagnosis {
     }
 }
 
-/// A finding as JSON. Its error comes without the hint, which the report gives once, as a remedy.
+/// Converts a finding to JSON. Omits the error's hint, which the report already gives as a remedy.
 fn to_json(finding: &Finding) -> serde_json::Value {
     let mut json = serde_json::json!(finding);
     json["error"] = finding.error.as_ref().map(Error::message).into();
     json
 }
 
-/// The check quotes an error as it is displayed, so we take its hint out again.
+/// Removes hints from the findings' text. The check quotes errors in their `Display` form, which
+/// includes the hint.
 fn without_hints(mut steps: Steps) -> Steps {
     for finding in &mut steps.findings {
         if let Some(error) = &finding.error {
@@ -105,22 +110,22 @@ fn without_hints(mut steps: Steps) -> Steps {
     steps
 }
 
-/// The largest body in bytes that we download. The check writes only a few words.
+/// Maximum size of a body that we download. The check writes only a few words.
 const MAX_BODY_BYTES: usize = 1024;
 
-/// Checks the store (hazard H14).
+/// Runs the store check (hazard H14).
 ///
-/// Returns the report, and the origin under which the check cache may keep it: a description of the
-/// place and the server that answered. That is `None` if no read has succeeded.
+/// Returns the report and the *origin* under which to cache it, which describes the location and
+/// server that responded. The origin is `None` if no read succeeded.
 pub(super) async fn run(transport: &Transport, depth: Depth) -> (Steps, Option<String>) {
     loop {
         let began = transport.clock().now();
         let subject = CheckedStore::new(transport);
         let diagnosis = Box::pin(Check::new(&subject, transport.scratch_folder()).run(depth)).await;
 
-        // If this process was frozen for long, another may have removed our scratch objects as
-        // leftovers. The store is not to blame for that, so we begin again. Either clock may have
-        // stood still meanwhile.
+        // If this process was frozen for a long time, another process may have deleted our scratch
+        // objects as leftovers. That isn't the store's fault, so start over. Measure with both
+        // clocks, because either may have stopped during the freeze.
         let now = transport.clock().now();
         let took = now.boot.since(began.boot).max(now.wall.since(began.wall));
         if diagnosis.is_fit() || took < leftovers::MIN_AGE / 2 {
@@ -132,7 +137,8 @@ pub(super) async fn run(transport: &Transport, depth: Depth) -> (Steps, Option<S
     }
 }
 
-/// Whether a check has shown a fault of the store itself. An outage or a denial has not.
+/// Whether the check found a fault in the store itself, as opposed to an outage or a denied
+/// request.
 pub(super) fn shows_unfit_store(diagnosis: &Steps) -> bool {
     diagnosis.findings.iter().any(|finding| {
         let kind = finding.error.as_ref().map_or(ErrorKind::UnfitStore, Error::kind);
@@ -140,8 +146,9 @@ pub(super) fn shows_unfit_store(diagnosis: &Steps) -> bool {
     })
 }
 
-/// Waits at most `timeout` for another process with the same `name`, and races against it. This
-/// finds stores that only exclude the clients of one host, mount or region from each other.
+/// Waits up to `timeout` for another process that uses the same `name`, and then races against it.
+/// This detects stores that enforce mutual exclusion only among clients on the same host, mount or
+/// region.
 pub(in crate::storage) async fn run_together(
     transport: &Transport,
     name: &str,
@@ -154,19 +161,19 @@ pub(in crate::storage) async fn run_together(
     Diagnosis::new(steps, vec![locks])
 }
 
-/// Gives a check the requests, the clock and the randomness that locks use.
+/// Gives the check the same transport, clock and randomness that locks use.
 struct CheckedStore<'a> {
     transport: &'a Transport,
-    /// Who answered the first successful read.
+    /// The server that responded to the first successful read.
     server: OnceLock<Server>,
-    /// Whether a 404 of the store itself has reached us.
+    /// Whether we have received a 404 from the store itself, as opposed to one from a proxy.
     has_seen_own_404: AtomicBool,
 }
 
 struct Server {
-    /// The place and the server, as the check cache describes them.
+    /// The location and server, in the form used by the check cache.
     origin: String,
-    /// Whether its provider documents that conditions are atomic.
+    /// Whether the server's provider documents that conditional writes are atomic.
     is_known_atomic: bool,
 }
 
@@ -175,11 +182,12 @@ impl<'a> CheckedStore<'a> {
         Self { transport, server: OnceLock::new(), has_seen_own_404: AtomicBool::new(false) }
     }
 
-    /// Makes a proxy's 404 an unclear response, or a short loss of its route would fail the store for
-    /// having lost an object (hazard H30).
+    /// Turns a proxy's 404 into an unclear response. Otherwise, if the proxy briefly lost its
+    /// route, the store would fail the check for losing an object (hazard H30).
     ///
-    /// A proxy that replaces every 404 leaves us nothing else to go by, so there we believe it. The
-    /// check begins with the read of a missing object, which tells the two apart.
+    /// Some proxies replace every 404 with their own. We then have nothing else to go on, so we
+    /// believe the proxy. The check starts by reading a missing object, which reveals whether the
+    /// store's own 404s get through.
     fn doubt_bare_404(&self, error: RequestError) -> RequestError {
         let RequestError::NotFound { is_bare, .. } = error else { return error };
         if !is_bare {
@@ -193,8 +201,8 @@ impl<'a> CheckedStore<'a> {
 
 #[async_trait]
 impl Subject<Error> for CheckedStore<'_> {
-    /// Sends one write of a scratch object, without a retry or a pause, since the check has to see
-    /// what became of each attempt.
+    /// Writes a scratch object once, with no retries or delays, because the check needs to see the
+    /// outcome of every attempt.
     async fn write(
         &self,
         key: &Path,
@@ -202,8 +210,8 @@ impl Subject<Error> for CheckedStore<'_> {
         options: PutOptions,
     ) -> RequestResult<UpdateVersion, Error> {
         let PutOptions { mode, attributes, .. } = options;
-        // The step that tests metadata brings its own attributes. For all others we declare text,
-        // which gets a clear answer from more servers than JSON does.
+        // The step that tests metadata supplies its own attributes. All other writes are sent as
+        // plain text, which gets a clear response from more servers than JSON does.
         let attributes = if attributes.is_empty() { uncached("text/plain") } else { attributes };
 
         let write = self.transport.put(key, body, mode, attributes, CHECK_REQUEST_TIMEOUT);
@@ -213,8 +221,10 @@ impl Subject<Error> for CheckedStore<'_> {
         }
     }
 
-    /// Reads a scratch object, and notes the origin of the first that arrives. A body above the
-    /// limit is returned as empty, and the server's name is empty unless this is a cloud store.
+    /// Reads a scratch object, and records the origin of the first successful read.
+    ///
+    /// An oversized body is returned as empty. The server's name is empty unless this is a cloud
+    /// store.
     async fn read(
         &self,
         key: &Path,
@@ -236,10 +246,10 @@ impl Subject<Error> for CheckedStore<'_> {
         Ok(Object { meta, attributes, body: body.unwrap_or_default(), server })
     }
 
-    /// Tries to delete a scratch object. A failure is ignored, because plain locks need no right
-    /// to delete.
+    /// Tries to delete a scratch object. Ignores failures, because plain locks don't need
+    /// permission to delete.
     async fn remove(&self, key: &Path) {
-        // A scratch object that stays does no harm, so it is not worth the whole timeout.
+        // A leftover scratch object is harmless, so don't wait for the full timeout.
         let timeout = self.transport.read_attempt_timeout(CHECK_REQUEST_TIMEOUT);
         Priority::Check.scope(self.transport.delete_best_effort(key, timeout)).await;
     }
@@ -248,7 +258,8 @@ impl Subject<Error> for CheckedStore<'_> {
         self.transport.list(folder).try_collect().await
     }
 
-    /// Each request takes a file descriptor, and the stores of a quorum are checked together.
+    /// Limits the check's concurrency, because each request uses a file descriptor and a quorum
+    /// checks all its stores at once.
     fn max_requests(&self) -> usize {
         match self.transport.backend() {
             Backend::Cloud { .. } | Backend::Directory(_) => max_in_flight(),
@@ -260,8 +271,8 @@ impl Subject<Error> for CheckedStore<'_> {
         !self.server.get().is_some_and(|server| server.is_known_atomic)
     }
 
-    /// This host's monotonic and wall clocks. They come from the transport, so that a check runs in
-    /// a simulation's virtual time.
+    /// Reads this host's monotonic and wall clocks. They come from the transport, so that in a
+    /// simulation the check runs in virtual time.
     fn now(&self) -> (Duration, SystemTime) {
         let now = self.transport.clock().now();
         (now.boot.since_origin(), now.wall.into())
@@ -276,10 +287,12 @@ impl Subject<Error> for CheckedStore<'_> {
     }
 }
 
-/// As [`to_check_failure`], for a conditional read of an object that a plain read has just returned.
+/// Like [`to_check_failure`], for a conditional read of an object that a plain read has just
+/// returned.
 ///
-/// A permanent error is then the fault of the store, even if it looks like a missing permission. So is
-/// a failed precondition, which a waiter would take for an outage that never ends.
+/// Since the plain read worked, a permanent error is the store's fault, even if it looks like a
+/// missing permission. A failed precondition is also the store's fault, and a waiter would mistake
+/// it for an endless outage.
 fn to_poll_failure(error: RequestError, key: &Path) -> check::Failure<Error> {
     let refusal = Error::new(
         ErrorKind::UnfitStore,
@@ -300,26 +313,27 @@ fn to_poll_failure(error: RequestError, key: &Path) -> check::Failure<Error> {
     }
 }
 
-/// Translates an error into the cases that the check tells apart.
+/// Classifies a request error into the cases that the check distinguishes.
 ///
-/// The check counts the winners of races, so it must know whether a failed write may have been
-/// applied. It must also not blame the store for an outage, which a later attempt may get past.
+/// The check counts the winners of each race, so it needs to know whether a failed write may have
+/// been applied. It also must not blame the store for an outage, since a later attempt may succeed.
 fn to_check_failure(error: RequestError, key: &Path) -> check::Failure<Error> {
     match error {
-        // The condition of a write, or of a read, did not hold. Many steps expect just that.
+        // The condition on a write or read didn't hold, which is what many steps expect.
         RequestError::PreconditionFailed(_) | RequestError::NotModified { .. } => {
             check::Failure::Refused
         }
-        // Some steps expect this, such as the read after a deletion. Others end as unclear.
+        // Some steps expect this, such as the read after a delete. The rest end as unclear.
         RequestError::NotFound { .. } => check::Failure::Absent,
-        // Without ETags no conditional write is possible. If this repeats, the store fails, while
-        // as an unclear answer it would be checked again and again.
+        // Conditional writes are impossible without ETags, so the store fails the check if this
+        // repeats. If we reported it as unclear, the store would be rechecked forever.
         RequestError::Indeterminate(cause) if cause.is::<MissingETag>() => {
             check::Failure::NoVersion
         }
-        // It may have been applied, so in a race it may be the winner.
+        // The request may have been applied, so it may be the winner of a race.
         RequestError::Indeterminate(_) => check::Failure::Unclear(error.into_error(key)),
-        // It was not applied, for example for lack of a connection. The verdict is "unclear".
+        // The request wasn't applied, for example because we couldn't connect. The verdict is
+        // "unclear".
         _ if error.is_transient() => check::Failure::Unreachable(error.into_error(key)),
         // A denial or another permanent error. The store fails the check.
         _ => check::Failure::Rejected(error.into_error(key)),
