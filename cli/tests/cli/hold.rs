@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::schema::Schema;
 use crate::support::{
-    PATIENCE, Sandbox, assert_code, is_stopped, line_of, stdout, under, wait_for, wait_until,
+    PATIENCE, Sandbox, assert_code, boot, is_stopped, line_of, stdout, under, wait_for, wait_until,
 };
 
 const KINDS: [&[&str]; 5] = [&[], &["--fair"], &["--exclusive"], &["--limit", "1"], &["b"]];
@@ -81,12 +81,12 @@ impl Hold {
     /// Calls `action` and confirms the lock, repeatedly, until a further signal would no longer
     /// count as a duplicate of one sent at the start.
     fn confirm_past_the_debounce(&mut self, action: impl Fn()) {
-        let start = SystemTime::now();
+        let start = boot();
         wait_until("the end of the debounce", || {
             action();
             self.write("confirm\n");
             self.expect("confirmed");
-            start.elapsed().is_ok_and(|time| time > Duration::from_secs(2))
+            boot() > start + Duration::from_secs(2)
         });
     }
 
