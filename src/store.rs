@@ -1,10 +1,11 @@
-//! [`Store`] and [`StoreBuilder`]: where every use of the library begins.
+//! [`Store`] and [`StoreBuilder`], the library's entry points.
 //!
-//! A `Store` is a handle of a [`Client`], which all its clones share. The client has the connection
-//! to the object store, the state of each record in use, and the tasks that renew leases.
+//! A `Store` is a handle to a [`Client`], which all its clones share. The client owns the
+//! connection to the object store, the state of each record in use, and the tasks that renew
+//! leases.
 //!
-//! Most methods here, such as [`Store::lock`], only make a builder for one primitive. They send no
-//! request and cannot fail. A name is checked when the primitive is first used.
+//! Most methods here, such as [`Store::lock`], only create a builder for one primitive. They send
+//! no request and can't fail. The name is validated when the primitive is first used.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -49,13 +50,14 @@ use crate::storage::open::{self, OpenOptions};
 ///
 /// The URL is `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`,
 /// `file:///directory`, or `memory:///` for tests. Other forms that `object_store` accepts also
-/// work. Its options can follow as `?key=value`. On Windows, a directory is refused.
+/// work, and you can append `object_store` options as `?key=value`. Directories aren't supported on
+/// Windows.
 ///
 /// Credentials come from the usual environment variables, from `AWS_PROFILE` and `~/.aws`, or from
-/// the host's IAM role. Opening a cloud store sends no request: the first use of a lock does.
+/// the host's IAM role. For a cloud store, no request is sent until a lock is first used.
 ///
 /// # Errors
-/// The URL or an option is invalid, or the directory cannot be used.
+/// Fails if the URL or an option is invalid, or if the directory can't be used.
 ///
 /// # Cancel safety
 /// Cancel safe.
@@ -63,7 +65,7 @@ pub async fn open(url: impl AsRef<str>) -> Result<Store> {
     Store::builder(url).open().await
 }
 
-/// How long the file system may take to open a store.
+/// The timeout for the file system calls that opening a store makes.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A store for locks: a prefix in a bucket, or a directory. Cheap to clone.
@@ -84,7 +86,7 @@ impl fmt::Debug for Store {
 pub struct StoreBuilder {
     location: StoreLocation,
     options: OpenOptions,
-    /// `None` for those that the process has when the store is opened.
+    /// `None` means the process's environment at the time the store is opened.
     variables: Option<Variables>,
     /// Whether the user has replaced the system's clocks.
     has_custom_clock: bool,
@@ -103,12 +105,12 @@ impl fmt::Debug for StoreBuilder {
 /// Where the records are kept.
 enum StoreLocation {
     Url(String),
-    /// A store that the user has set up.
+    /// An `ObjectStore` supplied by the user.
     Objects(Arc<dyn ObjectStore>),
 }
 
 impl StoreLocation {
-    /// The location in a form that is safe to log. The options of a URL may contain credentials.
+    /// Returns the location in a form that is safe to log. A URL's options may contain credentials.
     fn without_secrets(&self) -> String {
         match self {
             Self::Url(url) => redact::shown_location(url),
@@ -122,111 +124,137 @@ impl Store {
         Self { client: Arc::new(client), unrecorded: Arc::default() }
     }
 
-    /// Configures a store at `url`, in the form that [`open`] accepts.
+    /// Returns a builder for the store at `url`. See [`open`] for the URL formats.
     pub fn builder(url: impl AsRef<str>) -> StoreBuilder {
         StoreBuilder::new(StoreLocation::Url(url.as_ref().to_owned()))
     }
 
-    /// Configures a store on your own [`ObjectStore`].
+    /// Returns a builder for a store that uses your own [`ObjectStore`] client.
     ///
-    /// Each process [checks](StoreBuilder::check_preconditions) this client with about 15 requests. On a
-    /// new prefix and once a month, each process that starts before one of them has passed sends 700. A
-    /// store that is [opened by its URL](open) is cheaper.
+    /// [Opening a store by URL](open) is cheaper. With your own client, each process runs a
+    /// [store check](StoreBuilder::check_preconditions) of about 15 requests. On a new prefix, and
+    /// again once a month, the check takes 700 requests. Every process that starts before the first
+    /// pass is saved pays that cost.
     ///
-    /// Configure it with only a few short retries: the library retries by itself. If its
-    /// connections need a runtime, do not block that runtime for longer than a lease.
+    /// Configure the client with only a few short retries, because the library does its own
+    /// retrying. If the client's connections need a runtime, don't block that runtime for longer
+    /// than a lease lasts.
     ///
-    /// The `object_store` clients for S3 and Azure use a batch request to delete even one object, and
-    /// since 0.14.3 so does the GCS client. On S3 and GCS, `with_disable_bulk_delete` turns that off.
-    /// On Azure, a batch needs write permission on the container, and OneLake refuses it, so prefer a
-    /// URL there.
+    /// The `object_store` clients for S3 and Azure use a batch request even to delete a single
+    /// object, and so does the GCS client since 0.14.3. On S3 and GCS, you can turn this off with
+    /// `with_disable_bulk_delete`. On Azure, prefer a URL: a batch request needs write permission
+    /// on the container, and OneLake refuses it.
     ///
-    /// With the `ring` feature, building your own cloud client panics if the process has no rustls
-    /// crypto provider yet. Opening a cloud store by its URL installs one. Otherwise, first call
+    /// With the `ring` feature, building your own cloud client panics if the process doesn't have a
+    /// rustls crypto provider yet. Opening a cloud store by URL installs one. Otherwise, first call
     /// `let _ = rustls::crypto::ring::default_provider().install_default();`, which needs a
     /// dependency on rustls 0.23 with its `ring` feature. Put `#[allow(deprecated)]` on that
-    /// statement: since 0.23.48, rustls warns that this provider has no post-quantum algorithms.
+    /// statement, because rustls has warned since 0.23.48 that this provider has no post-quantum
+    /// algorithms.
     pub fn from_object_store(objects: Arc<dyn ObjectStore>) -> StoreBuilder {
         StoreBuilder::new(StoreLocation::Objects(objects))
     }
 
-    /// The lock called `name`, such as `payments/42`: segments separated by `/`. The first use of the
-    /// lock refuses a name that some store would change or could not hold, such as one with a dot at
-    /// either end of a segment, or with more than 489 bytes together with the store's prefix. Each
-    /// non-ASCII byte counts as three. [`escape`](crate::escape) makes a valid segment from any
-    /// string.
+    /// Returns the lock called `name`, such as `payments/42`.
+    ///
+    /// A name consists of segments separated by `/`. The first use of the lock fails if any kind of
+    /// store would alter or reject the name, for example if:
+    ///
+    /// - A segment starts or ends with a dot.
+    /// - The name and the store's prefix together exceed 489 bytes, counting each non-ASCII byte as
+    ///   three.
+    ///
+    /// Use [`escape`](crate::escape) to turn any string into a valid segment.
     pub fn lock(&self, name: impl Into<String>) -> Lock {
         Lock::new(self.client.target(Kind::Lock, name))
     }
 
-    /// Several locks that are acquired together, all of them or none. The names are like those of
-    /// [`lock`](Self::lock). Their order does not matter, and duplicates count once.
+    /// Returns a set of locks that are acquired together: either all of them or none.
+    ///
+    /// The names follow the rules of [`lock`](Self::lock). Their order doesn't matter, and
+    /// duplicates are ignored.
     pub fn lock_all<N: AsRef<str>>(&self, names: impl IntoIterator<Item = N>) -> MultiLock {
         let names = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
-        // The target is a template, into which each acquisition puts one of the names.
+        // The target is a template. Each acquisition fills in one of the names.
         MultiLock::new(self.client.target(Kind::Lock, ""), names)
     }
 
-    /// Objects on the same store, for [`LockGuard::fence`](crate::LockGuard::fence) and optimistic
-    /// updates. Their paths start where lock names start: at the [`prefix`](Self::prefix).
+    /// Returns a handle to your objects in this store, for
+    /// [`LockGuard::fence`](crate::LockGuard::fence) and optimistic updates.
+    ///
+    /// Object paths are relative to the [`prefix`](Self::prefix), like lock names.
     pub fn objects(&self) -> Objects {
         Objects::new(Arc::clone(&self.client), Arc::clone(&self.client.store))
     }
 
-    /// Objects on your own client, which may point to a different store than the locks. Their paths
-    /// start at the root of that client.
+    /// Returns a handle to the objects of your own client, which may point to a different store
+    /// than the locks. Paths are relative to the client's root.
     ///
-    /// Keep and reuse the result. Before its first write, each result checks the client as
-    /// [`StoreBuilder::check_preconditions`] describes, even if that option is off for this store. That
-    /// takes about 20 requests, on objects in `.leaselock/` at the client's root. At first and once a
-    /// month, it takes 700 in each process that starts before one of them has passed. The
-    /// [`objects`](Self::objects) of a second store that you open by its URL are cheaper.
+    /// Keep and reuse the handle, because each one checks the client before its first write, as
+    /// described at [`StoreBuilder::check_preconditions`]. It does so even if that option is off
+    /// for this store.
+    ///
+    /// The check takes about 20 requests, on objects in `.leaselock/` at the client's root. The
+    /// first time, and again once a month, it takes 700. Every process that starts before the first
+    /// pass is saved pays that cost. It is cheaper to open a second store by URL and use its
+    /// [`objects`](Self::objects).
     pub fn objects_on(&self, objects: Arc<dyn ObjectStore>) -> Objects {
         let store = open::with_object_store(&self.client.store, objects);
         Objects::new(Arc::clone(&self.client), Arc::new(store))
     }
 
-    /// The read-write lock called `name`: several readers hold it together, or one writer alone.
+    /// Returns the read-write lock called `name`, which can be held by several readers or by one
+    /// writer.
     pub fn rwlock(&self, name: impl Into<String>) -> RwLock {
         RwLock::new(self.client.target(Kind::RwLock, name))
     }
 
-    /// The semaphore called `name` with `limit` permits, from 1 to 65,536.
+    /// Returns the semaphore called `name`, which has `limit` permits.
+    ///
+    /// `limit` must be between 1 and 65,536.
     pub fn semaphore(&self, name: impl Into<String>, limit: u32) -> Semaphore {
         Semaphore::new(self.client.target(Kind::Semaphore, name), limit)
     }
 
-    /// Work that runs once under `key`. A [lock](Self::lock) of the same name keeps the work from
-    /// running, and does not count as a success. The first use checks the key.
+    /// Returns a handle for running the work identified by `key` once.
+    ///
+    /// Keys and locks share a namespace: holding the [lock](Self::lock) of the same name keeps the
+    /// work from running, but doesn't count as a success. The key is validated on first use.
     pub fn once(&self, key: impl Into<String>) -> Once {
         Once::new(self.client.target(Kind::Once, key), Arc::clone(&self.unrecorded))
     }
 
-    /// Work that runs once in each period of `schedule`. Your scheduler makes the calls, on as many
-    /// hosts as you like. A success counts until the next firing time, runs never overlap, and
-    /// [`LockGuard::period`](crate::LockGuard::period) tells a run what it is for.
+    /// Returns a handle for running work once in each period of `schedule`.
     ///
-    /// This method needs the feature `schedule`.
+    /// Your own scheduler makes the calls, on as many hosts as you like. A success counts until the
+    /// next firing time, and runs never overlap. [`LockGuard::period`](crate::LockGuard::period)
+    /// tells a run which period it is for.
     ///
-    /// All periods share one record, which [`once`](Self::once) with the same key can inspect, break
-    /// or forget, but not run. Attempts count within a period, and a retention is refused.
+    /// Requires the `schedule` feature.
     ///
-    /// A call also puts the job on the list of [`status`](Self::status): see [`Once::listed`].
+    /// All periods share one record. You can use [`once`](Self::once) with the same key to inspect,
+    /// break or forget it, but not to run the work. Attempts are counted per period, and setting a
+    /// retention is an error.
     ///
-    /// A call is for the period in which it begins. Within 30 s and a tenth of the period before a
-    /// firing time, it is for the coming period instead, and waits for that beyond its timeout. If
-    /// your scheduler backfills missed runs, use [`once`](Self::once) with the time of the run in
-    /// the key, because all those calls would fall into one period.
+    /// Each call also adds the job to the [`status`](Self::status) list. See [`Once::listed`].
     ///
-    /// Besides the errors of [`Once::start`], a call can fail with these:
-    /// - [`Busy`](crate::ErrorKind::Busy), even without a timeout: its period ended while it
-    ///   waited, and has no known success. If the holder seems to have crashed, the call first
-    ///   waits for that lease to expire, and frees the key for the next call.
-    /// - [`UnfitStore`](crate::ErrorKind::UnfitStore): the host and store clocks are in different
-    ///   periods, and are more than 5 minutes or half a period apart.
-    /// - [`WrongKind`](crate::ErrorKind::WrongKind): the key has the result of work without a schedule.
-    /// - [`UnreadableRecord`](crate::ErrorKind::UnreadableRecord): the record's period lies in the
-    ///   future. Correct the clocks first, and call [`Once::forget`] only if the error remains.
+    /// A call normally belongs to the period in which it begins. The exception is a call that comes
+    /// slightly early: at most 30 s, and at most a tenth of the period, before a firing time. It
+    /// belongs to the upcoming period, and waits for that period to start, even beyond its timeout.
+    ///
+    /// If your scheduler backfills missed runs, those calls would all fall into the same period.
+    /// Use [`once`](Self::once) instead, with the run's scheduled time in the key.
+    ///
+    /// In addition to the errors of [`Once::start`], a call can fail with:
+    /// - [`Busy`](crate::ErrorKind::Busy), even without a timeout: the period ended while the call
+    ///   was waiting, and no success is known for it. If the holder appears to have crashed, the
+    ///   call first waits for its lease to expire, and frees the key for the next call.
+    /// - [`UnfitStore`](crate::ErrorKind::UnfitStore): the host's and the store's clocks are in
+    ///   different periods, and are more than 5 minutes or half a period apart.
+    /// - [`WrongKind`](crate::ErrorKind::WrongKind): the key already has a result from unscheduled
+    ///   work.
+    /// - [`UnreadableRecord`](crate::ErrorKind::UnreadableRecord): the record's period is in the
+    ///   future. Fix the clocks first, and call [`Once::forget`] only if the error persists.
     ///
     /// # Examples
     /// ```
@@ -249,42 +277,49 @@ impl Store {
         self.once(key).per(schedule)
     }
 
-    /// The prefix of all record keys: the path of the URL, then the builder's prefix. It is empty
-    /// for a directory. You may keep other objects below it.
+    /// Returns the prefix of all record keys: the URL's path, followed by the builder's prefix.
     ///
-    /// All users of a lock must have the same prefix. The lock `a/x` of `s3://lake` and the lock
-    /// `x` of `s3://lake/a` share a record but not their queues, so each refuses the record as
-    /// unreadable while its holder comes from the other's queue.
+    /// It is empty for a directory. You may keep other objects under it.
+    ///
+    /// All users of a lock must use the same prefix. For example, the lock `a/x` in `s3://lake` and
+    /// the lock `x` in `s3://lake/a` share a record but have separate queues. Each refuses the
+    /// record as unreadable while the holder is one that came from the other's queue.
     pub fn prefix(&self) -> &Path {
         &self.client.store.prefix
     }
 
-    /// The URL, followed by the builder's [`prefix`](StoreBuilder::prefix) in percent-encoding. It
-    /// has no options and no credentials, so it is safe to print.
+    /// Returns the store's URL, followed by the builder's percent-encoded
+    /// [`prefix`](StoreBuilder::prefix).
+    ///
+    /// It contains no options or credentials, so it is safe to print.
     pub fn url(&self) -> &str {
         &self.client.url
     }
 
-    /// Checks whether this store can hold locks. It takes a few seconds and up to 800 writes to
-    /// scratch objects, which it removes, along with those that checks left an hour ago or more.
+    /// Checks whether this store is suitable for locks.
     ///
-    /// The checks cover conditional writes, races between writers, read-after-write consistency, the
-    /// store's clock, and the permissions to read, write, list and delete. A store that fails rarely can
-    /// pass. As JSON, the report also says which of plain locks, queues, retention and pruning work with
-    /// these credentials, and what to change. To learn that, it also tries to update and to delete a
-    /// record that does not exist, which your audit log may show as denied.
+    /// This takes a few seconds and makes up to 800 writes to scratch objects. It removes them
+    /// afterwards, along with any that earlier checks left at least an hour ago.
     ///
-    /// A pass is saved in the check cache of [`StoreBuilder::check_preconditions`], and a failure
-    /// removes an earlier pass from it. If this or an earlier check has seen the store let two writers
-    /// win, the diagnosis fails, and the store stays refused until
+    /// The checks cover conditional writes, races between writers, read-after-write consistency,
+    /// the store's clock, and the permissions to read, write, list and delete. A store that fails
+    /// only rarely may still pass.
+    ///
+    /// The JSON form of the report also says whether plain locks, queues, retention and pruning
+    /// work with these credentials, and what to change if not. To find out, the diagnosis tries to
+    /// update and delete a nonexistent record, so your audit log may show denied requests.
+    ///
+    /// A pass is saved in the check cache (see [`StoreBuilder::check_preconditions`]), and a
+    /// failure removes any earlier pass. If this or an earlier check has seen two writers win the
+    /// same race, the diagnosis fails, and the library refuses the store until
     /// [`diagnose_after_repair`](Self::diagnose_after_repair) passes.
     ///
-    /// On [your own client](Self::from_object_store), it always runs the races, and a failure revokes
-    /// that client's pass. `leaselock doctor` cannot do that.
+    /// With [your own client](Self::from_object_store), this always runs the races, and a failure
+    /// revokes that client's saved pass. `leaselock doctor` can't do that.
     ///
     /// # Errors
-    /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Store faults are
-    /// reported as findings.
+    /// Returns [`ShutDown`](crate::ErrorKind::ShutDown) if the store handle was shut down. Store
+    /// faults are reported as findings, not errors.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a running diagnosis.
@@ -292,16 +327,17 @@ impl Store {
         self.diagnose_for(Purpose::Routine).await
     }
 
-    /// [Diagnoses](Self::diagnose) a store that let two writers win and has since been repaired. If it
-    /// passes, and no other check has seen that fault meanwhile, the store gives out locks again. This
-    /// is `leaselock doctor --force`.
+    /// [Diagnoses](Self::diagnose) a repaired store that previously let two writers win the same
+    /// race.
     ///
-    /// **Never call it routinely.** A store with a rare fault passes most checks.
+    /// If the store passes, and no other check has seen that fault in the meantime, locks can be
+    /// acquired on it again. This is equivalent to `leaselock doctor --force`.
+    ///
+    /// **Never call this routinely.** A store with a rare fault passes most checks.
     ///
     /// # Errors
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the check is
-    ///   [turned off](StoreBuilder::check_preconditions) for this handle, so it cannot lift the
-    ///   refusal.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this handle has the store check
+    ///   [turned off](StoreBuilder::check_preconditions), so it can't lift the refusal.
     /// - [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down.
     ///
     /// # Cancel safety
@@ -323,15 +359,15 @@ impl Store {
         })
     }
 
-    /// Checks whether locks exclude each other between two hosts, mounts, endpoints or regions.
+    /// Checks that locks are mutually exclusive across two hosts, mounts, endpoints or regions,
+    /// which [`diagnose`](Self::diagnose) can't test.
     ///
-    /// Call it in one process at each end, with the same `name`, within `limit`. The two processes
-    /// find each other through the store, and race for two seconds. [`diagnose`](Self::diagnose)
-    /// cannot show such faults.
+    /// Call this from one process on each side, with the same `name` and within `limit` of each
+    /// other. The two processes find each other through the store, and race for two seconds.
     ///
     /// # Errors
-    /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the
-    /// store are findings.
+    /// Returns [`ShutDown`](crate::ErrorKind::ShutDown) if the store handle was shut down. Store
+    /// faults are reported as findings, not errors.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a running diagnosis.
@@ -348,22 +384,26 @@ impl Store {
         })
     }
 
-    /// A listing of the locks and of the work that runs [once](Self::once) whose names start with
-    /// `prefix`, which may be any string. Only a dot before a slash is refused, as it is in a name.
+    /// Returns a listing of the locks and [`once`](Self::once) keys whose names start with
+    /// `prefix`.
+    ///
+    /// `prefix` may be any string, except that a dot before a slash is refused, as it is in names.
     pub fn listing(&self, prefix: impl Into<String>) -> Listing {
         Listing::new(Arc::clone(&self.client), prefix.into())
     }
 
-    /// The locks whose names start with `prefix` and whose [queues](LockInfo::waiters) have waiters,
-    /// sorted by name.
+    /// Returns the locks whose names start with `prefix` and that have
+    /// [queued waiters](LockInfo::waiters), sorted by name.
     ///
-    /// It lists the store's queues, and reads only the records that somebody waits for. A waiter that
-    /// only polls has no ticket, and is not seen. That applies to the callers of a key, the
-    /// candidates of an election, a quorum, and a plain lock for up to half of its TTL. A waiter that
+    /// This lists the store's queues, and reads only the records that have waiters. A waiter that
     /// was killed may still appear for about a minute.
     ///
+    /// Waiters that only poll aren't in a queue, so they don't appear. This applies to callers
+    /// waiting for a key, election candidates, quorums, and a plain lock's waiter for up to half
+    /// its TTL.
+    ///
     /// # Errors
-    /// A listing or a read failed, or was denied.
+    /// Fails if a listing or a read fails or is denied.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -376,23 +416,26 @@ impl Store {
         self.client.call_cancellable(waiters::find(store, prefix.to_owned())).boxed()
     }
 
-    /// Deletes the old records whose names start with `prefix`, and reports what it kept and why.
+    /// Deletes old records whose names start with `prefix`, and reports what was kept and why.
     ///
-    /// A record stays in the store after its release, so names such as `payments/42` pile up. This
-    /// deletes those that are free and have long been unused, and results of [`once`](Self::once)
-    /// that are past their retention too. [`PruneOptions`] says what else can go. With an empty
-    /// `prefix`, it also deletes old tickets and scratch objects below `.leaselock/`.
+    /// A record stays in the store after its lock is released, so names such as `payments/42`
+    /// accumulate. This deletes records that are free and have been unused for a long time. A
+    /// [`once`](Self::once) result must also be past its retention. See [`PruneOptions`] for what
+    /// else can be deleted. With an empty `prefix`, old queue tickets and scratch objects under
+    /// `.leaselock/` are deleted too.
     ///
-    /// It is safe while the locks are in use, and concurrently with other pruners, because a record
-    /// is only deleted if it has not changed since it was read. A pruned name can be used again. It
-    /// has lost its history, its kind and its limit, but its fencing tokens keep increasing. Prune
-    /// each store of a [`Quorum`](crate::quorum::Quorum) separately.
+    /// Pruning is safe while the locks are in use and while other pruners are running, because a
+    /// record is deleted only if it hasn't changed since it was read. A pruned name can be reused.
+    /// It loses its history, kind and limit, but its fencing tokens keep increasing. Prune each
+    /// store of a [`Quorum`](crate::quorum::Quorum) separately.
     ///
-    /// Some servers ignore the condition of a delete, so each run begins with a check of up to 15
-    /// seconds and about 350 requests. If the store fails it, no record is deleted, and
-    /// [`PruneReport::unfit`] says so. That is always the case for a
-    /// [store of your own](Self::from_object_store). The run then costs a listing, a read of each
-    /// old record, and the deletions. Its memory does not grow with the number of names.
+    /// Some servers ignore the condition on a delete, so each run starts with a check that takes up
+    /// to 15 seconds and about 350 requests. If the store fails the check, no record is deleted and
+    /// [`PruneReport::unfit`] says so. This always happens with
+    /// [your own client](Self::from_object_store).
+    ///
+    /// After the check, the run costs a listing, one read per old record, and the deletions. Its
+    /// memory use doesn't grow with the number of names.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -410,20 +453,21 @@ impl Store {
     /// ```
     ///
     /// # Errors
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the age is less than an hour.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the minimum age in `options` is less than
+    ///   an hour.
     /// - [`InvalidName`](ErrorKind::InvalidName): `prefix` has a dot before a slash.
-    /// - [`PermissionDenied`](ErrorKind::PermissionDenied): the store denied the check or the
-    ///   listing. Or it denied some objects, and the run processed all others. The error then has
-    ///   their number, and the first reason.
-    /// - [`Unavailable`](ErrorKind::Unavailable): the check or the listing got no clear response,
-    ///   or many objects in a row got none.
-    /// - [`UnfitStore`](ErrorKind::UnfitStore): the run finished, but could not tell the age of some
-    ///   objects, because the store's timestamps are missing or contradict each other.
+    /// - [`PermissionDenied`](ErrorKind::PermissionDenied): the store denied the check, the
+    ///   listing, or access to some objects. In the last case, all other objects were processed,
+    ///   and the error gives the number denied and the first reason.
+    /// - [`Unavailable`](ErrorKind::Unavailable): there was no clear response to the check, to the
+    ///   listing, or for many objects in a row.
+    /// - [`UnfitStore`](ErrorKind::UnfitStore): the run finished, but couldn't determine the age of
+    ///   some objects, because the store's timestamps are missing or inconsistent.
     /// - [`ShutDown`](ErrorKind::ShutDown): the store handle was shut down.
     ///
     /// # Cancel safety
-    /// Cancel safe. Dropping the future ends the run, although the check is completed in the
-    /// background, and deletions that were sent may still be applied. Call it again for the rest.
+    /// Cancel safe. Dropping the future ends the run, but the check finishes in the background, and
+    /// deletions in flight may still be applied. Call this again to prune the rest.
     pub async fn prune(&self, prefix: &str, options: &PruneOptions) -> Result<PruneReport> {
         self.boxed_prune(prefix, options).await
     }
@@ -436,17 +480,18 @@ impl Store {
         prune::run(&self.client, prefix, options).boxed()
     }
 
-    /// Releases every lock that is held through this store, and waits for the writes of dropped
-    /// futures.
+    /// Releases every lock held through this store, and waits for any writes that dropped futures
+    /// left in flight.
     ///
     /// From then on, all acquisitions fail with [`ShutDown`](crate::ErrorKind::ShutDown), including
-    /// those that are waiting. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped
-    /// at an await point. The history says `interrupted` for every guard that still exists, so
-    /// release or drop those whose work is done first.
+    /// those that are already waiting. Work inside [`run`](crate::LockGuard::run), `with` or `lead`
+    /// is dropped at an await point. Every guard that still exists is recorded in the history as
+    /// `interrupted`, so first release or drop any guard whose work is done.
     ///
-    /// A run of [`once`](Self::once) is the exception, because the next caller would repeat work
-    /// that was cut off. It keeps its key and records its success as usual, so let it end before
-    /// the process exits. The shutdown waits only for a success that is being recorded.
+    /// A [`once`](Self::once) run is the exception, because interrupting it would make the next
+    /// caller repeat the work. It keeps its key and records its success as usual, so let it finish
+    /// before the process exits. The shutdown waits for a run only if its success is already being
+    /// recorded.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the shutdown.
@@ -457,11 +502,13 @@ impl Store {
 
 /// # Building your own primitives
 impl Store {
-    /// Waits for at least `time` by a monotonic clock, which also counts while the
-    /// host is suspended. It works on any executor, and suits the delay between two polls.
+    /// Sleeps for at least `time`, for example between two polls.
+    ///
+    /// Uses a monotonic clock that keeps counting while the host is suspended, and works on any
+    /// executor.
     ///
     /// # Errors
-    /// [`ShutDown`](ErrorKind::ShutDown), immediately when the store handle is shut down.
+    /// Returns [`ShutDown`](ErrorKind::ShutDown) as soon as the store handle is shut down.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -469,11 +516,11 @@ impl Store {
         self.client.sleep_until(self.clock().now().boot.plus(time)).await
     }
 
-    /// A random number in the range `0.0..1.0`, for jitter: processes that sleep for the same time, or
-    /// try names in the same order, collide again and again.
+    /// Returns a random number in the range `0.0..1.0`, for use as jitter.
     ///
-    /// It comes from the same source as the library's own jitter, so a forked process does not repeat
-    /// it, and a simulation does.
+    /// Without jitter, processes that sleep for the same time or try names in the same order keep
+    /// colliding. The number comes from the same source as the library's own jitter, so it differs
+    /// in a forked process, and is reproducible in a simulation.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -483,54 +530,59 @@ impl Store {
     /// # }
     /// ```
     pub fn random(&self) -> f64 {
-        // With more bits than an `f64` has digits, the quotient could be rounded to 1.
+        // Use only as many bits as fit in an `f64` mantissa, or the quotient could round up to 1.
         let possible_results = 1_u128 << f64::MANTISSA_DIGITS;
         (self.client.store.rng.bits() % possible_results) as f64 / possible_results as f64
     }
 
-    /// The ids of the tickets that this handle and its clones have in the queues of locks. It sends
-    /// no request.
+    /// Returns the ids of the queue tickets that belong to this handle and its clones. Sends no
+    /// request.
     ///
     /// A supervisor that has seen this process die can pass them to [`Lock::expire`], so that the
-    /// next waiters need not wait for the tickets to expire.
+    /// next waiters don't have to wait for the tickets to expire.
     #[doc(hidden)]
     pub fn tickets(&self) -> Vec<HolderId> {
         self.client.tickets()
     }
 }
 
-/// For the recipes, such as elections and batches.
+/// Used by the recipes, such as elections and batches.
 #[doc(hidden)]
 impl Store {
-    /// Whether the store has responded to a read from this handle or its clones. It sends no
+    /// Whether the store has responded to any read from this handle or its clones. Sends no
     /// request.
     ///
-    /// This tells two causes of [`Unavailable`](crate::ErrorKind::Unavailable) apart. After a
-    /// response, the cause is an outage, and retrying makes sense. Before the first response, it
-    /// may just as well be a wrong endpoint, which no amount of waiting corrects.
+    /// Use this to distinguish two causes of [`Unavailable`](crate::ErrorKind::Unavailable). If the
+    /// store has responded before, the cause is an outage, and retrying makes sense. If not, the
+    /// endpoint may simply be wrong, and waiting won't fix that.
     pub fn has_responded(&self) -> bool {
         self.client.store.has_responded()
     }
 
-    /// Checks that `name` is valid in this store, by the rules at [`lock`](Self::lock). It sends no
-    /// request. Use it to refuse a bad name before hours of work, and not at its first use.
+    /// Checks that `name` is valid in this store, by the rules of [`lock`](Self::lock). Sends no
+    /// request.
     ///
-    /// The rules are the same for each `kind`, which only says what the message calls the name. A run
-    /// also refuses a key that [seems to be made from a missing value](crate::once::check_key).
+    /// Use this to refuse a bad name up front, rather than at its first use after hours of work.
+    ///
+    /// `kind` affects only the wording of the error message. A run additionally refuses a key that
+    /// [appears to be built from a missing value](crate::once::check_key).
     ///
     /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks.
+    /// Returns [`InvalidName`](ErrorKind::InvalidName), stating which rule the name breaks.
     pub fn validate_name(&self, kind: Kind, name: &str) -> Result<()> {
         key::key_of(kind, self.prefix(), name)?;
         Ok(())
     }
 
-    /// The record of `name` as this handle or its clones last read or wrote it in order to hold it. It
-    /// sends no request, so it may be of any age, and shows neither waiters nor expiry.
+    /// Returns the record of `name` as this handle or its clones last read or wrote it in order to
+    /// hold the lock.
     ///
-    /// Right after an acquisition, it has the payload that the last holder left. Right after a run, it
-    /// has the result if the store has acknowledged that. It is `None` if there was no readable record,
-    /// and may become so once the name is no longer in use here.
+    /// This sends no request, so the record may be arbitrarily old, and it shows neither waiters
+    /// nor expiry. Right after an acquisition, it has the payload that the previous holder left.
+    /// Right after a run, it has the result, provided that the store acknowledged it.
+    ///
+    /// Returns `None` if there was no readable record. May also return `None` once this handle is
+    /// no longer using the name.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -542,40 +594,45 @@ impl Store {
     /// # }
     /// ```
     pub fn last_seen(&self, name: &str) -> Option<LockInfo> {
-        // All kinds of one name share a record.
+        // Any kind will do, because the record depends only on the name.
         let record = self.client.record(Kind::Lock, name).ok()?.last_seen()?;
         Some(LockInfo::from_record(name, &record, None, None))
     }
 
-    /// Keeps the record of `name` for [`last_seen`](Self::last_seen) until the result is dropped, however
-    /// many other names are used meanwhile.
+    /// Keeps the record of `name` available to [`last_seen`](Self::last_seen) until the returned
+    /// value is dropped, no matter how many other names are used in the meantime.
     pub fn keep_last_seen(&self, name: &str) -> Box<dyn Send + Sync> {
         Box::new(self.client.record(Kind::Lock, name))
     }
 
-    /// Whether the calling code is a part of the work of one of the holders in `info`, and so would
-    /// wait for itself if it waited for that holder. It sends no request.
+    /// Whether the calling code is running under one of the holds in `info`, so that waiting for
+    /// that holder would deadlock. Sends no request.
     ///
-    /// This is true within [`Lock::with`], a `run` or a [`Holding`](crate::Holding), but not in a task
-    /// that they have spawned, and in a program that `leaselock run` has started. Call it before you poll
-    /// a lock that was [busy](Error::lock_info). The library's own waits fail with
-    /// [`Deadlock`](ErrorKind::Deadlock) within such work.
+    /// This is true inside [`Lock::with`], a `run` or a [`Holding`](crate::Holding), and in a
+    /// program started by `leaselock run`. It isn't true in a task spawned from inside those
+    /// scopes.
+    ///
+    /// Call this before polling a lock that was [busy](Error::lock_info). The library's own waits
+    /// fail with [`Deadlock`](ErrorKind::Deadlock) in this situation.
     pub fn is_held_by_caller(&self, info: &LockInfo) -> bool {
         let Some(kind) = info.kind else { return false };
-        // After a hand-off, the record shows another token than the caller has.
+        // The token alone isn't enough: after a hand-off, the record's token differs from the
+        // caller's.
         self.client.target(kind, &info.name).nesting().is_some()
             || info.holders.iter().any(|it| self.client.is_held_by_caller(&info.name, it.token))
     }
 
-    /// The time from which to calculate ages in `info`, which you have just read. It sends no request.
+    /// Returns the time to use as "now" when calculating ages in `info`, which you have just read.
+    /// Sends no request.
     ///
-    /// It is the store's time, which is comparable with [`LockInfo::last_modified`] and
-    /// [`ended_at`](crate::inspect::PastHolder::ended_at) whatever the hosts' clocks say. A bucket
-    /// reports it with the read, and it may lag by a few seconds. A directory gets it from a temporary
-    /// file. If the store does not report it, this host's time is used.
+    /// This is the store's time, so it is comparable with [`LockInfo::last_modified`] and
+    /// [`ended_at`](crate::inspect::PastHolder::ended_at) regardless of the hosts' clocks. A bucket
+    /// reports its time with the read, and that may lag by a few seconds. A directory's time comes
+    /// from a temporary file. If the store doesn't report a time, this host's is used.
     ///
     /// # Errors
-    /// [`Internal`](ErrorKind::Internal): the [runtime](StoreBuilder::runtime) of the store has ended.
+    /// Returns [`Internal`](ErrorKind::Internal) if the store's [runtime](StoreBuilder::runtime)
+    /// has ended.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -587,41 +644,43 @@ impl Store {
         Ok(time.into())
     }
 
-    /// The host clocks with which the handle measures its leases: the system's, unless they were
-    /// [replaced](StoreBuilder::clock). Code that takes its time from here follows the clock of a test,
-    /// such as that of a [fake store](crate::testing).
+    /// Returns the host clocks that this handle uses to time its leases.
+    ///
+    /// These are the system's clocks, unless they were [replaced](StoreBuilder::clock). Read the
+    /// time from here so that your code follows a test's clock, such as that of a
+    /// [fake store](crate::testing).
     pub fn clock(&self) -> &dyn Clock {
         &*self.client.store.clock
     }
 }
 
-/// For the command and the packages for other languages.
+/// Used by the CLI and the language bindings.
 #[doc(hidden)]
 impl Store {
-    /// How many records have been read by inspections and listings, for a display of progress.
+    /// Returns how many records inspections and listings have read so far, for progress displays.
     pub fn records_inspected(&self) -> u64 {
         self.client.store.inspections()
     }
 
-    /// Whether a name certainly means the same lock in both stores. This is true for clones, and
-    /// for stores with the same location, prefix, settings and credential provider.
+    /// Returns `true` if a given name definitely refers to the same lock in both stores. This holds
+    /// for clones, and for stores with the same location, prefix, settings and credential provider.
     ///
-    /// `false` proves nothing: a bucket has many endpoints, and other credentials may or may not
-    /// lead to another tenant's bucket.
+    /// `false` doesn't prove that the stores differ: a bucket has many endpoints, and different
+    /// credentials may or may not lead to another tenant's bucket.
     pub fn has_same_records(&self, other: &Self) -> bool {
         self.client.store.has_same_records(&other.client.store)
     }
 
-    /// A digest of the server and the bucket, or of the directory. A store in memory and a client of
-    /// your own have none. It sends no request.
+    /// Returns a digest of the server and bucket, or of the directory. Returns `None` for an
+    /// in-memory store or your own client. Sends no request.
     ///
-    /// Do not store the digest, because another build may use another hash function.
+    /// Don't persist the digest, because another build may use a different hash function.
     pub fn address_digest(&self) -> Option<u64> {
         self.client.store.identity.map(|identity| identity.address)
     }
 
-    /// Whether writes are waiting for the [store check](StoreBuilder::check_preconditions). It
-    /// sends no request.
+    /// Whether writes are waiting for the [store check](StoreBuilder::check_preconditions). Sends
+    /// no request.
     pub fn is_being_checked(&self) -> bool {
         self.client.store.is_being_checked()
     }
@@ -639,20 +698,26 @@ impl StoreBuilder {
         }
     }
 
-    /// Sets a store option by its name in `object_store`, such as `aws_endpoint`. It overrides the
-    /// environment. Options in the URL override it.
+    /// Sets a store option by its `object_store` name, such as `aws_endpoint`.
+    ///
+    /// This takes precedence over the environment, but options in the URL take precedence over
+    /// this.
     pub fn option(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.options.store_options.insert(key.into(), value.into());
         self
     }
 
-    /// Sets how many requests the store may have in flight, from 16 to 4,096. This is the
-    /// [option](Self::option) `max_requests`, and [`open`](Self::open) fails if it is out of range.
+    /// Sets the maximum number of requests in flight to the store.
     ///
-    /// Each request needs a file descriptor, so the default is an eighth of the process's limit, and at
-    /// most 256. That leaves room for the three stores of a quorum. Raise it if one process takes
-    /// hundreds of locks a second. A [store of your own](Store::from_object_store) has no limit by
-    /// default, and `memory:///` refuses one.
+    /// Must be between 16 and 4,096, or [`open`](Self::open) fails. This is the same as setting the
+    /// `max_requests` [option](Self::option).
+    ///
+    /// Each request needs a file descriptor, so the default is an eighth of the process's
+    /// descriptor limit, capped at 256. That leaves enough descriptors for the three stores of a
+    /// quorum. Raise it if one process takes hundreds of locks a second.
+    ///
+    /// [Your own client](Store::from_object_store) has no limit by default, and `memory:///`
+    /// refuses this option.
     pub fn max_requests(self, limit: usize) -> Self {
         self.option("max_requests", limit.to_string())
     }
@@ -668,14 +733,13 @@ impl StoreBuilder {
         self
     }
 
-    /// Gives the store these environment variables instead of those of the process.
+    /// Makes the store use these environment variables instead of the process's.
     ///
-    /// They then decide everything that the environment can: the endpoint, credentials, profiles,
-    /// the home directory, proxies and the system's certificates. A program that provides
-    /// credentials, such as a `credential_process`, gets exactly these, so include `PATH` if you
-    /// use one.
+    /// They replace the environment for every purpose: the endpoint, credentials, profiles, the
+    /// home directory, proxies and the system's certificates. A credential helper such as a
+    /// `credential_process` runs with exactly these variables, so include `PATH` if you use one.
     ///
-    /// Without this call, the store copies the process environment when it is opened.
+    /// By default, the store copies the process's environment when it is opened.
     ///
     /// # Examples
     /// ```
@@ -691,12 +755,13 @@ impl StoreBuilder {
         self
     }
 
-    /// Trusts the certificates in `pem`, which is the content of a PEM file, in addition to the
-    /// system's and those of earlier calls. They apply to a cloud store, its proxy and its token
-    /// services.
+    /// Adds trusted root certificates, given as the contents of a PEM file.
     ///
-    /// Opening such a store fails with [`InvalidOptions`](ErrorKind::InvalidOptions) if `pem` has
-    /// no valid certificate. Other stores ignore it.
+    /// They are trusted in addition to the system's certificates and those from earlier calls. They
+    /// apply to a cloud store, its proxy and its token services.
+    ///
+    /// Opening a cloud store fails with [`InvalidOptions`](ErrorKind::InvalidOptions) if `pem` has
+    /// no valid certificate. Other stores ignore this setting.
     pub fn root_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.options.root_certificates.push(pem.into());
         self
@@ -706,45 +771,51 @@ impl StoreBuilder {
         self.variables.clone().unwrap_or_else(Variables::of_process)
     }
 
-    /// Adds a prefix for all keys, below the one in the URL.
+    /// Sets a prefix for all keys, which is appended to the prefix in the URL.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.options.prefix = Some(prefix.into());
         self
     }
 
-    /// Whether to check that the store honours conditional writes. On by default.
+    /// Sets whether to check that the store honours conditional writes.
     ///
-    /// The first lock on a new prefix waits for the check, even beyond its own timeout. That is
-    /// about 30 round trips with about 700 requests, or about 20 requests on the official AWS,
-    /// Google Cloud and Azure endpoints. If several processes start together, one checks and the
-    /// others wait for its result. Local directories and memory need no check.
+    /// On by default. The first lock on a new prefix waits for this *store check*, even beyond its
+    /// own timeout. The check takes about 30 round trips and about 700 requests, or about 20
+    /// requests on the official AWS, Google Cloud and Azure endpoints. If several processes start
+    /// together, one runs the check and the others wait for its result. Local directories and
+    /// in-memory stores need no check.
     ///
-    /// The check cache, an object under `.leaselock/`, then spares all processes the check. After
-    /// 30 days one of them repeats it in the background, and no lock waits for that. If the store
-    /// fails then, further acquisitions return [`UnfitStore`](crate::ErrorKind::UnfitStore).
-    /// A store that any check has seen to let two writers win stays refused until
-    /// [`Store::diagnose_after_repair`] passes. Without the check, that refusal is ignored.
+    /// A pass is saved in the *check cache*, an object under `.leaselock/`, so that all processes
+    /// can skip the check. After 30 days, one process repeats it in the background, without
+    /// delaying any lock. If the store fails then, further acquisitions return
+    /// [`UnfitStore`](crate::ErrorKind::UnfitStore).
+    ///
+    /// Once any check has seen two writers win the same race, the store is refused until
+    /// [`Store::diagnose_after_repair`] passes. With the check turned off, that refusal is ignored.
     ///
     /// # Your own client
     ///
-    /// The library sees neither the endpoint nor the wrappers of [your own client](Store::from_object_store).
-    /// So each handle tests it with about 15 requests, where a URL needs one read. Only the result of the
-    /// races is saved, in one object under `.leaselock/` for each name (`Display`) of a client. That has a price:
+    /// With [your own client](Store::from_object_store), the library can't see the endpoint or any
+    /// wrappers. So each handle tests the client with about 15 requests, whereas a store opened by
+    /// URL needs one read. Only the result of the races between writers is saved, in one object
+    /// under `.leaselock/` per client name (its `Display` output). This has some drawbacks:
     ///
-    /// - After 30 days, the next processes wait for the races again. If their clocks are more than five
-    ///   minutes off, all do.
-    /// - A pass also covers another server or a new wrapper if the name stays the same, as it does inside
-    ///   a `PrefixStore`. After such a change, open a `Store` on that client with the same prefix, or with
-    ///   none for [`Store::objects_on`], and call [`Store::diagnose`], which revokes the pass if it fails.
-    ///   `leaselock doctor` does not.
-    /// - Once two writers have won, all clients of that name run the races and log a warning, until you
-    ///   delete the object that it names.
+    /// - After 30 days, the next processes to start have to wait for the races again. If their
+    ///   clocks are more than five minutes off, every process has to.
+    /// - A saved pass also covers a different server or a new wrapper if the client's name is
+    ///   unchanged, as happens inside a `PrefixStore`. After such a change, open a `Store` on that
+    ///   client with the same prefix (or no prefix, for [`Store::objects_on`]) and call
+    ///   [`Store::diagnose`]. If the diagnosis fails, it revokes the pass. `leaselock doctor`
+    ///   doesn't.
+    /// - Once two writers have won the same race, all clients with that name run the races and log
+    ///   a warning, until you delete the object named in the warning.
     pub fn check_preconditions(mut self, on: bool) -> Self {
         self.options.check = on;
         self
     }
 
-    /// Sends no copies of slow requests, for a test that holds up one request and follows its fate.
+    /// Disables hedging (duplicating slow requests), for tests that stall one request and observe
+    /// what happens to it.
     #[cfg(feature = "__internals")]
     #[doc(hidden)]
     pub fn without_hedging(mut self) -> Self {
@@ -752,7 +823,8 @@ impl StoreBuilder {
         self
     }
 
-    /// Gives a store of your own the check cache of a bucket, for simulations of many processes.
+    /// Makes a custom `ObjectStore` use the check cache as a bucket does, for simulations with many
+    /// processes.
     #[cfg(feature = "__internals")]
     #[doc(hidden)]
     pub fn simulate_bucket(mut self) -> Self {
@@ -760,7 +832,7 @@ impl StoreBuilder {
         self
     }
 
-    /// Treats a store of your own as a cloud, whose responses have dates. The store has to report
+    /// Treats a custom `ObjectStore` as a cloud store, whose responses carry dates. It must report
     /// each read and write to a [`SimulatedConnector`](crate::internals::SimulatedConnector).
     #[cfg(feature = "__internals")]
     #[doc(hidden)]
@@ -769,8 +841,9 @@ impl StoreBuilder {
         self
     }
 
-    /// Gives a store of your own a conditional delete, so that simulations can prune it. It has to
-    /// pass the check at the start of each run, on objects whose names begin `.leaselock/check-`.
+    /// Supplies a conditional delete for a custom `ObjectStore`, so that simulations can prune it.
+    /// `delete` must pass the check at the start of each pruning run, which uses objects whose
+    /// names start with `.leaselock/check-`.
     #[cfg(feature = "__internals")]
     #[doc(hidden)]
     pub fn conditional_delete(
@@ -781,16 +854,20 @@ impl StoreBuilder {
         self
     }
 
-    /// Gets the credentials of a cloud store from `callback`, and from nowhere else. Region and
-    /// endpoint still come from the environment. This method needs a cloud feature, such as `aws`.
+    /// Makes `callback` the only source of a cloud store's credentials.
+    ///
+    /// The region and endpoint still come from the environment. Requires a cloud feature, such as
+    /// `aws`.
     ///
     /// The library caches the credentials, and refreshes them in the background before they
-    /// [expire](Credentials::expires_at). It also calls back if the store refuses them, at most every
-    /// 2 seconds. The callback runs on the thread that renews leases, so it must not block, and it
-    /// has 60 seconds to return. If it fails, the last credentials stay in use. Without any, requests
+    /// [expire](Credentials::expires_at). It also calls `callback` when the store rejects them, at
+    /// most once every 2 seconds.
+    ///
+    /// The callback runs on the thread that renews leases, so it must not block. It times out after
+    /// 60 seconds. If it fails, the previous credentials stay in use. If there are none, requests
     /// fail with [`MissingCredentials`](ErrorKind::MissingCredentials).
     ///
-    /// Stores can only [share](Self::open) credentials if they get clones of the same `Arc`.
+    /// Stores can [share](Self::open) credentials only if you pass them clones of the same `Arc`.
     ///
     /// ```
     /// use std::sync::Arc;
@@ -822,32 +899,35 @@ impl StoreBuilder {
         self
     }
 
-    /// Makes all randomness repeatable, for simulations only: in production, nonces and ids must
-    /// never repeat.
+    /// Makes all randomness deterministic. Use this only in simulations: in production, nonces and
+    /// ids must never repeat.
     #[doc(hidden)]
     pub fn seed(mut self, seed: u64) -> Self {
         self.options.rng = Arc::new(SeededRandomness::new(seed));
         self
     }
 
-    /// Lets the library keep renewing a lease after its deadline, until the store responds or the
-    /// guard ends. Off by default. It applies to every guard of this store, and to a
-    /// quorum if all its stores have it.
+    /// Sets whether to keep trying to renew a lease after its deadline, until the store responds or
+    /// the guard ends.
     ///
-    /// This is for a supervisor that can suspend its work from outside, for example with `SIGSTOP`.
-    /// Such work can then survive a store outage, or a host suspend, with its lock and its fencing
-    /// token. A renewal only succeeds if no other holder came in between. If one did, the lease is
-    /// lost as usual.
+    /// Off by default. Applies to every guard of this store, and to a quorum if all of its stores
+    /// have it on.
+    ///
+    /// This is meant for a supervisor that can suspend its work externally, for example with
+    /// `SIGSTOP`. The work can then keep its lock and its fencing token through a store outage or a
+    /// host suspend. A late renewal succeeds only if there was no other holder in between.
+    /// Otherwise the lease is lost as usual.
     ///
     /// **You must suspend the work by the [deadline](crate::LeaseStatus::boot_deadline) yourself**,
     /// because another process may take the lock from then on. The lease is then
     /// [overdue](crate::LeasePhase::Overdue): [`is_held`](crate::LockGuard::is_held) is false, and
-    /// `run` and `release` fail, but **[`lost`](crate::LockGuard::lost) does not complete**. Let the
-    /// work continue only when the [watch](crate::LockGuard::watch) reports that the lease is held
+    /// `run` and `release` fail, but **[`lost`](crate::LockGuard::lost) does not complete**. Resume
+    /// the work only when the [watch](crate::LockGuard::watch) reports that the lease is held
     /// again. There is no timeout, so drop the guard when you have waited long enough.
     ///
-    /// A reader or a permit among more than four holders is still lost if the pause begins before
-    /// the first renewal of its ticket, which is usually a third of the TTL after it began to wait.
+    /// There is one exception. With more than four holders, a reader or a permit is renewed through
+    /// its ticket in the lock's queue. It is still lost if the outage or suspend begins before that
+    /// ticket's first renewal, which is usually a third of the TTL after it began to wait.
     pub fn late_renewals(mut self, on: bool) -> Self {
         self.allows_late_renewals = on;
         self
@@ -859,19 +939,23 @@ impl StoreBuilder {
         self
     }
 
-    /// Opens the store. Opening a cloud store sends no request: the first use of a lock does.
+    /// Opens the store.
+    ///
+    /// For a cloud store, no request is sent until a lock is first used.
     ///
     /// Identical cloud stores in one process share their credentials and connections, even if one
     /// is dropped before the next is opened. Stores are identical if they have the same URL,
-    /// options, environment variables, root certificates and credential provider, and if no
-    /// credentials file has changed in between. The process remembers the last 16, and keeps their
-    /// providers alive. Locks and a [shutdown](Store::shutdown) are never shared. A store
-    /// with [`TaskRuntime::Current`] or a [clock](Self::clock) of your own shares nothing.
+    /// options, environment variables, root certificates and credential provider, and no
+    /// credentials file has changed in between. The process caches the last 16 stores, and keeps
+    /// their credential providers alive.
+    ///
+    /// Locks and [shutdowns](Store::shutdown) are never shared. A store with
+    /// [`TaskRuntime::Current`] or a custom [clock](Self::clock) shares nothing.
     ///
     /// # Errors
     /// - [`Unavailable`](crate::ErrorKind::Unavailable): the file system did not respond within
     ///   10 s.
-    /// - Others: the URL or an option is invalid, or the directory cannot be used.
+    /// - Other kinds: the URL or an option is invalid, or the directory can't be used.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -888,9 +972,10 @@ impl StoreBuilder {
         let variables = self.variables();
         self.options.variables = variables.clone();
 
-        // A connection is served by the runtime in which it was made, and a runtime of the program
-        // may end or be blocked while another store needs that connection. A client also keeps the
-        // clock with which it was made.
+        // Share only on the dedicated runtime. A connection is driven by the runtime that created
+        // it, and the program's runtime may end or block while another store needs the connection.
+        // A custom clock also rules out sharing, because a client keeps the clock that it was
+        // created with.
         self.options.may_share_client =
             self.runtime == TaskRuntime::Dedicated && !self.has_custom_clock;
 
@@ -904,14 +989,15 @@ impl StoreBuilder {
     }
 }
 
-/// For the command and the packages for other languages.
+/// Used by the CLI and the language bindings.
 #[doc(hidden)]
 impl StoreBuilder {
     /// Whether this is a cloud store on a host without root certificates, such as a slim container.
     ///
-    /// A program that brings [its own](Self::root_certificates) can call this first, and so spare
-    /// all other hosts the time to load them. The result depends on the
-    /// [environment](Self::environment). It blocks to look for a few files, but reads none.
+    /// A program that bundles [its own certificates](Self::root_certificates) can call this first,
+    /// to avoid loading them on hosts that don't need them. The result depends on the
+    /// [environment](Self::environment). This blocks while it checks whether a few files exist, but
+    /// doesn't read them.
     pub fn lacks_root_certificates(&self) -> bool {
         match &self.location {
             StoreLocation::Url(url) => open::lacks_root_certificates(url, &self.variables()),
@@ -920,11 +1006,11 @@ impl StoreBuilder {
     }
 }
 
-/// Opens the store at `url`, and returns it together with a form of the URL that is safe to print.
+/// Opens the store at `url`. Also returns a form of the URL that is safe to print.
 ///
-/// Opening reads directories and files with credentials, whose file system may hang (hazard H32). A
-/// blocked system call cannot be cancelled, so we make the calls on a thread of their own, which we
-/// leave behind after the timeout. On the caller's thread they would block its executor for good.
+/// Opening reads directories and credential files, and their file system may hang (hazard H32). A
+/// blocked system call can't be cancelled, and on the caller's thread it would block the executor
+/// forever. So we make these calls on a separate thread, and abandon that thread on timeout.
 async fn open_with_timeout(url: String, options: OpenOptions) -> Result<(RecordStore, String)> {
     let clock = Arc::clone(&options.clock);
 
@@ -950,16 +1036,17 @@ async fn open_with_timeout(url: String, options: OpenOptions) -> Result<(RecordS
 }
 
 impl Quorum {
-    /// A quorum of these stores: an odd number, with independent failures.
+    /// Creates a quorum from an odd number of stores, which should fail independently.
     ///
-    /// All users of a lock must name the same stores with the same prefixes, in any order. Prefixes
-    /// of different stores may differ. If you replace the [clock](crate::StoreBuilder::clock), use
-    /// the same one for all stores.
+    /// All users of a lock must list the same stores with the same prefixes, in any order. Each
+    /// store may have a different prefix. If you replace the [clock](crate::StoreBuilder::clock),
+    /// use the same one for all stores.
     ///
     /// # Errors
-    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions): an even number, which tolerates no more
-    /// failures than one store less. Or a store is listed twice, as far as its URL and its endpoint
-    /// show. Different credentials do not make it two stores.
+    /// Returns [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if:
+    /// - The number of stores is even. That would tolerate no more failures than one store fewer.
+    /// - A store is listed twice, judging by its URL and endpoint. Different credentials don't make
+    ///   it a different store.
     pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
         Self::of_clients(stores.into_iter().map(|store| store.client).collect())
     }

@@ -1,10 +1,12 @@
-//! The options of an acquisition.
+//! Acquisition options, and their validation.
 //!
-//! Every primitive collects what the user asks for in [`LockOptions`], without checking it. Before
-//! the first request, [`Primitive::ensure_supports`](super::primitive::Primitive::ensure_supports)
-//! refuses the options that it could not honour. [`LockOptions::check`] then refuses values that
-//! cannot work, fills in the defaults, and returns the [`LeaseConfig`] that the rest of the library
-//! uses.
+//! Every primitive collects the user's settings in [`LockOptions`] without checking them. They are
+//! validated in two steps before the first request:
+//!
+//! 1. [`Primitive::ensure_supports`](super::primitive::Primitive::ensure_supports) refuses options
+//!    that the primitive doesn't support.
+//! 2. [`LockOptions::check`] refuses invalid values, fills in the defaults, and returns the
+//!    [`LeaseConfig`] that the rest of the library uses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,8 +23,8 @@ use crate::inspect::{HolderInfo, this_process};
 
 /// Options for acquiring and holding a lease. Every primitive takes the same options.
 ///
-/// A [`Lock`](crate::Lock) has a method for each option. The other primitives have methods for the
-/// most common ones, and take the rest as one value:
+/// [`Lock`](crate::Lock) has a setter for every option. The other primitives have setters for the
+/// most common ones, and take the rest as a `LockOptions` value:
 ///
 /// ```
 /// use std::time::Duration;
@@ -37,8 +39,9 @@ use crate::inspect::{HolderInfo, this_process};
 ///
 /// # Options that a primitive refuses
 ///
-/// If a primitive cannot honour an option, its acquisition fails with
-/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions) before any request, and says why.
+/// If a primitive doesn't support an option, acquiring it fails with
+/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions) before any request is sent. The error says
+/// why.
 ///
 /// | option | works for |
 /// | --- | --- |
@@ -52,20 +55,20 @@ use crate::inspect::{HolderInfo, this_process};
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct LockOptions {
-    // The command and the packages for other languages set the fields themselves. `None` asks for the default.
+    // The CLI and the language bindings set these fields directly. `None` selects the default.
     /// How long the lease lasts without a renewal.
     #[doc(hidden)]
     pub ttl: Option<Duration>,
-    /// The interval of automatic renewals.
+    /// The interval between automatic renewals.
     #[doc(hidden)]
     pub renew_every: Option<Duration>,
     /// Whether the library renews the lease in the background.
     #[doc(hidden)]
     pub auto_renew: bool,
-    /// The time after the acquisition at which the lease is lost in spite of renewals.
+    /// How long after the acquisition the lease is lost, regardless of renewals.
     #[doc(hidden)]
     pub max_hold: Option<Duration>,
-    /// The label of the holder, for people who read the record.
+    /// A label that identifies the holder to people who read the record.
     #[doc(hidden)]
     pub owner: Option<String>,
     /// Free text for people who read the record.
@@ -74,22 +77,22 @@ pub struct LockOptions {
     /// The payload that the acquisition writes into the record.
     #[doc(hidden)]
     pub payload: Option<Payload>,
-    /// Whether a waiter joins the queue as soon as another process is in its way.
+    /// Whether a waiter joins the queue as soon as another process blocks it.
     #[doc(hidden)]
     pub fair: bool,
-    /// Whether a waiter may join the queue at all. Otherwise it only polls.
+    /// Whether a waiter may join the queue at all. If not, it only polls.
     #[doc(hidden)]
     pub queue: bool,
-    /// Whether the store's clock may prove that another holder's lease has expired.
+    /// Whether to use the store's clock to determine that another holder's lease has expired.
     #[doc(hidden)]
     pub store_clock: bool,
-    /// Whether the lease may pass to a waiter of this process without a request.
+    /// Whether the lease may be handed off to a waiter in this process without a request.
     #[doc(hidden)]
     pub local_handoff: bool,
     /// How often to poll while the lock is busy.
     #[doc(hidden)]
     pub polling: PollPolicy,
-    /// What a waiter asks whether a holder has died.
+    /// The callback that a waiter uses to check whether a holder has died.
     pub(crate) dead_if: Option<DeadIf>,
 }
 
@@ -113,7 +116,8 @@ impl Default for LockOptions {
     }
 }
 
-/// The function that was given to [`LockOptions::dead_if`]. Only its clones are equal to it.
+/// The callback passed to [`LockOptions::dead_if`]. Compared by identity, so it equals only its
+/// clones.
 #[derive(Clone)]
 pub(crate) struct DeadIf(Arc<dyn Fn(HolderInfo) -> BoxFuture<'static, bool> + Send + Sync>);
 
@@ -124,7 +128,7 @@ impl DeadIf {
         Self(Arc::new(move |holder| is_dead(holder).boxed()))
     }
 
-    /// Asks whether `holder` is certainly dead.
+    /// Runs the callback, which yields true if `holder` is definitely dead.
     pub(crate) fn is_dead(&self, holder: HolderInfo) -> BoxFuture<'static, bool> {
         (self.0)(holder)
     }
@@ -143,30 +147,31 @@ impl fmt::Debug for DeadIf {
 }
 
 impl LockOptions {
-    /// The TTL of a lease whose options have none: 30 s.
+    /// The default TTL: 30 s.
     pub const DEFAULT_TTL: Duration = DEFAULT_TTL;
 
-    /// The defaults.
+    /// Returns the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The TTL that the user has given, as it would be in the record. `None` if the user has given
-    /// none. The default is not filled in here, because a lease that is resumed then takes the TTL of
-    /// its entry.
+    /// Returns the user's TTL, rounded as it would be in the record, or `None` if it isn't set.
+    ///
+    /// The default isn't filled in here, because a resumed lease falls back to its entry's TTL
+    /// instead.
     pub(crate) fn rounded_ttl(&self) -> Option<Duration> {
         self.ttl.map(round_to_milliseconds)
     }
 
-    /// Checks the options, and fills in the defaults.
+    /// Validates the options, and fills in the defaults.
     ///
     /// # Errors
-    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions). If two options contradict each other,
-    /// the message has both values.
+    /// Returns [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if a value is invalid. If two
+    /// options contradict each other, the message includes both values.
     pub(crate) fn check(&self) -> Result<LeaseConfig> {
         let ttl = self.rounded_ttl().unwrap_or(DEFAULT_TTL);
-        // The interval is checked even if the user renews by hand, because the time of the warning
-        // still follows from it.
+        // Check the interval even if the user renews manually, because it still determines when the
+        // lease becomes at risk.
         let timed = LeaseConfig::new(ttl, self.renew_every)?;
         self.check_max_hold()?;
         self.check_texts()?;
@@ -186,7 +191,7 @@ impl LockOptions {
         })
     }
 
-    /// Checks the maximum hold, if it is set. It has no upper bound, because only this process
+    /// Validates the maximum hold, if it is set. There is no upper bound, because only this process
     /// enforces it.
     fn check_max_hold(&self) -> Result<()> {
         // With a maximum of zero, the lease would be lost as soon as it was acquired.
@@ -197,8 +202,8 @@ impl LockOptions {
         Ok(())
     }
 
-    /// Checks the texts that go into the record, whose format limits their length. A longer text
-    /// would make the record invalid, so that it could not be written.
+    /// Checks the owner's label and the note against the record format's length limits. A longer
+    /// value would make the record invalid, so it couldn't be written.
     fn check_texts(&self) -> Result<()> {
         check_length("the owner's label", self.owner.as_deref(), Owner::MAX_LABEL)?;
         check_length("the note", self.note.as_deref(), Owner::MAX_NOTE)?;
@@ -208,37 +213,37 @@ impl LockOptions {
 
     /// Whether a lease with these options may be handed off.
     ///
-    /// In a hand-off, the next holder inherits the entry and its renewals without any write. So
-    /// nothing about the lease may belong to one particular holder. A payload would not be written.
-    /// The maximum hold also limits one particular hold, so we exclude it as a precaution.
+    /// In a hand-off, the next holder in this process inherits the entry and its renewals without a
+    /// write. So nothing about the lease may be specific to one holder. A payload, for example,
+    /// would never be written. The maximum hold also applies to one specific hold, so we exclude it
+    /// as a precaution.
     fn allows_local_handoff(&self) -> bool {
         self.local_handoff && !self.needs_own_entry() && self.max_hold.is_none()
     }
 
-    /// Whether the acquisition has to write its entry itself, because that write carries its
-    /// payload, or because nothing may renew the lease automatically. An entry that
-    /// comes from a hand-off was written for somebody else, so these options would be silently
-    /// ignored.
+    /// Whether the acquisition must write its own entry, because it has a payload or automatic
+    /// renewal is off. A handed-off entry was written for another holder, so these options would be
+    /// silently ignored.
     fn needs_own_entry(&self) -> bool {
         !self.auto_renew || self.payload.is_some()
     }
 }
 
-/// Checks how long the result of work that runs once is to be kept, and returns that time as it
-/// would be in the record.
+/// Validates the retention of a `once` result, and returns it rounded as it would be in the record.
 ///
 /// # Errors
-/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the bound in the message.
+/// Returns [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if it is out of range. The message
+/// includes the bound.
 pub(crate) fn check_retention(retention: Duration) -> Result<Duration> {
     let retention = round_to_milliseconds(retention);
-    // A record with a retention outside these bounds is invalid. Without this check, we would find
-    // that out only after the work had run, when its result could not be stored.
+    // A retention outside these bounds makes the record invalid. Without this check, we'd find out
+    // only after the work had run, when storing its result failed.
     check_duration("the retention", retention, MIN_RETENTION..=MAX_RETENTION)?;
     Ok(retention)
 }
 
-/// Rounds to the nearest millisecond. Records store no finer durations, and a holder has to use
-/// exactly the value that others read there.
+/// Rounds to the nearest millisecond, which is the precision of durations in a record. A holder
+/// must use exactly the value that other processes read there.
 fn round_to_milliseconds(duration: Duration) -> Duration {
     let shifted = duration.saturating_add(MILLISECOND / 2);
     Duration::new(shifted.as_secs(), shifted.subsec_millis() * 1_000_000)
@@ -253,14 +258,15 @@ mod tests {
         Duration::from_secs(count)
     }
 
-    /// Checks the default options after this change.
+    /// Applies `change` to the default options, and validates them.
     fn check(change: impl FnOnce(&mut LockOptions)) -> Result<LeaseConfig> {
         let mut options = LockOptions::default();
         change(&mut options);
         options.check()
     }
 
-    /// The message with which the default options are refused after this change.
+    /// Applies `change` to the default options, and returns the message with which they are
+    /// refused.
     fn refusal(change: impl FnOnce(&mut LockOptions)) -> String {
         let error = check(change).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);

@@ -1,8 +1,9 @@
-//! Which options each primitive can honour.
+//! Which options each primitive supports.
 //!
-//! All primitives take the same [`LockOptions`], and this is the only place that knows their
-//! differences. An option is refused if its promise would not be kept. One whose promise is kept
-//! anyway is accepted, such as `fair` for a semaphore, so that users can share their options.
+//! All primitives take the same [`LockOptions`], and only this module knows how they differ. A
+//! primitive refuses an option if it can't provide what the option promises. It accepts a redundant
+//! option, such as `fair` on a semaphore (which is always fair), so that users can share one set of
+//! options.
 
 use proto::lease::PollPolicy;
 use proto::lease::bounds::invalid_options;
@@ -10,7 +11,7 @@ use proto::types::error::Result;
 
 use crate::lease::options::LockOptions;
 
-/// What a lease is acquired for.
+/// The kind of primitive that a lease is acquired for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Primitive {
     /// A plain lock.
@@ -24,15 +25,16 @@ pub(crate) enum Primitive {
     Once,
 }
 
-/// An option that a primitive cannot have, and the reason, both as parts of a sentence.
+/// An unsupported option and the reason, both as fragments of the error message.
 type Refusal = (&'static str, &'static str);
 
 impl Primitive {
-    /// Refuses the options that this primitive would have to ignore. The documentation of
-    /// [`LockOptions`] has the same rules as a table.
+    /// Checks that this primitive supports all of `options`, so that none is silently ignored. The
+    /// [`LockOptions`] docs list the same rules in a table.
     ///
     /// # Errors
-    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the option and the reason.
+    /// Returns [`InvalidOptions`](crate::ErrorKind::InvalidOptions), naming the option and the
+    /// reason.
     pub(crate) fn ensure_supports(self, options: &LockOptions) -> Result<()> {
         match self.refusal(options) {
             None => Ok(()),
@@ -45,7 +47,8 @@ impl Primitive {
     fn refusal(self, options: &LockOptions) -> Option<Refusal> {
         use Primitive::*;
 
-        // Each field is named, so that the compiler asks for a decision about a new option.
+        // Destructure without `..`, so that adding an option is a compile error until it is handled
+        // here.
         let LockOptions {
             ttl: _,
             owner: _,
@@ -76,7 +79,8 @@ impl Primitive {
             _ if *fair && !queue => {
                 ("fairness without the queue", "only the queue knows who came first")
             }
-            // In a crowd, such an entry has no renewals of its own, but lives by its ticket.
+            // With more than four holders, these entries aren't renewed themselves. Their queue
+            // tickets keep them alive.
             Reader | Permits if renew_every.is_some() => (
                 "a renewal interval",
                 "holders that share a lock are always renewed after a third of the TTL",

@@ -1,16 +1,16 @@
-//! The methods that set options, each written and documented once.
+//! Macros that generate the option setters, so that each is written and documented only once.
 //!
-//! They are macros and not a trait, so that users find them among the methods of each type, and
-//! need no import. Each macro takes the beginning of a statement for the examples, such as
-//! `let lock = store.lock("etl/nightly")`, and expects a method `options_mut`.
+//! We use macros rather than a trait so that the setters are listed among each type's own methods
+//! and need no import. Each macro takes the start of a statement for its doc examples, such as
+//! `let lock = store.lock("etl/nightly")`, and expects the type to have an `options_mut` method.
 
 use crate::lease::options::LockOptions;
 
-/// Defines methods that each set the option of their name, and that end their documentation with an
-/// example.
+/// Defines setters. Each assigns the field of the same name, and has an example appended to its
+/// docs.
 ///
-/// `ttl(ttl: Duration) = Some(ttl), as in "TEN_SECONDS";` assigns `Some(ttl)` to the field `ttl`,
-/// and shows the call `.ttl(TEN_SECONDS)`.
+/// For instance, `ttl(ttl: Duration) = Some(ttl), as in "TEN_SECONDS";` defines a method that
+/// assigns `Some(ttl)` to the field `ttl`. Its example calls `.ttl(TEN_SECONDS)`.
 macro_rules! setters {
     ($example:literal; $(
         $(#[$doc:meta])+
@@ -40,46 +40,60 @@ macro_rules! common_setters {
         $crate::lease::setters::setters! {
             $example;
 
-            /// The time to live (TTL), which is how long the lease lasts without renewal: 1 s to 24
-            /// h, rounded to milliseconds. Default: 30 s.
+            /// Sets the time to live (TTL): how long the lease lasts without a renewal.
             ///
-            /// A crashed holder blocks others for about this long. A shorter TTL costs more
-            /// requests, and survives only shorter outages.
+            /// Defaults to 30 s. Must be between 1 s and 24 h, and is rounded to milliseconds.
+            ///
+            /// A crashed holder blocks the lock for about this long. With a shorter TTL, the lease
+            /// costs more requests and can only survive shorter outages.
             ttl(ttl: std::time::Duration) = Some(ttl), as in "Duration::from_secs(10)";
 
-            /// A label for the record, at most 128 bytes. It shows others who holds the lease or
-            /// waits for it.
+            /// Sets a label that shows other users who is holding or waiting for the lock.
+            ///
+            /// The label is stored in the record, and must be at most 128 bytes.
             owner(label: impl Into<String>) = Some(label.into()), as in r#""worker-7""#;
 
-            /// Free text for the record, at most 1,024 bytes. Among more than four readers or holders
-            /// of permits, one that had to wait has no note, and a long label is cut.
+            /// Sets a free-text note to store in the record.
+            ///
+            /// Must be at most 1,024 bytes. If there are more than four readers or permit holders,
+            /// any that had to wait is recorded without its note, and its owner label is truncated
+            /// if it is long.
             note(text: impl Into<String>) = Some(text.into()), as in r#""batch of 12 May""#;
 
-            /// Whether the store's clock may prove that another holder's lease has expired, if this
-            /// host's clock agrees. On by default. Turn it off if both could be wrong together, as
-            /// when they have the same NTP server.
+            /// Sets whether to use the store's clock to determine that another holder's lease has
+            /// expired.
             ///
-            /// Without it, a waiter first has to observe a crashed holder's lease for a whole TTL,
-            /// and a caller of `once` treats every result as valid, whatever its retention. The
-            /// [`Store`](crate::Store) also stops removing dead waiters from queues.
-            /// [`prune`](crate::Store::prune) does that, and always uses the store's clock.
+            /// On by default. This host's clock must also agree that the lease has expired. Turn
+            /// the option off if both clocks could be wrong in the same way, for example if they
+            /// use the same NTP server.
+            ///
+            /// If it is off:
+            ///
+            /// - A waiter must watch a crashed holder's lease for a whole TTL before taking over.
+            /// - `once` treats every result as valid, regardless of its retention.
+            /// - The [`Store`](crate::Store) stops removing dead waiters from queues.
+            ///   [`prune`](crate::Store::prune) still removes them, since it always uses the
+            ///   store's clock.
             store_clock(on: bool) = on, as in "false";
         }
     };
 }
 
-/// Defines the other setters, which only a `Lock` and `LockOptions` have.
+/// Defines the remaining setters, which only `Lock` and `LockOptions` have.
 macro_rules! further_setters {
     ($example:literal) => {
-        /// Joins the lock's queue as soon as another process is in the way, so that waiters are
-        /// served in order of arrival (FIFO). Readers, writers and permits always do.
+        /// Serves waiters in order of arrival (FIFO).
         ///
-        /// Without this option, a waiter first only polls, which is cheaper if it is the only one.
-        /// It joins the same queue once it notices competitors, or has waited for half of its TTL.
+        /// A fair waiter joins the lock's queue as soon as another process blocks it. Readers,
+        /// writers and permits always do this.
+        ///
+        /// Without this option, a waiter starts by polling, which is cheaper if it is the only
+        /// waiter. It joins the same queue once it notices other contenders, or has waited for half
+        /// its TTL.
         ///
         /// A place in the queue is a small object that the waiter creates, renews and deletes, so a
-        /// fair waiter needs list and delete permissions. A waiter that is killed delays the others
-        /// by about its TTL, and at most by about a minute.
+        /// fair waiter needs list and delete permissions. If a waiter is killed, it delays the
+        /// others by about its TTL, up to a maximum of about a minute.
         ///
         /// ```
         /// # fn example(store: leaselock::Store) {
@@ -95,66 +109,83 @@ macro_rules! further_setters {
         $crate::lease::setters::setters! {
             $example;
 
-            /// How often the library renews the lease. Default: a third of the TTL. An interval
-            /// that does not fit the TTL is refused at the acquisition.
+            /// Sets how often the library renews the lease.
+            ///
+            /// Defaults to a third of the TTL. Acquiring fails if the interval doesn't fit the TTL.
             renew_every(interval: std::time::Duration) = Some(interval),
                 as in "Duration::from_secs(5)";
 
-            /// Whether the library renews the lease in the background. On by default. Turn it off
-            /// for functions whose threads freeze between calls, and call
-            /// [`LockGuard::renew`](crate::LockGuard::renew).
+            /// Sets whether the library renews the lease in the background.
+            ///
+            /// On by default. In a serverless function whose threads are frozen between
+            /// invocations, turn it off and call [`LockGuard::renew`](crate::LockGuard::renew)
+            /// yourself.
             auto_renew(on: bool) = on, as in "false";
 
-            /// The maximum hold time, at least 1 ms. The lease is lost then, even if it could be
-            /// renewed: a hung job does not block others forever.
+            /// Sets the maximum hold time, so that a hung job can't block the lock forever.
             ///
-            /// The lock is not released at the limit, because the work may still be running. Others
-            /// get it when the lease expires, up to a TTL later, as after a crash.
+            /// After this time the lease is lost, even if it could be renewed. Must be at least 1
+            /// ms.
+            ///
+            /// The lock isn't released at that point, because the work may still be running. As
+            /// after a crash, another process can acquire it once the lease expires, up to a TTL
+            /// later.
             max_hold(limit: std::time::Duration) = Some(limit), as in "Duration::from_secs(3600)";
 
-            /// A payload to set with the acquisition. Without one, the payload in the record stays.
+            /// Sets a payload to write to the record when the lock is acquired.
+            ///
+            /// By default, the record keeps its existing payload.
             payload(payload: proto::record::Payload) = Some(payload),
                 as in r#"Payload::from_json_str("[10, 20]")?"#;
 
-            /// Whether a release hands the lock to the next waiter in this process without a
-            /// request. On by default.
+            /// Sets whether a release hands the lock directly to the next waiter in this process,
+            /// without a request.
             ///
-            /// It serves waiters with the same options, and gives each its own token. The record
-            /// names their process and owner, but shows only the first token. After six round trips
-            /// to the store, or sooner if other hosts queue, the lock is released there, so that
-            /// they get it. This takes 0.5 to 5 s.
+            /// On by default. The lock passes only between callers with the same options, and each
+            /// gets its own fencing token. The record names their process and owner, but shows only
+            /// the first token.
             ///
-            /// Only a plain lock is ever handed off, and not if it is fair, lacks
-            /// [`auto_renew`](Self::auto_renew), or has a payload or a maximum hold.
+            /// To give other hosts a chance, the lock is released in the store after the duration
+            /// of six round trips (at least 0.5 and at most 5 s), or sooner if other hosts are
+            /// queued.
+            ///
+            /// Only a plain lock is handed off, and not if it is fair, has
+            /// [`auto_renew`](Self::auto_renew) off, or has a payload or a maximum hold.
             local_handoff(on: bool) = on, as in "false";
 
-            /// Whether a waiter may join the lock's queue. On by default.
+            /// Sets whether a waiter may join the lock's queue.
             ///
-            /// Turn it off for a standby that may wait for months, and whose turn does not matter.
-            /// It then only polls, which saves the three writes in each TTL that keep a place in the
-            /// queue. Those who do join come first, so it may never get a lock that is contended.
+            /// On by default. Turn it off for a standby that may wait for months and doesn't need a
+            /// fair turn. The waiter then only polls, which saves the three writes per TTL that
+            /// keep its place in the queue. Queued waiters go first, so it may never get a
+            /// contended lock.
             queue(on: bool) = on, as in "false";
 
-            /// How often a waiter polls. `PollPolicy::fast()` suits a lock that is held for
-            /// milliseconds, and `PollPolicy::new().max_interval(…)` one that is held for hours.
+            /// Sets how often a waiter polls.
+            ///
+            /// Use `PollPolicy::fast()` for a lock that is held for milliseconds, and
+            /// `PollPolicy::new().max_interval(…)` for one that is held for hours.
             polling(polling: proto::lease::PollPolicy) = polling,
                 as in "PollPolicy::fast()";
         }
 
-        /// Asks `is_dead` about each holder of a busy lock, also in this process. `true` ends that
-        /// lease immediately. **A wrong `true` causes two holders**: return `false` after an error,
-        /// and for an unknown holder.
+        /// Sets a callback that checks whether the holder of a busy lock has died.
         ///
-        /// If the holders leave room, it is also asked about the first waiter that is ahead, whose
-        /// `token` and `renewals` are 0, and whose times are those of its wait. `true` removes that waiter from the queue.
+        /// `is_dead` is called for each holder, including those in this process. If it returns
+        /// `true`, that holder's lease ends immediately. **A wrong `true` gives the lock two
+        /// holders**, so return `false` on any error, and for a holder that you don't recognise.
         ///
-        /// A wait asks after 0.25 s, and then at intervals that double up to 30 s. A call that does
-        /// not wait asks once. The future must not block. It is dropped after 30 s, or at the end
-        /// of the wait.
+        /// If the lock has spare capacity, `is_dead` is also called for the first waiter ahead of
+        /// you, and `true` removes that waiter from the queue. A waiter's `token` and `renewals`
+        /// are 0, and its timestamps refer to its wait.
         ///
-        /// Name the job in [`owner`](Self::owner). Identify the holder by its owner, not by its
-        /// token or id, because a later task of the same process and owner may have the lease by
-        /// now.
+        /// While waiting, the library calls `is_dead` after 0.25 s, and then at intervals that
+        /// double up to 30 s. An acquisition that doesn't wait checks once. The returned future
+        /// must not block. It is dropped after 30 s, or when the wait ends.
+        ///
+        /// Put the job's name in [`owner`](Self::owner), and identify the holder by that. Don't use
+        /// its token or id, because the lease may have passed to a later task with the same process
+        /// and owner.
         ///
         /// ```
         /// # async fn scheduler_says_ended(job: &str) -> std::io::Result<bool> { Ok(false) }
@@ -175,11 +206,13 @@ macro_rules! further_setters {
     };
 }
 
-/// Defines how a primitive takes its options. It expects a field `options`.
+/// Defines a primitive's `options` method and the common setters. Expects a field named `options`.
 macro_rules! option_methods {
     ($example:literal) => {
-        /// Replaces all options, also those that were set before, so call it first.
-        /// [`LockOptions`](crate::LockOptions) says which of them work for which primitive.
+        /// Replaces all options.
+        ///
+        /// This overwrites any that were set earlier, so call it before the other setters. See
+        /// [`LockOptions`](crate::LockOptions) for which options each primitive supports.
         ///
         /// ```
         /// # use leaselock::{LockOptions, Store, quorum::Quorum};

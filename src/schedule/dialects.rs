@@ -1,10 +1,12 @@
-//! Hints for the expressions of other schedulers.
+//! Error hints for schedules written in other schedulers' syntax.
 //!
-//! We refuse these and do not translate them, because the same text means different times to
-//! different schedulers: a sixth field is the second or the year, and day 1 is Sunday or Monday. But
-//! whoever translates by hand and drops the wrong field gets a schedule that skips most runs. So a
-//! hint says how it has read the text, and gives what to write in that case. Where we are not sure
-//! of the translation, there is none.
+//! We refuse these expressions instead of translating them automatically, because the same text
+//! means different times to different schedulers. A sixth field may be the second or the year, and
+//! day 1 may be Sunday or Monday.
+//!
+//! But a user who translates by hand and drops the wrong field gets a schedule that skips most
+//! runs. So the hint states how we interpreted the text, and what to write in that case. If we
+//! aren't sure of the translation, we don't suggest one.
 
 use jiff::Span;
 
@@ -13,11 +15,12 @@ use super::zone::Zone;
 
 const WEEKDAYS: [&str; 7] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
 
-/// A call in the last tenth of a minute may count for the next one, so a job that starts there cannot
-/// simply leave its second out.
+/// The largest seconds field that we suggest simply dropping. A call in the last tenth of a minute
+/// may count towards the next minute, so dropping a later second isn't safe.
 const LAST_HARMLESS_SECOND: u32 = 50;
 
-/// What to write in place of `text`, which was refused. Its fields have single blanks between them.
+/// Returns a hint on what to write instead of the refused `text`, whose fields must be separated by
+/// single spaces.
 pub(super) fn hint(text: &str) -> Option<String> {
     if let Some(rest) = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ=")) {
         return for_zone_prefix(rest);
@@ -44,22 +47,24 @@ fn for_zone_prefix(text: &str) -> Option<String> {
     Some(format!("give {zone} as the time zone, and {advice}"))
 }
 
-/// For `@every 5m` of robfig/cron, and `rate(5 minutes)` of AWS.
+/// Returns the hint for robfig/cron's `@every 5m` and AWS's `rate(5 minutes)`.
 fn for_interval(text: &str) -> Option<String> {
     if !is_valid(text) {
         return None;
     }
     let span: Span = text.parse().ok()?;
     let duration = format!("{span:#}").replace(' ', "");
-    // An interval takes no notice when the clocks change.
+    // Suggest UTC, because these intervals ignore clock changes.
     Some(format!(
         "write '{duration}' with the time zone UTC; its periods start at multiples of that time on \
          the clock, and not when the scheduler was started"
     ))
 }
 
-/// For six or seven fields. Quartz and AWS need a `?` in one of their day fields, and its place tells
-/// which field comes first.
+/// Returns the hint for an expression with six or seven fields.
+///
+/// Quartz and AWS require a `?` in one of their day fields. Its position tells us whether the first
+/// field is the second (Quartz) or the minute (AWS).
 fn for_fields(fields: &[&str]) -> Option<String> {
     let is_aws = fields.get(2) == Some(&"?") || fields.get(4) == Some(&"?");
     let may_be_quartz = fields.get(3) == Some(&"?") || fields.get(5) == Some(&"?");
@@ -93,12 +98,13 @@ fn for_fields(fields: &[&str]) -> Option<String> {
     }
 }
 
-/// Our expression for five `fields` and a field for the `second`.
+/// Translates five cron `fields` plus a seconds field into our syntax. Returns `None` if there is
+/// no certain equivalent.
 fn with_second(second: &str, fields: [&str; 5]) -> Option<String> {
     let fields = fields.map(|field| if field == "?" { "*" } else { field });
     let [_, _, day, _, weekday] = fields;
-    // Schedulers disagree on whether both day fields must match, on where a step through the week
-    // begins, and on the rarer uses of `L`.
+    // Schedulers disagree on whether both day fields must match, on which weekday a step starts
+    // from, and on the rarer uses of `L`.
     let has_both_days = day != "*" && weekday != "*";
     let has_rare_last = (day.contains('L') && day != "L") || weekday == "L";
     if has_both_days || weekday.contains('/') || has_rare_last {
@@ -116,11 +122,11 @@ fn with_second(second: &str, fields: [&str; 5]) -> Option<String> {
     is_even.then(|| format!("{step}s"))
 }
 
-/// The day of the week of Quartz and AWS, which count from 1 for Sunday, with names for its numbers.
+/// Replaces the numbers in a Quartz or AWS day-of-week field, where 1 is Sunday, with day names.
 fn named_weekdays(field: &str) -> Option<String> {
     let mut named = String::new();
     for (index, letter) in field.char_indices() {
-        // In `6#3`, the third Friday, only the first number is a day.
+        // In `6#3` (the third Friday), only the first number is a day.
         let is_day = !field[..index].ends_with('#');
         match letter.to_digit(10) {
             Some(number) if is_day => {
@@ -132,14 +138,15 @@ fn named_weekdays(field: &str) -> Option<String> {
     Some(named)
 }
 
-/// Translates a word of `systemd.time(7)`, or its form `[WEEKDAYS] [*-MONTH-DAY] HOUR:MINUTE[:00]`.
+/// Translates a `systemd.time(7)` calendar event: either a keyword such as `daily`, or the form
+/// `[WEEKDAYS] [*-MONTH-DAY] HOUR:MINUTE[:00]`.
 fn from_systemd(text: &str) -> Option<String> {
     let text = text.strip_prefix("OnCalendar=").unwrap_or(text);
     let expression = match text.to_ascii_lowercase().as_str() {
         "minutely" => "* * * * *",
         "hourly" => "@hourly",
         "daily" => "@daily",
-        // The week of `@weekly` starts on Sunday.
+        // Not `@weekly`, which fires on Sunday. systemd's week starts on Monday.
         "weekly" => "0 0 * * MON",
         "monthly" => "@monthly",
         "quarterly" => "0 0 1 1,4,7,10 *",
@@ -171,7 +178,7 @@ fn from_calendar_event(text: &str) -> Option<String> {
     with_second(second, fields.each_ref().map(String::as_str))
 }
 
-/// What stands between the parentheses, if `text` is `NAME(…)`.
+/// If `text` has the form `NAME(…)`, returns the part between the parentheses.
 fn argument_of<'a>(name: &str, text: &'a str) -> Option<&'a str> {
     Some(text.strip_prefix(name)?.strip_prefix('(')?.strip_suffix(')')?.trim())
 }

@@ -1,8 +1,8 @@
-//! Schedules, which divide time into periods. They need the feature `schedule`.
+//! Schedules, which divide time into periods. Requires the `schedule` feature.
 //!
-//! A [`Schedule`] is a cron expression or a duration, in a time zone. A [`Period`] lasts from one
-//! of its firing times to the next. A schedule starts nothing: it only tells a job that cron or
-//! Kubernetes has started which period it is in.
+//! A [`Schedule`] is a cron expression or a duration, together with a time zone. A [`Period`] lasts
+//! from one firing time to the next. A schedule doesn't start jobs. It only tells a job, started by
+//! cron or Kubernetes for example, which period it is in.
 //!
 //! ```
 //! use std::time::{Duration, UNIX_EPOCH};
@@ -21,20 +21,22 @@
 //!
 //! # Daylight saving time
 //!
-//! Schedulers disagree about the hour that is missing or repeated, and no rule suits them all. A
-//! firing that falls into the period of an earlier one is skipped, so prefer UTC, or a time of day
-//! well away from the change. Our rules are these:
+//! When the clocks change, an hour is either missing or repeated. Schedulers handle this
+//! differently, and no rule matches them all. If yours fires twice in one period, the second firing
+//! is skipped. So prefer UTC, or a time of day well away from the change. This library's rules are:
 //!
-//! - A **missing** time starts its period when the clocks jump. Only a schedule whose hour is `*`,
-//!   or a duration of at most an hour, just goes on.
+//! - A **missing** time starts its period at the moment when the clocks jump. The exceptions are a
+//!   schedule whose hour is `*` and a duration of at most an hour, which simply continue with their
+//!   next firing time.
 //! - A **repeated** time starts a period both times if the schedule fires in every hour, if its
-//!   minute or hour begins with `*`, or if it is a duration below a day. A fixed time such as
-//!   `30 2 * * *` starts only one, so a scheduler that fires twice does not run the job twice.
+//!   minute or hour begins with `*`, or if it is a duration of less than a day. A fixed time such
+//!   as `30 2 * * *` starts only one period, so the job doesn't run twice even if the scheduler
+//!   fires twice.
 
-// `Pattern` finds times on a wall clock, and knows no zones. `Zone` divides time into stretches in
-// which that clock runs evenly. The two searches below walk through these stretches and apply the
-// same two rules to each, so they agree on the firing times, and periods have no gaps or overlaps.
-// All times are whole seconds since 1970.
+// `Pattern` finds matching wall-clock times, and knows nothing about zones. `Zone` divides time
+// into stretches with a constant UTC offset. `firing_at_or_after` and `firing_at_or_before` walk
+// through these stretches and apply the same two rules to each. They therefore agree on the firing
+// times, and periods have no gaps or overlaps. All times are whole seconds since 1970.
 
 mod dialects;
 mod pattern;
@@ -59,8 +61,8 @@ const SUPPORTED_TIMES: Range<i64> = 0..64_060_588_800;
 
 /// A cron expression or a duration in a time zone, which divides time into [periods](Period).
 ///
-/// It is displayed as its expression, followed by its zone unless that is UTC:
-/// `30 1 * * * (Europe/Berlin)`. Two schedules are equal if they are displayed alike.
+/// Displays as its expression, followed by its zone unless that is UTC:
+/// `30 1 * * * (Europe/Berlin)`. Two schedules are equal if they display the same.
 #[derive(Clone)]
 pub struct Schedule {
     expression: String,
@@ -69,27 +71,31 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The most that [`periods_between`](Self::periods_between) counts.
+    /// The largest count that [`periods_between`](Self::periods_between) returns.
     pub const MAX_COUNT: u64 = 10_000;
 
-    /// Parses a schedule, which is one of these:
+    /// Parses a schedule.
     ///
-    /// - A cron expression of five fields, such as `30 1 * * MON-FRI`.
+    /// `text` is one of:
+    ///
+    /// - A five-field cron expression, such as `30 1 * * MON-FRI`.
     /// - `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` or `@annually`.
-    /// - A duration of whole seconds, such as `10m`, `1h30m` or `1d`. Periods start at its
-    ///   multiples on the zone's clock, counted from the start of 1970. So `1d` is `@daily`, and
-    ///   `6h` is `0 */6 * * *`.
+    /// - A duration in whole seconds, such as `10m`, `1h30m` or `1d`. Periods start at multiples of
+    ///   the duration in the zone's local time, counted from the start of 1970. So `1d` is the same
+    ///   as `@daily`, and `6h` is the same as `0 */6 * * *`.
     ///
-    /// `timezone` is the time zone in which your scheduler reads the schedule, such as `Europe/Berlin` or
-    /// `UTC`. Only a schedule with even intervals of at most an hour, such as `10m` or `@hourly`,
-    /// needs none, and then has UTC. The zone's rules are read now, from the host's
-    /// database or the directory `$TZDIR`, or from a built-in copy if they are missing there.
+    /// `timezone` is the zone in which your scheduler interprets the schedule, such as
+    /// `Europe/Berlin` or `UTC`. It is required unless the schedule fires at regular intervals of
+    /// at most an hour, such as `10m` or `@hourly`, in which case it defaults to UTC.
+    ///
+    /// This call loads the zone's rules from the host's database or the directory `$TZDIR`, and
+    /// falls back to a built-in copy if they are missing there.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidOptions`] if the expression is none of these, if it never fires, or if
-    /// the zone is unknown or missing. For the expressions of many other schedulers, the
-    /// [hint](Error::hint) says what to write.
+    /// Returns [`ErrorKind::InvalidOptions`] if the expression is in none of these forms, if it
+    /// never fires, or if the zone is unknown or missing. The error's [hint](Error::hint) suggests
+    /// a translation for the syntax of many other schedulers.
     pub fn parse(text: &str, timezone: Option<&str>) -> Result<Self> {
         let expression = text.split_whitespace().collect::<Vec<_>>().join(" ");
         let pattern =
@@ -101,19 +107,19 @@ impl Schedule {
         let zone = match timezone {
             Some(name) => Zone::find(name)?,
             None if pattern.suits_every_zone() => Zone::UTC,
-            // Not even the host's zone is a good guess: a scheduler in Berlin may start a container
-            // in UTC. With a wrong zone the job gets yesterday's period, or is skipped.
+            // Don't guess, not even the host's zone: a scheduler in Berlin may start a container
+            // that uses UTC. With the wrong zone, the job gets yesterday's period or is skipped.
             None => return Err(missing_zone(&expression)),
         };
         Ok(Self { expression, pattern, zone })
     }
 
-    /// Reads a schedule in the form in which it is displayed, and in which
-    /// [records](crate::inspect::PeriodInfo::schedule) have it.
+    /// Parses a schedule from its `Display` form, which is how
+    /// [records](crate::inspect::PeriodInfo::schedule) store it.
     ///
     /// # Errors
     ///
-    /// As [`parse`](Self::parse), for example because this host does not know the zone.
+    /// Same as [`parse`](Self::parse). For example, this host may not know the zone.
     #[doc(hidden)]
     pub fn from_record(text: &str) -> Result<Self> {
         let with_zone = text.strip_suffix(')').and_then(|text| text.rsplit_once(" ("));
@@ -121,11 +127,11 @@ impl Schedule {
         Self::parse(expression, Some(zone))
     }
 
-    /// Replaces the rules of the zone by those of a TZif file, so that one test can play hosts
-    /// with different releases of the database.
+    /// Replaces the zone's rules with those in a TZif file, so that a test can simulate hosts with
+    /// different releases of the time zone database.
     ///
     /// # Panics
-    /// If `tzif` is no such file.
+    /// Panics if `tzif` isn't a valid TZif file.
     #[cfg(feature = "__internals")]
     #[doc(hidden)]
     #[must_use]
@@ -134,21 +140,21 @@ impl Schedule {
         Self { zone, ..self }
     }
 
-    /// The parsed expression, with single spaces between its fields.
+    /// Returns the expression, with single spaces between its fields.
     pub fn expression(&self) -> &str {
         &self.expression
     }
 
-    /// The name of the time zone, such as `Europe/Berlin` or `UTC`.
+    /// Returns the name of the time zone, such as `Europe/Berlin` or `UTC`.
     pub fn timezone(&self) -> &str {
         self.zone.name()
     }
 
-    /// The period that contains `time`. A firing time belongs to the period that it starts.
+    /// Returns the period that contains `time`. A firing time belongs to the period that it starts.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidOptions`] if `time` is not in the years 1970 to 3999.
+    /// Returns [`ErrorKind::InvalidOptions`] if `time` is outside the years 1970 to 3999.
     pub fn period_at(&self, time: SystemTime) -> Result<Period> {
         let since_epoch = time.duration_since(UNIX_EPOCH).ok();
         let second = since_epoch.and_then(|since| i64::try_from(since.as_secs()).ok());
@@ -159,8 +165,10 @@ impl Schedule {
         })
     }
 
-    /// How many periods start at or after `from`, and before `to`. It stops counting at
-    /// [`MAX_COUNT`](Self::MAX_COUNT), and leaves out what is not in the years 1970 to 3999.
+    /// Returns the number of periods that start at or after `from` and before `to`.
+    ///
+    /// The count is capped at [`MAX_COUNT`](Self::MAX_COUNT), and ignores times outside the years
+    /// 1970 to 3999.
     pub fn periods_between(&self, from: SystemTime, to: SystemTime) -> u64 {
         let mut next = round_up(from);
         let end = round_up(to);
@@ -218,7 +226,8 @@ impl Schedule {
         }
     }
 
-    /// The rule for missing times: whether the stretch begins with a firing that makes up for one.
+    /// Applies the rule for missing times. Returns whether to fire at the start of `stretch`, to
+    /// make up for a firing time that the clocks jumped over.
     fn fires_at_jump(&self, stretch: &Stretch) -> bool {
         if stretch.jump <= 0 || !self.pattern.makes_up_for_missing_times() {
             return false;
@@ -227,7 +236,8 @@ impl Schedule {
         self.pattern.at_or_after(after_jump - stretch.jump).is_some_and(|time| time < after_jump)
     }
 
-    /// The rule for repeated times: from when on the times of the stretch count.
+    /// Applies the rule for repeated times. Returns the first second in `stretch` at which the
+    /// schedule may fire.
     fn earliest_firing(&self, stretch: &Stretch) -> i64 {
         if stretch.jump < 0 && !self.pattern.fires_again_at_repeated_times() {
             stretch.start + stretch.jump.abs()
@@ -244,7 +254,7 @@ fn missing_zone(expression: &str) -> Error {
     Error::new(ErrorKind::InvalidOptions, message).with_hint(hint)
 }
 
-/// The first whole second at or after `time`, or else the nearest end of the supported times.
+/// Rounds `time` up to a whole second, clamped to the bounds of `SUPPORTED_TIMES`.
 fn round_up(time: SystemTime) -> i64 {
     let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let second = since_epoch.as_nanos().div_ceil(1_000_000_000);
@@ -274,7 +284,7 @@ impl fmt::Debug for Schedule {
     }
 }
 
-/// The time from one firing of a [`Schedule`] to the next. It is displayed as its
+/// The time from one firing of a [`Schedule`] to the next. Displays as its
 /// [start](Self::start_text).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Period {
@@ -283,8 +293,8 @@ pub struct Period {
 }
 
 impl Period {
-    /// The period of a record, spelled as by the host that has begun it. `None` if the record does
-    /// not have its offsets.
+    /// Rebuilds the period stored in a record, using the UTC offsets of the host that started it.
+    /// Returns `None` if the record doesn't have the offsets.
     #[doc(hidden)]
     pub fn from_record(recorded: &PeriodInfo) -> Option<Self> {
         let (start_offset, end_offset) = recorded.offsets?;
@@ -296,28 +306,28 @@ impl Period {
         Some(Self { start, end })
     }
 
-    /// The first instant of the period, which is a whole second.
+    /// Returns the first instant of the period, which is always a whole second.
     pub fn start(&self) -> SystemTime {
         self.start.time
     }
 
-    /// The first instant after the period, and the start of the next one.
+    /// Returns the exclusive end of the period, which is also the start of the next one.
     pub fn end(&self) -> SystemTime {
         self.end.time
     }
 
-    /// The start in RFC 3339, as the zone's clock shows it: `2026-03-29T01:30:00+01:00`. The offset
-    /// of UTC is `+00:00`.
+    /// Returns the start as an RFC 3339 timestamp in the zone's local time, such as
+    /// `2026-03-29T01:30:00+01:00`. UTC is written as `+00:00`.
     pub fn start_text(&self) -> String {
         self.start.text.clone()
     }
 
-    /// The end, in the form of [`start_text`](Self::start_text).
+    /// Returns the end, in the same format as [`start_text`](Self::start_text).
     pub fn end_text(&self) -> String {
         self.end.text.clone()
     }
 
-    /// By how many seconds the zone's clock is ahead of UTC at the start, and at the end.
+    /// Returns the zone's UTC offsets at the start and at the end, in seconds ahead of UTC.
     pub(crate) fn offsets(&self) -> (i32, i32) {
         (self.start.offset.seconds(), self.end.offset.seconds())
     }
@@ -335,7 +345,7 @@ impl fmt::Debug for Period {
     }
 }
 
-/// A firing time, and its text in the schedule's zone.
+/// A firing time, and its formatted form in the schedule's zone.
 #[derive(Clone, PartialEq, Eq)]
 struct Boundary {
     time: SystemTime,

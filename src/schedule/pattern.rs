@@ -1,8 +1,8 @@
-//! The times that a schedule names on a wall clock.
+//! Finds the wall-clock times that match a schedule, independently of any time zone.
 //!
-//! A time is the seconds since that clock showed the start of 1970, as if it had never been changed.
-//! croner could search in a zone too, but we need other rules for the missing and the repeated hour,
-//! and the same ones for durations.
+//! Times here are seconds since the start of 1970 in local time, as if the clocks had never
+//! changed. croner can search within a zone itself, but we need different rules for missing and
+//! repeated hours, and those rules must also apply to durations.
 
 use croner::Cron;
 use croner::parser::CronParser;
@@ -14,7 +14,7 @@ use proto::types::error::{Error, ErrorKind, Result};
 const MINUTE: i64 = 60;
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
-/// Ten years. Without a limit, the first period could end after the last year that has a name.
+/// Ten years. Without a limit, the first period could end after the last representable year.
 const MAX_DURATION: i64 = 3660 * DAY;
 
 const MINUTE_FIELD: usize = 0;
@@ -26,12 +26,12 @@ const EXAMPLES: &str = "use five fields such as '30 1 * * *' (minute, hour, day 
 #[derive(Clone)]
 pub(super) enum Pattern {
     Cron(Box<Cron>),
-    /// The multiples of so many seconds.
+    /// Fires at every multiple of this many seconds.
     Every(i64),
 }
 
 impl Pattern {
-    /// Reads an expression whose fields have single blanks between them.
+    /// Parses an expression whose fields are separated by single spaces.
     pub(super) fn parse(text: &str) -> Result<Self> {
         let fields = text.split_whitespace().count();
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
@@ -43,8 +43,8 @@ impl Pattern {
         } else if let Ok(span) = text.parse() {
             Self::from_duration(text, span)
         } else if fields > 1 {
-            // A sixth field is the second in some schedulers and the year in others, and they do
-            // not agree on its place either.
+            // Don't guess at a sixth field. It is the second in some schedulers and the year in
+            // others, and they also disagree on its position.
             Err(invalid(text, &format!("it has {fields} fields, and cron has 5"), EXAMPLES))
         } else {
             Err(invalid(text, "it is neither a cron expression nor a duration", EXAMPLES))
@@ -75,7 +75,8 @@ impl Pattern {
     }
 
     fn from_duration(text: &str, span: Span) -> Result<Self> {
-        // jiff takes `01:30:00` for 90 minutes, but its writer most likely meant every night.
+        // jiff parses `01:30:00` as 90 minutes, but the user most likely meant that time every
+        // night.
         if text.contains(':') {
             return Err(invalid(text, "it looks like a time of day", EXAMPLES));
         }
@@ -90,7 +91,7 @@ impl Pattern {
         Ok(Self::Every(duration.as_secs()))
     }
 
-    /// The first of its times that is not before `time`.
+    /// Returns the first matching time at or after `time`.
     pub(super) fn at_or_after(&self, time: i64) -> Option<i64> {
         match self {
             Self::Cron(cron) => to_seconds(cron.find_next_occurrence(&to_civil(time)?, true).ok()?),
@@ -98,7 +99,7 @@ impl Pattern {
         }
     }
 
-    /// The last of its times that is not after `time`.
+    /// Returns the last matching time at or before `time`.
     pub(super) fn at_or_before(&self, time: i64) -> Option<i64> {
         match self {
             Self::Cron(cron) => {
@@ -108,8 +109,9 @@ impl Pattern {
         }
     }
 
-    /// Whether it fires at even intervals of at most an hour. Each firing then has a period of its own
-    /// in every zone, even in one such as India's, whose hours begin at other times than those of UTC.
+    /// Whether the pattern fires at regular intervals of at most an hour, and so needs no time
+    /// zone. Each firing then gets its own period whichever zone the scheduler uses, even one such
+    /// as India's, whose offset from UTC isn't a whole number of hours.
     pub(super) fn suits_every_zone(&self) -> bool {
         match self {
             Self::Cron(cron) => {
@@ -128,8 +130,8 @@ impl Pattern {
         }
     }
 
-    /// Whether it fires when the clocks jump over one of its times. No scheduler does that for an
-    /// hour of `*`, so an extra period would only be reported as skipped.
+    /// Whether to fire when the clocks jump forward over a matching time. No scheduler does this if
+    /// the hour is `*`, so an extra period there would only be reported as skipped.
     pub(super) fn makes_up_for_missing_times(&self) -> bool {
         match self {
             Self::Cron(cron) => !(has_every_hour(cron) && begins_with_star(cron, HOUR_FIELD)),
@@ -137,8 +139,9 @@ impl Pattern {
         }
     }
 
-    /// Whether it describes a rhythm, which goes on when the clocks are put back, and not a time
-    /// of day, which comes once. The test for `*` is that of Debian's cron.
+    /// Whether to fire again when the clocks are put back and a matching time repeats. A recurring
+    /// interval does, but a fixed time of day doesn't. The check for `*` is the same as in Debian's
+    /// cron.
     pub(super) fn fires_again_at_repeated_times(&self) -> bool {
         match self {
             Self::Cron(cron) => {
@@ -155,7 +158,7 @@ fn has_every_hour(cron: &Cron) -> bool {
     cron.pattern.hours.values().len() == 24
 }
 
-/// croner has replaced a name such as `@hourly` by its five fields.
+/// Also works for names such as `@hourly`, because croner has expanded them to five fields.
 fn begins_with_star(cron: &Cron, field: usize) -> bool {
     cron.as_str().split(' ').nth(field).is_some_and(|field| field.starts_with('*'))
 }
@@ -173,8 +176,8 @@ fn invalid(text: &str, reason: &str, hint: &str) -> Error {
         .with_hint(hint)
 }
 
-/// The error for an expression that croner refuses. Its own, such as "Number out of bounds", does
-/// not say where, so we give it one field at a time.
+/// Returns the error for an expression that croner refuses. croner's own errors, such as "Number
+/// out of bounds", don't name the field, so we parse one field at a time to find it.
 fn invalid_field(text: &str, parser: &CronParser) -> Error {
     const FIELDS: [(&str, &str); 5] = [
         ("minute", "0 to 59"),

@@ -5,9 +5,9 @@ use super::*;
 
 const BERLIN: &str = "Europe/Berlin";
 const NEW_YORK: &str = "America/New_York";
-/// Its clocks change by 30 minutes.
+/// A zone whose clocks change by 30 minutes.
 const LORD_HOWE: &str = "Australia/Lord_Howe";
-/// Its clocks change at midnight.
+/// A zone whose clocks change at midnight.
 const SANTIAGO: &str = "America/Santiago";
 
 const MICROSECOND: Duration = Duration::from_micros(1);
@@ -20,13 +20,13 @@ fn at(text: &str) -> SystemTime {
     text.parse::<Timestamp>().unwrap().try_into().unwrap()
 }
 
-/// The periods from the one that contains `from`.
+/// Returns consecutive periods, starting with the one that contains `from`.
 fn periods(schedule: &Schedule, from: SystemTime) -> impl Iterator<Item = Period> {
     let first = schedule.period_at(from).unwrap();
     std::iter::successors(Some(first), |period| Some(schedule.period_at(period.end()).unwrap()))
 }
 
-/// Checks the starts that follow `from`, given as their times of day with the offset.
+/// Checks the period starts after `from`. Each is written as its day, time and UTC offset.
 #[track_caller]
 fn assert_starts(text: &str, zone: &str, from: &str, expected: &[&str]) {
     let starts: Vec<_> = periods(&schedule(text, zone), at(from))
@@ -37,7 +37,7 @@ fn assert_starts(text: &str, zone: &str, from: &str, expected: &[&str]) {
     assert_eq!(starts, expected, "{text} in {zone}");
 }
 
-/// Checks the days of the first periods that start in 2024, whose first day is a Monday.
+/// Checks the dates of the first periods that start in 2024. That year begins on a Monday.
 #[track_caller]
 fn assert_days(text: &str, expected: &[&str]) {
     let days: Vec<_> = periods(&schedule(text, "UTC"), at("2023-12-31T23:59:59Z"))
@@ -47,7 +47,8 @@ fn assert_days(text: &str, expected: &[&str]) {
     assert_eq!(days, expected, "{text}");
 }
 
-/// A schedule whose times are multiples of 15 minutes, with what the rules say about it.
+/// A schedule that fires only at multiples of 15 minutes, with its expected behaviour when the
+/// clocks change.
 struct Case {
     text: &'static str,
     matches: fn(DateTime) -> bool,
@@ -84,7 +85,8 @@ const CASES: [Case; 12] = [
     hourly("1h", |t| t.minute() == 0),
 ];
 
-/// Finds the firing times as a daemon would, which looks at the clock every 15 minutes.
+/// A reference implementation: finds the firing times like a daemon that checks the clock every 15
+/// minutes.
 fn watch_the_clock(
     case: &Case,
     zone: &TimeZone,
@@ -121,7 +123,8 @@ fn assert_periods_tile(zone: &str, year: i32) {
         let firings = watch_the_clock(case, &rules, from, to);
         assert!(firings.len() >= 52, "{schedule}");
 
-        // Asking at the last instant of a period makes both searches find a firing time.
+        // Query the last instant of the period, so that both the backward and the forward search
+        // have to find a firing time.
         for pair in firings.windows(2) {
             let period = schedule.period_at(pair[1] - MICROSECOND).unwrap();
             assert_eq!([period.start(), period.end()], pair, "{schedule}: {period:?}");
@@ -137,7 +140,7 @@ fn periods_tile_a_year_in_berlin() {
 #[test]
 #[ignore = "slow"]
 fn periods_tile_a_year_in_new_york() {
-    // The files of the database list no changes after 2037, but give a rule for them.
+    // The database's files list explicit changes only up to 2037, and give a rule for later years.
     assert_periods_tile(NEW_YORK, 2038);
 }
 
@@ -249,7 +252,7 @@ fn days_have_their_usual_names_and_numbers() {
     for sunday in ["@weekly", "0 0 * * 0", "0 0 * * 7", "0 0 * * Sun"] {
         assert_days(sunday, &["2024-01-07", "2024-01-14"]);
     }
-    // Before 5.1.3, croner let such a step run on to 7, the second number of Sunday.
+    // Before 5.1.3, croner let such a step continue to 7, which also means Sunday.
     assert_days("0 0 * * MON/2", &["2024-01-01", "2024-01-03", "2024-01-05", "2024-01-08"]);
     assert_days("0 0 * * SAT-SUN", &["2024-01-06", "2024-01-07", "2024-01-13"]);
     assert_days("0 0 31 * *", &["2024-01-31", "2024-03-31"]);
@@ -371,7 +374,7 @@ fn any_other_schedule_needs_a_zone() {
     }
 }
 
-/// The expressions that the hint for `text` tells the user to write.
+/// Returns the expressions suggested by the error hint for `text`.
 fn suggestions(text: &str) -> Vec<String> {
     let error = Schedule::parse(text, Some("UTC")).unwrap_err();
     let advice = error.hint().unwrap().split("write '").skip(1);
@@ -418,7 +421,7 @@ fn expression_of_another_scheduler_gets_the_one_to_write() {
     }
     assert_days("0 0 * * FRIL", &["2024-01-26", "2024-02-23"]);
 
-    // Both Spring and Quartz accept this, and count the days differently.
+    // Spring and Quartz both accept this, but number the days differently.
     assert_eq!(suggestions("0 0 9 ? * 2"), ["0 9 * * 2", "0 9 * * MON"]);
 }
 

@@ -1,13 +1,13 @@
-//! Breaks, as the process that holds the lease knows them.
+//! Tracks breaks on the holder's side.
 //!
-//! An operator *breaks* a lease to take a lock away from its holder. The break ends the guard, but
-//! the entry stays in the record until the holder has stopped its work or the lease has expired.
-//! Otherwise the next holder could start while the old one is still working (hazard H47).
+//! An operator *breaks* a lease to take the lock away from its holder. The break ends the guard,
+//! but the entry stays in the record until the holder has stopped its work or the lease has
+//! expired. Otherwise the next holder could start while the old one is still working (hazard H47).
 //!
-//! A lease with its own renewals finds the break in its record at the next renewal. A lease under a
-//! ticket does not, because only the ticket's record is renewed. The operator therefore writes
-//! the break into the ticket's record too. The ticket's state keeps these breaks, and each lease
-//! under it looks its own entry up (hazard H48).
+//! A lease that renews its own entry sees the break at its next renewal. A lease *under a ticket*
+//! doesn't, because it renews only its ticket (its place in the lock's queue), which is a separate
+//! record. So the operator also writes the break into the ticket's record. The ticket's state
+//! collects these breaks, and each lease under it looks up its own entry there (hazard H48).
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,17 @@ use proto::types::holder::HolderId;
 
 use crate::runtime::clock::ClockReading;
 
-/// What one lease knows about breaks: its own, and for a ticket those of the entries under it.
+/// The break state of one lease. For a ticket, this includes the breaks of the entries under it.
 #[derive(Debug, Default)]
 pub(super) struct Breaks {
-    /// Allocated at the first use, because few leases ever need it and a process may hold
-    /// thousands.
+    /// Allocated lazily, because breaks are rare and a process may hold thousands of leases.
     known: Option<Box<KnownBreaks>>,
 }
 
 #[derive(Debug, Default)]
 struct KnownBreaks {
-    /// The broken entries under this ticket. We keep them because the break of an entry may arrive
-    /// before its guard is made.
+    /// The broken entries under this ticket. They are kept here because a break may arrive before
+    /// the entry's guard is created.
     entries: BTreeMap<HolderId, BrokenEntry>,
     /// Whether the holder of this lease has stopped its work after a break.
     is_acknowledged: bool,
@@ -39,29 +38,29 @@ pub(super) struct BrokenEntry {
     pub(super) reason: LossReason,
     /// The start of the ticket's validity when we first saw the break.
     ///
-    /// Later renewals of the ticket do not count for this entry. Contenders let a broken entry
-    /// expire one TTL after the break, however long its ticket lives on.
+    /// Later ticket renewals don't extend this entry. Contenders treat a broken entry as expired
+    /// one TTL after the break, no matter how long its ticket lasts.
     pub(super) valid_from: ClockReading,
 }
 
 impl Breaks {
     /// Records that the entry `id` under this ticket is broken.
     ///
-    /// If we see the same break again, the first sighting counts, so that the entry's deadline
-    /// never moves.
+    /// A repeated report of the same break is ignored, so that the entry's deadline never moves.
     pub(super) fn on_entry_broken(&mut self, id: HolderId, broken: BrokenEntry) {
         self.known.get_or_insert_default().entries.entry(id).or_insert(broken);
     }
 
-    /// The break of the entry `id` under this ticket, if we have seen one. The lease of that entry
-    /// asks at each refresh, and is lost if there is one.
+    /// Returns the break of the entry `id` under this ticket, if we've seen one. The entry's lease
+    /// calls this on every refresh, and is lost if there is a break.
     pub(super) fn broken_entry(&self, id: HolderId) -> Option<&BrokenEntry> {
         self.known.as_ref()?.entries.get(&id)
     }
 
-    /// Records that the holder of this broken lease has stopped. Only the first call returns true.
-    /// Its caller releases the entry, so a release and the drop of the guard after it send only
-    /// one.
+    /// Records that the holder of this broken lease has stopped.
+    ///
+    /// Returns true if the caller should release the entry. Only the first call does, so releasing
+    /// the guard and then dropping it sends only one release.
     pub(super) fn acknowledge(&mut self) -> bool {
         let known = self.known.get_or_insert_default();
         let is_first = !known.is_acknowledged;
@@ -69,7 +68,8 @@ impl Breaks {
         is_first
     }
 
-    /// Whether the holder of this broken lease has stopped. Until then its entry has to stay.
+    /// Whether the holder of this broken lease has stopped. Until then, we must not remove its
+    /// entry.
     pub(super) fn is_acknowledged(&self) -> bool {
         self.known.as_ref().is_some_and(|known| known.is_acknowledged)
     }

@@ -1,9 +1,9 @@
-//! A deadline that is measured by two clocks.
+//! A deadline measured by both the monotonic clock and the wall clock.
 //!
-//! Neither clock can be trusted alone. The monotonic clock may stand still while a virtual machine
-//! is frozen (hazard H7), and the wall clock may be set back (hazard H8). Either fault would let a
-//! holder trust its lease for too long. A deadline therefore remembers its start by both clocks,
-//! and has passed as soon as either of them says so.
+//! Neither clock can be trusted alone. The monotonic clock may stop while a virtual machine is
+//! frozen (hazard H7), and the wall clock may be set back (hazard H8). Either fault would let a
+//! holder trust its lease for too long. So a deadline records its start on both clocks, and has
+//! passed as soon as either clock reaches it.
 
 use std::time::Duration;
 
@@ -19,39 +19,40 @@ pub(super) struct Deadline {
 }
 
 impl Deadline {
-    /// The deadline `length` after `start`.
+    /// Returns the deadline that is `length` after `start`.
     pub(super) fn new(start: ClockReading, length: Duration) -> Self {
         Self { start, length }
     }
 
-    /// The time at which a holder stops trusting a lease of `ttl` whose write was sent at
-    /// `valid_from`.
+    /// Returns when a holder must stop trusting a lease: 0.9 × `ttl` after `valid_from`, the time
+    /// at which its write was sent.
     ///
-    /// That is after 0.9 × TTL. Contenders wait for longer than the TTL, so the holder stops first
-    /// even if its clock runs a little slower than theirs.
+    /// Contenders wait longer than the TTL, so the holder stops first even if its clock runs
+    /// slightly slower than theirs.
     pub(super) fn for_holder(valid_from: ClockReading, ttl: Duration) -> Self {
         Self::new(valid_from, holder_validity(ttl))
     }
 
-    /// The time that is left, by the clock that has moved further. Zero after the deadline.
+    /// Returns the time left according to whichever clock has advanced further, or zero if the
+    /// deadline has passed.
     pub(super) fn remaining(self, now: ClockReading) -> Duration {
         self.length.saturating_sub(now.since(self.start))
     }
 
-    /// Whether either clock has reached the deadline. If we waited for both, a frozen or reset
-    /// clock would let the holder work on after a takeover.
+    /// Whether either clock has reached the deadline. If we required both, a frozen or reset clock
+    /// would let the holder keep working after a takeover.
     pub(super) fn has_passed(self, now: ClockReading) -> bool {
         self.remaining(now).is_zero()
     }
 
-    /// The deadline by the monotonic clock alone. It is for those who need a point in time, such as
-    /// the timeout of a write or a supervisor. The wall clock may end the period earlier.
+    /// Returns the deadline on the monotonic clock alone, for callers that need an instant, such as
+    /// a write timeout or a supervisor. The wall clock may reach its deadline earlier.
     pub(super) fn boot(self) -> BootTime {
         self.start.boot.plus(self.length)
     }
 
-    /// The deadline by the wall clock alone. A supervisor watches it beside [`boot`](Self::boot),
-    /// to notice a virtual machine that was frozen.
+    /// Returns the deadline on the wall clock alone. A supervisor watches this as well as
+    /// [`boot`](Self::boot), to detect that the virtual machine was frozen.
     pub(super) fn wall(self) -> WallTime {
         self.start.wall.plus(self.length)
     }

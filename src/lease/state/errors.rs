@@ -1,30 +1,34 @@
-//! The errors that tell a caller that its lease is not held.
+//! Errors for a lease that isn't held.
 //!
-//! An error about a lost lease carries the [`LossReason`], which [`Error::loss_reason`] returns.
+//! If the lease was lost, the error carries the [`LossReason`], available through
+//! [`Error::loss_reason`].
 
 use proto::lease::{LossReason, lost};
 use proto::types::error::{Error, ErrorKind};
 
 use crate::lease::state::phase::LeasePhase;
 
-/// The error for work whose lease is not held, and is in this phase.
+/// Returns the error for work that was running when its lease stopped being held, given the lease's
+/// `phase`.
 pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
     match phase {
         LeasePhase::Lost(reason) => lost(&reason),
-        // The program itself has ended the lease, so the work should stop and not be tried again.
+        // The program ended the lease itself, so the work should stop and not be retried.
         LeasePhase::Released => Error::new(
             ErrorKind::ShutDown,
             "the lock was released by a shutdown, or by a task that shares it",
         ),
-        // Another process may have the lock of an overdue lease, so the work gets the same error as
-        // after an expiry. The phase is only a held one if a late renewal has come just now.
+        // Treat an overdue lease as expired, since another process may have the lock. `Held` and
+        // `AtRisk` occur here only if a late renewal has just succeeded.
         LeasePhase::Overdue | LeasePhase::Held | LeasePhase::AtRisk => lost(&LossReason::Expired),
     }
 }
 
-/// The error of a request that needed a lease which is not held. `loss` is `None` if the lease was
-/// not lost, for example because it was released. The kind is `Lost` either way, since the caller
-/// cannot rely on the lock, but only a real loss has a reason to attach.
+/// Returns the error for a request that failed because its lease isn't held.
+///
+/// `loss` is `None` if the lease wasn't lost, for example because it was released. The kind is
+/// `Lost` either way, since the caller can't rely on the lock, but only a real loss carries a
+/// reason.
 pub(crate) fn lost_or_ended(loss: Option<LossReason>) -> Error {
     match loss {
         Some(reason) => lost(&reason),

@@ -1,8 +1,8 @@
-//! How long a hold has lasted, and the limit that ends the lease of a job that hangs.
+//! Tracks how long a lock has been held, and computes the deadline of the maximum hold.
 //!
-//! Renewals run in the background, so they would keep the lock of a hung job forever (hazard H17).
-//! The *maximum hold* guards against that. It ends the lease a fixed time after its acquisition, and
-//! no renewal moves that deadline.
+//! Renewals run in the background, so a hung job would keep its lock forever (hazard H17). The
+//! *maximum hold* prevents this by ending the lease a fixed time after its acquisition, regardless
+//! of renewals.
 
 use std::time::Duration;
 
@@ -11,42 +11,43 @@ use proto::lease::LeaseConfig;
 use crate::lease::state::deadline::Deadline;
 use crate::runtime::clock::ClockReading;
 
-/// The time from which one hold is measured. The length of its maximum is in the
-/// [`LeaseConfig`], which many leases share.
+/// The start time of one hold. The maximum duration is stored in the [`LeaseConfig`], which many
+/// leases share.
 #[derive(Debug)]
 pub(super) struct HoldTime {
     hold_start: ClockReading,
-    /// The time after `hold_start` that does not count towards the maximum hold.
+    /// How much time after `hold_start` is excluded from the maximum hold.
     max_hold_delay: Duration,
 }
 
 impl HoldTime {
-    /// A hold that begins `now`.
+    /// Starts a hold at `now`.
     pub(super) fn new(now: ClockReading) -> Self {
         Self { hold_start: now, max_hold_delay: Duration::ZERO }
     }
 
-    /// Measures the hold from `start`, which is before the guard was made. That is when the
-    /// acquiring write was sent, since the lock may have been taken from then on.
+    /// Moves the start of the hold back to `start`, when the acquiring write was sent. The lock may
+    /// have been ours from then on, before the guard was created.
     pub(super) fn backdate_hold(&mut self, start: ClockReading) {
         self.hold_start = start;
     }
 
-    /// Lets the maximum hold begin `delay` after the start of the hold. `Duration::MAX` suspends
-    /// it. `lock_all` suspends it while it waits for its other locks, and then replaces the delay
-    /// by the time that this took. Otherwise the wait would use up the time that is meant for the
-    /// work.
+    /// Starts counting the maximum hold `delay` after the start of the hold. `Duration::MAX`
+    /// suspends it.
+    ///
+    /// `lock_all` suspends it while waiting for its other locks, then sets the delay to the time
+    /// that it waited. Otherwise the wait would use up time meant for the work.
     pub(super) fn delay_max_hold(&mut self, delay: Duration) {
         self.max_hold_delay = delay;
     }
 
-    /// The time since the hold began, including any delay of the maximum hold.
+    /// Returns the time since the hold began, including `max_hold_delay`.
     pub(super) fn held_for(&self, now: ClockReading) -> Duration {
         now.since(self.hold_start)
     }
 
-    /// The end of the maximum hold. `None` if there is no maximum, or if it is suspended, in which
-    /// case the sum overflows.
+    /// Returns when the maximum hold ends, or `None` if there is no maximum or it is suspended. A
+    /// suspended maximum yields `None` because adding `Duration::MAX` overflows.
     pub(super) fn max_hold_deadline(&self, config: &LeaseConfig) -> Option<Deadline> {
         let length = config.max_hold?.checked_add(self.max_hold_delay)?;
         Some(Deadline::new(self.hold_start, length))

@@ -1,36 +1,45 @@
-//! The state of one acquisition, which its guard, its watchers and its backend share.
+//! The state of one acquisition, shared by its guard, its watchers and its backend.
 //!
 //! # How it works
 //!
-//! The backend reports what the store has said: a renewal was acknowledged, the entry is gone, an
-//! operator has broken it. Everything else follows from the clocks. [`LeaseState::refresh`]
-//! compares them with the lease's deadlines and updates the [phase](super::phase). We refresh
-//! before every answer to "is it held?", so that answer never depends on a timer having fired. A
-//! timer of the driver, or of a quorum's task, refreshes too. That wakes the watchers when nobody
-//! asks, and lets the backend learn of a loss, so that it stops renewing and removes an entry that
-//! a ticket would keep alive.
+//! The backend (the driver, or a quorum's task) reports what it learns from the store: a renewal
+//! was acknowledged, the entry is gone, or an operator broke the lease. Every other change comes
+//! from the clocks. [`LeaseState::refresh`] compares them with the lease's deadlines and updates
+//! the [phase](super::phase).
 //!
-//! A lease gets its validity in one of three ways, which we call its [`Basis`]: from renewals of
-//! its own entry in the lock's record, from the renewals of a ticket that keeps its entry
-//! alive, or from the members of a quorum. Tickets and members are leases themselves.
+//! Every check of whether the lease is held refreshes first, so the result never depends on a timer
+//! having fired. The backend also refreshes on a timer. This wakes the watchers when nobody is
+//! checking. It also lets the backend notice a loss, so that it stops renewing and removes any
+//! entry that a ticket would otherwise keep alive.
+//!
+//! A lease stays valid in one of three ways, called its [`Basis`]:
+//!
+//! - It renews its own entry in the lock's record.
+//! - It is *under a ticket*: its entry lasts as long as the ticket (its place in the lock's queue),
+//!   and the ticket is renewed instead.
+//! - It is a quorum's *composite lease*, which lasts while enough of its *members*, one per store,
+//!   do.
+//!
+//! Tickets and members are themselves leases.
 //!
 //! A lease ends at the earlier of two deadlines:
 //!
 //! - Its *validity* ends 0.9 × TTL after the last acknowledged write was sent.
 //! - The *maximum hold*, if the user has set one, is measured from the acquisition.
 //!
-//! There is one exception. With late renewals, the end of the validity only makes the lease
-//! [*overdue*](super::overdue): it is still *live*, which means that it has not ended, but it is not
-//! *held* until a renewal succeeds.
+//! There is one exception. If late renewals are enabled, a lease whose validity runs out becomes
+//! [*overdue*](super::overdue) instead. It is still *live* (it hasn't ended), but isn't *held*
+//! until a renewal succeeds.
 //!
 //! # Invariants
 //!
 //! - A lease that has ended never becomes live again. Its holder may have been told to stop, and
 //!   another process may have taken the lock (hazard H11).
-//! - An overdue lease becomes held only by an acknowledged renewal: its own, or that of its ticket
-//!   or of enough members (hazard H41).
-//! - A lease locks its ticket or its members while it holds its own mutex, and never the other way
-//!   round. They do not know the leases that depend on them, so no deadlock is possible.
+//! - Only an acknowledged renewal makes an overdue lease held again: a renewal of the lease itself,
+//!   of its ticket, or of enough members (hazard H41).
+//! - Lock order: a lease may lock its ticket or members while holding its own mutex, never the
+//!   reverse. Tickets and members have no reference to the leases that depend on them, so this
+//!   can't deadlock.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -59,20 +68,20 @@ use crate::storage::RecordStore;
 /// The state of one acquisition in this process.
 #[derive(Debug)]
 pub(crate) struct LeaseState {
-    /// The name of the lock. The name of a ticket is its id.
+    /// The lock's name. A ticket uses its id as its name.
     pub(crate) name: Arc<str>,
     /// The id of this acquisition.
     pub(crate) id: HolderId,
     pub(crate) token: FencingToken,
     pub(crate) config: Arc<LeaseConfig>,
-    /// Replaces `config` for the timing of a ticket, once that has been given a longer TTL.
+    /// Overrides the timings in `config` once a ticket has been extended to a longer TTL.
     extension: OnceLock<Arc<LeaseConfig>>,
-    /// The id of the entry in the record. It differs from `id` after a hand-off, in which an
-    /// acquisition inherits the entry of the holder before it.
+    /// The id of our entry in the record. Differs from `id` after a hand-off, because the
+    /// acquisition then inherits the previous holder's entry.
     entry: HolderId,
-    /// The hold before this one, if the record showed it.
+    /// The previous hold, if the record showed one.
     previous: Option<SharedHistoryEntry>,
-    /// How many attempts at work that runs once had gone wrong before this one.
+    /// For a `once` run, the number of earlier attempts that failed.
     pub(crate) failed_attempts: u32,
     /// `None` for a lease that has no entry of its own.
     pub(crate) occupancy: Option<Occupancy>,
@@ -81,18 +90,18 @@ pub(crate) struct LeaseState {
     inner: Watched<LeaseInner>,
 }
 
-/// Where the validity of a lease comes from.
+/// What keeps a lease valid.
 #[derive(Debug)]
 enum Basis {
     /// The lease renews its own entry.
     OwnRenewals,
     /// The entry lasts as long as this ticket, and only the ticket is renewed.
     Ticket(Arc<LeaseState>),
-    /// The lease is a composite one, which lasts while enough of its members do.
+    /// A quorum's composite lease, which lasts while enough of its members do.
     Members(Box<Mutex<Members<Arc<LeaseState>>>>),
 }
 
-/// Everything that changes during a hold.
+/// The mutable part of a [`LeaseState`].
 #[derive(Debug)]
 struct LeaseInner {
     /// The phase as of the last [refresh](LeaseState::refresh).
@@ -101,28 +110,29 @@ struct LeaseInner {
     hold_time: HoldTime,
     work_outcome: WorkOutcome,
     allows_late_renewals: bool,
-    /// Set while the phase is `Overdue`, and kept if the lease ends in it. It is boxed because few
-    /// leases ever have one, and a process may hold thousands.
+    /// Set while the phase is `Overdue`, and kept if the lease ends in that phase. Boxed because it
+    /// is rarely set, and a process may hold thousands of leases.
     overdue: Option<Box<Overdue>>,
-    /// Whether this is the lease of a ticket.
+    /// Whether this is a ticket's own lease.
     is_ticket: bool,
     breaks: Breaks,
-    /// Since when another process has waited for the lock, as the record last showed.
+    /// When another process began waiting for the lock, according to the latest record.
     wanted_since: Option<WallTime>,
 }
 
 impl LeaseInner {
-    /// Whether the lease would only be overdue after its deadline, and not lost.
+    /// Whether the lease becomes overdue, rather than lost, when its validity runs out.
     ///
-    /// Others delete a ticket that they have ended, and a delayed copy of its creation can then
-    /// bring it back. A late renewal only tells that copy from the original by the count of
-    /// renewals, so a ticket needs one renewal in time first (hazard H66).
+    /// A ticket qualifies only after one timely renewal (hazard H66). Contenders delete a ticket
+    /// that they have ended, and a delayed duplicate of the request that created it can then bring
+    /// it back. A late renewal can distinguish that copy from the original only by its renewal
+    /// count.
     fn may_renew_late(&self) -> bool {
         let is_new_ticket = self.is_ticket && self.renewals.count() == 0;
         self.allows_late_renewals && !is_new_ticket
     }
 
-    /// Withdraws the warning, or ends the wait of an overdue lease, because of a renewal.
+    /// Returns to `Held` from `AtRisk` or `Overdue` after a renewal.
     fn become_held(&mut self) {
         self.phase = LeasePhase::Held;
         self.overdue = None;
@@ -132,9 +142,9 @@ impl LeaseInner {
 /// The result of [`LeaseState::begin_release`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BeginRelease {
-    /// This call has ended the lease, so its caller is responsible for the entry in the record.
+    /// This call ended the lease, so the caller is now responsible for its entry in the record.
     Started,
-    /// An earlier call has released the lease.
+    /// An earlier call released the lease.
     AlreadyReleased,
     /// The lease was lost before it could be released.
     Lost(LossReason),
@@ -142,7 +152,7 @@ pub(crate) enum BeginRelease {
 
 // Construction.
 impl LeaseState {
-    /// A lease that is acquired `now`, and that renews an entry with its own `id`.
+    /// Creates a lease that was acquired `now` and renews its own entry, whose id is `id`.
     pub(crate) fn new(
         name: impl Into<Arc<str>>,
         id: HolderId,
@@ -178,19 +188,22 @@ impl LeaseState {
         }
     }
 
-    /// Puts the lease under a ticket. Call this before [`with_entry`](Self::with_entry), which
-    /// would otherwise take the lease for one with its own renewals.
+    /// Puts the lease under `ticket`. Call this before [`with_entry`](Self::with_entry), which
+    /// would otherwise treat the lease as renewing its own entry.
     pub(crate) fn under_ticket(self, ticket: Arc<Self>) -> Self {
         debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
-        // A ticket that outlasted a lease under it would keep that lease's entry alive.
+        // Inherit the ticket's setting. If the ticket survived an outage and this lease didn't, the
+        // ticket would keep the lost lease's entry alive.
         let allows_late_renewals = ticket.inner.lock().allows_late_renewals;
         self.inner.lock().allows_late_renewals = allows_late_renewals;
         Self { basis: Basis::Ticket(ticket), ..self }
     }
 
-    /// Lets the lease become overdue at its deadline, instead of lost. Call this after
-    /// [`under_ticket`](Self::under_ticket), because it also applies to the ticket. That matters
-    /// for a ticket, which is simply lost at its deadline as long as its owner only waits.
+    /// Makes the lease overdue, rather than lost, when its validity runs out.
+    ///
+    /// Call this after [`under_ticket`](Self::under_ticket), because it enables late renewals for
+    /// the ticket too. Until then, while its owner is only waiting, a ticket is simply lost at its
+    /// deadline.
     pub(crate) fn with_late_renewals(self) -> Self {
         self.inner.lock().allows_late_renewals = true;
         if let Some(ticket) = self.ticket() {
@@ -199,16 +212,16 @@ impl LeaseState {
         self
     }
 
-    /// Notes that this is the lease of a ticket, which a late renewal continues only if it has
-    /// been renewed before.
+    /// Marks this as a ticket's own lease. A ticket can be renewed late only if it has been renewed
+    /// before.
     pub(crate) fn mark_as_ticket(&self) {
         self.inner.lock().is_ticket = true;
     }
 
     /// Ties the lease to its entry in the record.
     ///
-    /// Its validity is measured from `valid_from`, a time before the entry's last write was sent,
-    /// because the store may have applied that write at any moment afterwards.
+    /// Validity is measured from `valid_from`, which must be from before the entry's last write was
+    /// sent. The store may have applied that write at any later moment.
     pub(crate) fn with_entry(
         self,
         entry: HolderId,
@@ -223,58 +236,60 @@ impl LeaseState {
         Self { entry, previous, ..self }
     }
 
-    /// Notes how many attempts at work that runs once had gone wrong before this one.
+    /// Sets how many earlier attempts at this `once` run have failed.
     pub(crate) fn after_failed_attempts(self, failed_attempts: u32) -> Self {
         Self { failed_attempts, ..self }
     }
 
-    /// Notes where and how the lease holds its lock.
+    /// Records which store the lease is in, and how much of the lock it takes.
     pub(crate) fn occupying(self, occupancy: Occupancy) -> Self {
         Self { occupancy: Some(occupancy), ..self }
     }
 
-    /// Dates the hold from `start`, and not from when this state was made. The maximum hold is
-    /// measured from there.
+    /// Backdates the start of the hold to `start`, from which the maximum hold is measured. By
+    /// default, the hold starts when this state is created.
     pub(crate) fn held_since(self, start: ClockReading) -> Self {
         self.inner.lock().hold_time.backdate_hold(start);
         self
     }
 
-    /// Makes this a composite lease, which is held while `needed` of its members are. This is the
-    /// lease of a quorum lock, and its members are the leases at the single stores. If too few of
-    /// them are still live, it has ended by the time we return it.
+    /// Makes this a quorum's composite lease, which is held while `needed` of its `members` are.
+    /// Each member is the lease at one store. If too few are still live, the returned lease has
+    /// already ended.
     pub(crate) fn with_members(mut self, needed: usize, members: Vec<Arc<Self>>) -> Self {
         debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
         let allows_late_renewals =
             members.iter().all(|member| member.inner.lock().allows_late_renewals);
         self.inner.lock().allows_late_renewals = allows_late_renewals;
         self.basis = Basis::Members(Box::new(Mutex::new(Members::new(needed, members))));
-        // Until this refresh the lease is valid from its creation, which is later than any member.
+        // Adopt the members' validity now. Until then, the lease counts from its own creation,
+        // which is later than any member's start.
         self.refresh();
         self
     }
 }
 
-// How the work has ended. None of this changes the lease, so no watcher is woken.
+// The outcome of the work. These methods don't affect the lease, so they wake no watchers.
 impl LeaseState {
-    /// Makes the release say `explanation`, whatever was said before.
+    /// Sets the explanation that the release will record, replacing any earlier one.
     pub(crate) fn mark(&self, explanation: Explanation) {
         self.inner.lock().work_outcome.mark(explanation);
     }
 
-    /// Makes the release say `explanation`, unless the hold has a mark already.
+    /// Sets the explanation that the release will record, unless one is already set.
     pub(crate) fn mark_by_default(&self, explanation: Explanation) {
         self.inner.lock().work_outcome.mark_by_default(explanation);
     }
 
-    /// Marks the hold as failed if this thread is unwinding. Destructors call this.
+    /// Marks the hold as failed if this thread is unwinding. Called from destructors.
     pub(crate) fn mark_if_panicking(&self) {
         if std::thread::panicking() {
             self.mark_by_default(Explanation::failed("panicked"));
         }
     }
 
-    /// From now until [`on_work_returned`](Self::on_work_returned), a release interrupts work.
+    /// Called when work starts. Until [`on_work_returned`](Self::on_work_returned), a release
+    /// counts as interrupting it.
     pub(crate) fn on_work_begun(&self) {
         self.inner.lock().work_outcome.on_work_begun();
     }
@@ -283,43 +298,44 @@ impl LeaseState {
         self.inner.lock().work_outcome.on_work_returned();
     }
 
-    /// Notes that an earlier process may have worked under this lease.
+    /// Called when a detached lease is resumed. An earlier process may have worked under it.
     pub(crate) fn on_resumed(&self) {
         self.inner.lock().work_outcome.on_resumed();
     }
 
-    /// Whether nothing shows that work has run under this lease.
+    /// Returns true if there is no sign that any work has run under this lease.
     pub(crate) fn is_unused(&self) -> bool {
         self.inner.lock().work_outcome.is_unused()
     }
 
-    /// What a release has to say about the work now. `None` if nothing is known to be wrong.
+    /// Returns the explanation that a release would record now, or `None` if nothing is known to
+    /// have gone wrong.
     pub(crate) fn explanation(&self) -> Option<Explanation> {
         self.inner.lock().work_outcome.explanation()
     }
 }
 
-// The passing of time.
+// Time-driven transitions.
 impl LeaseState {
-    /// Brings the phase up to date with the clocks, the ticket and the members. It wakes the
-    /// watchers if anything has changed.
+    /// Updates the phase from the clocks, the ticket and the members, and wakes the watchers if
+    /// anything changed.
     pub(crate) fn refresh(&self) {
         let now = self.clock.now();
         self.inner.modify(|inner| self.advance(inner, now));
     }
 
-    /// Does the work of [`refresh`](Self::refresh), and returns whether anything has changed.
+    /// The body of [`refresh`](Self::refresh). Returns whether anything changed.
     fn advance(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
-        // The end of a lease is final, even if a clock has been set back since. The steps below
-        // would otherwise make the lease `Held` again, or report its loss twice.
+        // An ended lease stays ended, even if a clock has since been set back. The steps below
+        // could otherwise make it `Held` again, or report its loss twice.
         if !inner.phase.is_live() {
             return false;
         }
         let mut has_changed = false;
         let mut has_too_few_held_members = false;
 
-        // We check the members ourselves, and do not wait to be told about them. That way a
-        // composite lease never claims more than they do.
+        // Check the members directly instead of waiting for a notification, so that a composite
+        // lease never outlasts them.
         if let Some(members) = self.members() {
             let tally = members.lock().check(now, |member| member.refresh_as_member());
             match tally {
@@ -328,10 +344,11 @@ impl LeaseState {
                     has_changed = self.sync_with_members(inner, valid_from, now);
                 }
                 Tally::TooFew(phase) => {
-                    // We take over the phase of the member that decided it, and do not call `lose`:
-                    // that phase may be `Released`, and each lost member has counted its own loss.
-                    // The phase is set before we log, because the user's subscriber may panic. The
-                    // lease would then stay live without enough members (hazard H31).
+                    // Copy the deciding member's phase instead of calling `lose`: the phase may be
+                    // `Released`, and a lost member has already counted its loss in the metrics.
+                    //
+                    // Set the phase before logging. If the user's subscriber panicked first, the
+                    // lease would stay live with too few members (hazard H31).
                     inner.phase = phase;
                     tracing::warn!(lock = %self.name, phase = ?inner.phase, "too few members are held");
                     return true;
@@ -339,15 +356,16 @@ impl LeaseState {
             }
         }
 
-        // The ticket comes first. If it has ended, our validity has often run out too, but only
-        // the ticket knows why.
+        // Check the ticket first. If it has ended, our validity has often run out too, but only the
+        // ticket has the real reason.
         if let Some(reason) = self.check_ticket() {
             self.lose(inner, reason, now);
             return true;
         }
 
-        // The clocks can only begin an overdue period. It lasts for as long as the lease that is
-        // renewed says so, since the wall clock may have been set back meanwhile (hazard H8).
+        // The clocks can make a lease overdue, but can't make it held again, because the wall clock
+        // may have been set back (hazard H8). So stay overdue for as long as whatever is renewed
+        // (this lease, its ticket or its members) is overdue.
         let awaits_renewal = match &self.basis {
             Basis::OwnRenewals => inner.phase == LeasePhase::Overdue,
             Basis::Ticket(ticket) => ticket.inner.lock().phase == LeasePhase::Overdue,
@@ -366,14 +384,13 @@ impl LeaseState {
         has_changed
     }
 
-    /// Refreshes this lease, and reports its state to the composite lease of which it is a member.
-    /// An overdue member still counts as live, since a late renewal may bring it back, and an ended
-    /// one is removed for good.
+    /// Refreshes this member, and returns its state for the composite lease. An overdue member
+    /// counts as live, since a late renewal may restore it. An ended member is removed permanently.
     fn refresh_as_member(&self) -> MemberState {
         self.refresh();
         let inner = self.inner.lock();
         if inner.phase.is_live() {
-            // A member never queues, so it has no ticket, and its own renewals are what counts.
+            // A member never queues, so it has no ticket and only its own renewals count.
             let is_overdue = inner.phase == LeasePhase::Overdue;
             MemberState::Live { valid_from: inner.renewals.valid_from(), is_overdue }
         } else {
@@ -381,24 +398,25 @@ impl LeaseState {
         }
     }
 
-    /// Adopts the start of validity that the members give a composite lease, and returns whether it
-    /// has moved. It moves forward when members are renewed, and backward when one is lost.
+    /// Sets a composite lease's start of validity to `valid_from`, as computed from its members,
+    /// and returns whether it moved. It moves forward when members are renewed, and backward when
+    /// one is lost.
     fn sync_with_members(
         &self,
         inner: &mut LeaseInner,
         valid_from: ClockReading,
         now: ClockReading,
     ) -> bool {
-        // This runs at every refresh. If we reported a change each time, a watcher that refreshes
-        // when it is woken would wake itself forever.
+        // This runs on every refresh. If it always reported a change, a watcher that refreshes on
+        // waking would wake itself forever.
         if inner.renewals.valid_from() == valid_from {
             return false;
         }
         inner.renewals.on_members_moved(valid_from, now);
 
-        // Nobody calls `extend` on a composite lease, so this is its only way back from `AtRisk`.
-        // If the new start is too old as well, the warning stays. `update_risk` would otherwise log
-        // and count it again.
+        // `extend` is never called on a composite lease, so this is its only way out of `AtRisk`.
+        // Stay `AtRisk` if the new start is also too old, or `update_risk` would log and count the
+        // same warning again.
         if inner.phase == LeasePhase::AtRisk && inner.renewals.age(now) < self.config.at_risk_after
         {
             inner.phase = LeasePhase::Held;
@@ -406,7 +424,7 @@ impl LeaseState {
         true
     }
 
-    /// Moves a live lease into and out of `Overdue`, and returns whether its phase has changed.
+    /// Moves a live lease into or out of `Overdue`. Returns whether the phase changed.
     fn update_overdue(&self, inner: &mut LeaseInner, has_run_out: bool, now: ClockReading) -> bool {
         match (&mut inner.overdue, has_run_out) {
             (None, false) => false,
@@ -420,7 +438,7 @@ impl LeaseState {
                 overdue.on_clocks_read(now);
                 false
             }
-            // Its ticket or its members have been renewed.
+            // The ticket, or enough of the members, have been renewed.
             (Some(_), false) => {
                 inner.become_held();
                 true
@@ -428,8 +446,8 @@ impl LeaseState {
         }
     }
 
-    /// The reason why a live lease has to end now, if there is one. `has_run_out` says whether its
-    /// validity has.
+    /// Returns the reason why a live lease must end now, if any. `has_run_out` is whether its
+    /// validity has run out.
     fn check_for_loss(
         &self,
         inner: &LeaseInner,
@@ -440,25 +458,26 @@ impl LeaseState {
             return Some(inner.renewals.reason_for_expiry());
         }
 
-        // The maximum hold ends even a lease that is renewed in time.
+        // The maximum hold ends the lease even if every renewal is on time.
         let max_hold = inner.hold_time.max_hold_deadline(&self.config)?;
         max_hold.has_passed(now).then_some(LossReason::MaxHold)
     }
 
-    /// Refreshes the ticket, if there is one, and returns the reason why it ends this lease.
+    /// Refreshes the ticket, if there is one. Returns the loss reason if the ticket has ended or
+    /// shows that our entry was broken.
     fn check_ticket(&self) -> Option<LossReason> {
         let ticket = self.ticket()?;
         ticket.refresh();
         let ticket_inner = ticket.inner.lock();
 
-        // The ticket's renewals do not read the lock's record, so the ticket is where we learn
-        // of a break of our entry (hazard H48).
+        // Renewing the ticket doesn't read the lock's record, so we learn from the ticket that our
+        // entry was broken (hazard H48).
         if let Some(broken) = ticket_inner.breaks.broken_entry(self.entry) {
             return Some(broken.reason.clone());
         }
 
-        // Contenders may remove every entry whose ticket has ended. A guard that outlived it could
-        // therefore overlap with the next holder.
+        // Contenders may remove any entry whose ticket has ended, so a guard that outlived its
+        // ticket could overlap with the next holder.
         match &ticket_inner.phase {
             LeasePhase::Lost(reason) => Some(reason.clone()),
             LeasePhase::Released => Some(LossReason::TicketClosed),
@@ -466,20 +485,20 @@ impl LeaseState {
         }
     }
 
-    /// Moves a held lease between `Held` and `AtRisk`, and returns whether its phase has changed.
+    /// Moves a held lease between `Held` and `AtRisk`. Returns whether the phase changed.
     fn update_risk(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
         let is_at_risk = match self.ticket() {
-            // The ticket's renewals do not change the age of our own entry. By that age, the lease
-            // would soon be at risk forever.
+            // Follow the ticket. Its renewals don't reset our own entry's age, so going by that age
+            // would soon leave the lease permanently at risk.
             Some(ticket) => ticket.inner.lock().phase == LeasePhase::AtRisk,
-            // Only a renewal withdraws the warning. A wall clock that is set back does not.
+            // Only a renewal clears `AtRisk`. Setting the wall clock back must not.
             None => {
                 inner.phase == LeasePhase::AtRisk
                     || inner.renewals.age(now) >= self.timing().at_risk_after
             }
         };
         let phase = if is_at_risk { LeasePhase::AtRisk } else { LeasePhase::Held };
-        // Most refreshes end here. Each of them would otherwise wake the watchers, and repeat the
+        // The usual case. Return early, or every refresh would wake the watchers and repeat the
         // warning.
         if inner.phase == phase {
             return false;
@@ -493,38 +512,38 @@ impl LeaseState {
         true
     }
 
-    /// When the last acknowledged write of this lease was sent.
+    /// Returns when this lease's last acknowledged write was sent.
     pub(crate) fn last_write_sent(&self) -> ClockReading {
         self.inner.lock().renewals.valid_from()
     }
 
     /// Whether the driver needs a timer for this lease.
     ///
-    /// A lease under a ticket normally needs none, because its watchers also watch the ticket,
-    /// which has a timer. But if the lease has a deadline of its own, nobody else would notice that
-    /// it has passed, and the ticket would keep the entry in the record forever. The validity does
-    /// not count as its own, because it runs out together with the ticket's.
-    ///
-    /// A lease without a ticket always needs one, or its watchers would sleep through the warning
-    /// and the loss. A lease that has ended never does: once its deadline had passed, the timer
-    /// would fire without pause.
+    /// - A live lease without a ticket always does. Otherwise its watchers wouldn't be woken when
+    ///   it becomes at risk or is lost.
+    /// - A lease under a ticket normally doesn't. Its validity runs out with the ticket's, which
+    ///   has a timer, and its watchers also watch the ticket. The exception is a lease with a
+    ///   maximum hold: nothing else would notice that deadline, and the ticket would keep the entry
+    ///   in the record forever.
+    /// - An ended lease never does. Once its deadline had passed, the timer would fire in a busy
+    ///   loop.
     pub(crate) fn changes_by_time(&self) -> bool {
         let inner = self.inner.lock();
         inner.phase.is_live() && (self.ticket().is_none() || self.config.max_hold.is_some())
     }
 
-    /// When the next [refresh](Self::refresh) is due, because the lease then becomes at risk or
-    /// ends.
+    /// Returns when the next [refresh](Self::refresh) is due, which is when the lease becomes at
+    /// risk or ends.
     ///
-    /// We add the time that is left to `now`, and do not simply return a deadline by the monotonic
-    /// clock. If that clock was frozen for a while, the wall clock ends the lease first
-    /// (hazard H7).
+    /// This is the current time plus the time remaining, rather than the monotonic deadline itself.
+    /// If the monotonic clock was frozen for a while, the wall clock ends the lease first (hazard
+    /// H7).
     pub(crate) fn next_event(&self) -> BootTime {
         let inner = self.inner.lock();
         let now = self.clock.now();
 
-        // An overdue lease has no time left, so a timer for its validity would fire without pause.
-        // We look again after a second instead, or when its maximum hold ends, if that is sooner.
+        // An overdue lease has no time left, so a timer for its validity would fire in a busy loop.
+        // Check again in a second, or when the maximum hold ends if that is sooner.
         let mut delay = if inner.phase == LeasePhase::Overdue {
             match inner.hold_time.max_hold_deadline(&self.config) {
                 Some(max_hold) => max_hold.remaining(now).min(CLOCK_CHECK_INTERVAL),
@@ -534,11 +553,10 @@ impl LeaseState {
             self.time_left(&inner, now)
         };
 
-        // A held lease needs a refresh for its warning too. Once it is at risk, that time has
-        // passed, and a timer for it would also fire without pause.
+        // Also wake up when the lease becomes at risk. Skip this if it already is: that time is in
+        // the past, so the timer would fire in a busy loop.
         if inner.phase == LeasePhase::Held {
-            // Under a ticket, the lease is at risk when the ticket is, so the ticket's setting
-            // says when.
+            // A lease under a ticket is at risk when the ticket is, so use the ticket's threshold.
             let renewed_lease = self.ticket().unwrap_or(self);
             let warning =
                 Deadline::new(self.valid_from(&inner), renewed_lease.timing().at_risk_after);
@@ -551,30 +569,31 @@ impl LeaseState {
 
 // Deadlines.
 impl LeaseState {
-    /// The options that have the present TTL of this lease.
+    /// Returns the config with this lease's current TTL, taking any extension into account.
     fn timing(&self) -> &LeaseConfig {
         self.extension.get().unwrap_or(&self.config)
     }
 
-    /// Measures the lease by the longer TTL of `config` from now on. The store must have acknowledged
-    /// a renewal with that TTL. A lease that has ended stays so.
+    /// Switches the lease to the longer TTL in `config`. The store must already have acknowledged a
+    /// renewal with that TTL. An ended lease stays ended.
     pub(crate) fn on_extended(&self, config: Arc<LeaseConfig>) {
         self.refresh();
-        // A ticket is only ever extended to the TTL in its name, so a second call changes nothing.
+        // A ticket is only ever extended to the TTL in its name, so a second call can be ignored.
         let _ = self.extension.set(config);
     }
 
-    /// The time from which the validity of this lease is measured. Under a ticket that is the
-    /// ticket's last renewal, because our own entry is not renewed regularly, and the lease would
-    /// expire by its age.
+    /// Returns the time from which this lease's validity is measured.
+    ///
+    /// Under a ticket, this is the ticket's last renewal. Our own entry isn't renewed regularly
+    /// then, so measuring from its last write would let the lease expire.
     fn valid_from(&self, inner: &LeaseInner) -> ClockReading {
         let Some(ticket) = self.ticket() else {
             return inner.renewals.valid_from();
         };
 
-        // Contenders let a broken entry expire by time, so the renewals of the ticket after the
-        // break must not move its deadline (hazard H48). The break has ended the lease, but
-        // `status` still tells a supervisor by when the work must have stopped.
+        // Contenders expire a broken entry by time alone, so ticket renewals after the break must
+        // not move its deadline (hazard H48). Although the break has ended the lease, `status`
+        // still reports this deadline, so that a supervisor knows when the work must have stopped.
         let ticket_inner = ticket.inner.lock();
         match ticket_inner.breaks.broken_entry(self.entry) {
             Some(broken) => broken.valid_from,
@@ -582,34 +601,36 @@ impl LeaseState {
         }
     }
 
-    /// When the holder stops trusting the lease, unless it or its ticket is renewed. That is 0.9 ×
-    /// TTL after the last acknowledged write was sent, and so before any contender may take over.
+    /// Returns when the holder stops trusting the lease, unless the lease or its ticket is renewed.
+    /// This is 0.9 × TTL after the last acknowledged write was sent, before any contender may take
+    /// over.
     fn validity_deadline(&self, inner: &LeaseInner) -> Deadline {
         Deadline::for_holder(self.valid_from(inner), self.timing().ttl)
     }
 
-    /// All deadlines of this lease. There is at least one, and the earliest counts. The validity
-    /// always has one. The maximum hold has one only if the user has set it, and `lock_all` has not
-    /// suspended it.
+    /// Returns this lease's deadlines, of which the earliest applies. There is always one for the
+    /// validity. There is another for the maximum hold if the user has set one and `lock_all`
+    /// hasn't suspended it.
     fn deadlines(&self, inner: &LeaseInner) -> impl Iterator<Item = Deadline> {
         let deadlines =
             [Some(self.validity_deadline(inner)), inner.hold_time.max_hold_deadline(&self.config)];
         deadlines.into_iter().flatten()
     }
 
-    /// The time until the earliest deadline, or zero if that has passed. This ignores the phase, so
-    /// a lease that was released may still have time left. The validity always has a deadline, so
-    /// the default is never used.
+    /// Returns the time until the earliest deadline, or zero if it has passed. Ignores the phase,
+    /// so a released lease may still have time left.
+    ///
+    /// `deadlines` is never empty, so the default is never used.
     fn time_left(&self, inner: &LeaseInner, now: ClockReading) -> Duration {
         self.deadlines(inner).map(|deadline| deadline.remaining(now)).min().unwrap_or_default()
     }
 
-    /// The time for which the lease is held without another renewal. Zero if it is not held.
+    /// Returns how long the lease will stay held without another renewal, or zero if it isn't held.
     pub(crate) fn remaining(&self) -> Duration {
         self.refresh();
         let inner = self.inner.lock();
-        // A lease that was released, taken over or found overdue may still have a deadline in the
-        // future. The caller must not take that for time in which it can work.
+        // A released, taken-over or overdue lease may still have a deadline in the future, but the
+        // caller must not work during that time.
         if inner.phase.is_held() {
             self.time_left(&inner, self.clock.now())
         } else {
@@ -617,18 +638,18 @@ impl LeaseState {
         }
     }
 
-    /// The end of the lease's validity by the monotonic clock, which is the deadline for writes
-    /// that rely on the lease. It is asked of tickets, which have no other deadline.
+    /// Returns the end of the validity on the monotonic clock, which is the deadline for writes
+    /// that rely on this lease. Used for tickets, which have no other deadline.
     pub(crate) fn write_deadline(&self) -> BootTime {
         self.validity_deadline(&self.inner.lock()).boot()
     }
 }
 
-// Questions.
+// Queries.
 impl LeaseState {
-    /// Whether work may rely on the lease right now. This checks the clocks, and does not allocate.
+    /// Whether work may rely on the lease right now. Checks the clocks, and doesn't allocate.
     pub(crate) fn is_held(&self) -> bool {
-        // Programs ask this in their inner loops, so we refresh and look under one lock.
+        // Programs call this in hot loops, so refresh and read under a single lock acquisition.
         let now = self.clock.now();
         let mut is_held = false;
         self.inner.modify(|inner| {
@@ -639,52 +660,51 @@ impl LeaseState {
         is_held
     }
 
-    /// The phase right now. This checks the clocks.
+    /// Checks the clocks, and returns the current phase.
     pub(super) fn phase(&self) -> LeasePhase {
         self.refresh();
         self.inner.lock().phase.clone()
     }
 
-    /// Whether the lease had not ended at the last [refresh](Self::refresh). To decide whether work
-    /// may go on, use [`is_held`](Self::is_held).
+    /// Whether the lease was still live at the last [refresh](Self::refresh). To decide whether
+    /// work may continue, use [`is_held`](Self::is_held) instead.
     pub(crate) fn is_live(&self) -> bool {
         self.inner.lock().phase.is_live()
     }
 
-    /// Why the lease was lost, as of the last [refresh](Self::refresh). `None` if it is live or was
-    /// released.
+    /// Returns why the lease was lost, as of the last [refresh](Self::refresh), or `None` if it is
+    /// live or was released.
     pub(crate) fn loss(&self) -> Option<LossReason> {
         self.inner.lock().phase.loss().cloned()
     }
 
-    /// The time since the hold began. It goes on growing after the lease has ended. `lock_all`
-    /// delays the maximum hold by it, once it has all its locks.
+    /// Returns the time since the hold began, which keeps growing after the lease has ended. Once
+    /// `lock_all` has all its locks, it delays the maximum hold by this amount.
     pub(crate) fn held_for(&self) -> Duration {
         let now = self.clock.now();
         self.inner.lock().hold_time.held_for(now)
     }
 
-    /// How the hold before this one ended, if the record showed it. `None` for a first holder and
-    /// after a hand-off, and for a quorum if none of its live members knows of an earlier hold.
+    /// Returns how the previous hold ended, if the record showed it. Returns `None` for the first
+    /// holder, after a hand-off, and for a quorum if no live member knows of an earlier hold.
     pub(crate) fn previous(&self) -> Option<SharedHistoryEntry> {
-        // A lease with an entry has this from its record, unless no earlier hold was known. A
-        // composite lease has no record, so it has to ask its members instead.
+        // A lease with an entry got this from its record. A composite lease has no record, so it
+        // falls through to its members.
         if let Some(previous) = &self.previous {
             return Some(previous.clone());
         }
 
-        // The members of a quorum may disagree, for example if a release reached only some of them.
-        // We prefer a hold that ended badly, because the caller may have to clean up after it.
+        // Members may disagree, for example if a release reached only some of them. Prefer a hold
+        // that ended badly, because the caller may need to clean up after it.
         let members = self.members()?.lock();
         let holds = members.live().iter().filter_map(|member| member.previous());
         holds.max_by_key(|hold| hold.ended.may_be_half_done())
     }
 
-    /// Since when another process has waited, by its wall clock. We look at the lease's own record
-    /// first, and then at those of its members.
+    /// Returns when another process began waiting for the lock, by that process's wall clock.
     ///
-    /// A composite lease has no record, so its waiters show only at the members, and the one that
-    /// has waited longest counts.
+    /// A composite lease has no record of its own, so it reports the earliest time among its
+    /// members.
     pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
         let in_own_record = self.inner.lock().wanted_since;
         if let Some(since) = in_own_record {
@@ -699,15 +719,15 @@ impl LeaseState {
         }
     }
 
-    /// A copy of the state as of the last [refresh](Self::refresh). Its deadlines are the earliest
-    /// of all that apply. The caller has to refresh first, or the phase may be `Held` after the
-    /// deadline.
+    /// Returns a copy of the state as of the last [refresh](Self::refresh), with the earliest
+    /// deadline that applies. The caller must refresh first, or the phase may still be `Held` after
+    /// the deadline.
     pub(crate) fn status(&self) -> LeaseStatus {
-        // This takes the mutex itself, so it has to come first.
+        // `wanted_since` locks `inner` itself, so call it before taking the lock.
         let wanted_since = self.wanted_since();
         let inner = self.inner.lock();
 
-        // The earliest deadline need not be the same one by both clocks.
+        // The two clocks may disagree about which deadline is earliest.
         let boot_deadline = self.deadlines(&inner).map(Deadline::boot).min().unwrap_or_default();
         let wall_deadline = self.deadlines(&inner).map(Deadline::wall).min().unwrap_or_default();
 
@@ -715,20 +735,21 @@ impl LeaseState {
         // This tells a supervisor that no renewal will move the deadline.
         let ends_at_max_hold = max_hold.is_some_and(|deadline| deadline.boot() == boot_deadline);
 
-        // A late renewal can only make up for the end of the validity. If another deadline comes
-        // first, a supervisor must not suspend the work and wait: the lease will be lost.
+        // A late renewal can only restore the validity. If another deadline comes first, the lease
+        // will be lost, so a supervisor must not suspend the work and wait.
         let ends_with_validity = self.validity_deadline(&inner).boot() == boot_deadline;
         let renews_late = inner.may_renew_late() && inner.phase.is_live() && ends_with_validity;
 
-        // If the wall clock has passed the deadline and was then set back, neither clock shows it.
-        // A supervisor must not take that for time in which the work may continue.
+        // If the wall clock passed the deadline and was then set back, both deadlines appear to be
+        // in the future. Clamp to when the lease became overdue, so that a supervisor doesn't let
+        // the work continue.
         let boot_deadline = match &inner.overdue {
             Some(overdue) => boot_deadline.min(overdue.since()),
             None => boot_deadline,
         };
 
-        // Under a ticket, it is the ticket's renewals that keep the lease alive. Our own count
-        // and last error would say nothing about how they are going.
+        // Under a ticket, report the ticket's renewal count and last error, since its renewals are
+        // the ones that keep the lease alive.
         let ticket_inner = self.ticket().map(|ticket| ticket.inner.lock());
         let renewals = &ticket_inner.as_deref().unwrap_or(&inner).renewals;
 
@@ -744,8 +765,8 @@ impl LeaseState {
         }
     }
 
-    /// The number of changes so far, for [`changed_since`](Self::changed_since). Changes of the
-    /// ticket or the members only count once a refresh has applied them to this lease.
+    /// Returns the number of changes so far, to pass to [`changed_since`](Self::changed_since). A
+    /// change to the ticket or a member counts only once a refresh has applied it to this lease.
     pub(super) fn changes(&self) -> u64 {
         self.inner.changes()
     }
@@ -753,20 +774,21 @@ impl LeaseState {
     /// Waits until the number of [changes](Self::changes) differs from `seen`.
     ///
     /// # Cancel safety
-    /// Cancel safe: it has no effect.
+    /// Cancel safe: it has no side effects.
     pub(super) fn changed_since(&self, seen: u64) -> impl Future<Output = ()> {
         self.inner.changed_since(seen)
     }
 }
 
-// Reports of the backend and of the work.
+// Updates from the backend and the work.
 impl LeaseState {
-    /// Extends the lease by an acknowledged renewal that was sent at `sent`. Returns false if the
-    /// lease has ended, in which case nothing changes. An overdue lease has not ended, so this is
-    /// how it becomes held again.
+    /// Extends the lease after the store acknowledges a renewal that was sent at `sent`. This is
+    /// also how an overdue lease becomes held again.
+    ///
+    /// Returns false, and changes nothing, if the lease has ended.
     pub(crate) fn extend(&self, sent: ClockReading) -> bool {
-        // The old deadline may have passed before the response came. We end the lease first, so
-        // that its fate does not depend on whether anybody happened to look in between.
+        // The old deadline may have passed before the response arrived. Refresh first, so that the
+        // outcome doesn't depend on whether anybody checked the lease in between.
         self.refresh();
 
         let now = self.clock.now();
@@ -778,7 +800,7 @@ impl LeaseState {
                 return false;
             }
 
-            // Under a ticket, only the ticket's renewal ends an overdue period.
+            // A lease under a ticket stays overdue until the ticket itself is renewed.
             let is_held = match &mut inner.overdue {
                 Some(overdue) => {
                     self.ticket().is_none() && overdue.on_renewed(sent, self.timing().ttl, now)
@@ -794,54 +816,53 @@ impl LeaseState {
         })
     }
 
-    /// Remembers why a renewal failed, to explain the loss if no later one succeeds in time. The
-    /// lease goes on until its deadline, and the watchers are not woken.
+    /// Records why a renewal failed, to explain the loss if no later renewal succeeds in time. The
+    /// lease continues until its deadline, and watchers aren't woken.
     pub(crate) fn on_renewal_failed(&self, error: &Error) {
         self.inner.lock().renewals.on_failed(error);
     }
 
-    /// Records since when another process has waited, according to the latest record. `None` means
-    /// that it shows no waiter, and erases an earlier time. A change wakes the watchers, which is
-    /// how `LockGuard::wanted` completes.
+    /// Records when another process began waiting, according to the latest record. Pass `None` if
+    /// the record shows no waiter. A change wakes the watchers, which is what completes
+    /// `LockGuard::wanted`.
     pub(crate) fn on_waiters_seen(&self, since: Option<WallTime>) {
         self.inner.modify(|inner| {
-            // Every version of the record is reported here, and most are no reason to wake
-            // watchers.
+            // This is called for every version of the record, and the value rarely changes.
             let has_changed = inner.wanted_since != since;
             inner.wanted_since = since;
             has_changed
         });
     }
 
-    /// Lets the maximum hold begin `delay` after the acquisition. `Duration::MAX` suspends it.
+    /// Starts counting the maximum hold `delay` after the acquisition. `Duration::MAX` suspends it.
     ///
-    /// `lock_all` uses this so that the wait for its other locks does not count as part of the
-    /// hold.
+    /// `lock_all` uses this to exclude the time spent waiting for its other locks.
     pub(crate) fn delay_max_hold(&self, delay: Duration) {
         self.modify_if_live(|inner, _| inner.hold_time.delay_max_hold(delay));
     }
 }
 
-// The end of a lease.
+// Ending the lease.
 impl LeaseState {
-    /// Ends the lease as lost. If it has already ended, the earlier end stands.
+    /// Ends the lease as lost. Does nothing if it has already ended.
     ///
-    /// Unlike `begin_release`, this needs no refresh first. If a deadline has passed unnoticed, the
-    /// lease is lost either way, and `reason` says more than `Expired` would.
+    /// Unlike `begin_release`, this doesn't refresh first. If a deadline has passed unnoticed, the
+    /// lease is lost either way, and `reason` is more informative than `Expired`.
     pub(crate) fn end(&self, reason: LossReason) {
         self.modify_if_live(|inner, now| self.lose(inner, reason, now));
     }
 
-    /// Ends the lease for its guard. This must happen before the release is written, because the
-    /// next holder may acquire the lock before the store's response reaches us.
+    /// Ends the lease locally, so that its guard stops trusting it. Call this before writing the
+    /// release, because the next holder may acquire the lock before the store's response reaches
+    /// us.
     pub(crate) fn begin_release(&self) -> BeginRelease {
         // If a deadline has passed unnoticed, the caller must learn that the lease was lost.
         self.refresh();
 
         let mut has_started = false;
         self.modify_if_live(|inner, now| {
-            // No renewal has shown that an overdue lease is still ours. A successful release would
-            // tell the caller that the lock was held until now. So we report it as lost.
+            // Report an overdue lease as lost. No renewal has confirmed that it is still ours, and
+            // a successful release would tell the caller that the lock was held throughout.
             if inner.phase == LeasePhase::Overdue {
                 let reason = inner.renewals.reason_for_expiry();
                 self.lose(inner, reason, now);
@@ -853,8 +874,7 @@ impl LeaseState {
             metrics::histogram!("leaselock_hold_seconds").record(inner.hold_time.held_for(now));
         });
 
-        // The lease has ended by now: it was lost, earlier or just above, or else it was released,
-        // by this call or an earlier one.
+        // The lease has now ended one way or another, in this call or before it.
         match self.loss() {
             Some(reason) => BeginRelease::Lost(reason),
             None if has_started => BeginRelease::Started,
@@ -862,12 +882,12 @@ impl LeaseState {
         }
     }
 
-    /// Moves a live lease to `Lost`, and reports that in the log and the metrics.
+    /// Moves a live lease to `Lost`, logs the loss and updates the metrics.
     fn lose(&self, inner: &mut LeaseInner, reason: LossReason, now: ClockReading) {
         debug_assert!(inner.phase.is_live(), "a lease ends only once");
 
-        // We change the phase first. The user's subscriber or recorder may panic, and the lease
-        // must not stay live then (hazard H31).
+        // Set the phase first, so that the lease ends even if the user's subscriber or recorder
+        // panics (hazard H31).
         inner.phase = LeasePhase::Lost(reason.clone());
 
         tracing::warn!(lock = %self.name, token = %self.token, %reason, "the lease is lost");
@@ -875,9 +895,10 @@ impl LeaseState {
         metrics::histogram!("leaselock_hold_seconds").record(inner.hold_time.held_for(now));
     }
 
-    /// Runs `change` with the current time and wakes the watchers, unless the lease had ended at
-    /// the last [refresh](Self::refresh). An ended lease is left alone, so that neither a second
-    /// loss nor a release replaces the end that its holder may have been told.
+    /// Calls `change` with the current time, and wakes the watchers.
+    ///
+    /// Does nothing if the lease had ended at the last [refresh](Self::refresh). The holder may
+    /// already have been told how it ended, so a later loss or release must not overwrite that.
     fn modify_if_live(&self, change: impl FnOnce(&mut LeaseInner, ClockReading)) {
         let now = self.clock.now();
         self.inner.modify(|inner| {
@@ -892,10 +913,11 @@ impl LeaseState {
 
 // Breaks.
 impl LeaseState {
-    /// Records the breaks that the record of this ticket shows for entries under it.
+    /// Records the breaks listed in this ticket's record. Each one is for an entry under the
+    /// ticket, whose lease then ends at its next refresh.
     ///
-    /// The leases of those entries end at their next refresh. The backend calls this before it
-    /// reports the next renewal of the ticket, which must not move their deadlines (hazard H48).
+    /// The backend calls this before reporting the ticket's next renewal, which must not move the
+    /// deadlines of those entries (hazard H48).
     pub(crate) fn on_breaks_seen(&self, breaks: &[PendingBreak]) {
         for PendingBreak { id, by, reason } in breaks.iter().cloned() {
             let reason = LossReason::Broken { by, reason };
@@ -906,31 +928,32 @@ impl LeaseState {
         }
     }
 
-    /// Whether the lease was lost because an operator broke it, as of the last refresh. Unlike
-    /// after other losses, its holder may then still write, in order to release the entry.
+    /// Whether the lease was lost to an operator's break, as of the last refresh. This is the only
+    /// loss after which the holder may still write, in order to release the entry.
     pub(crate) fn is_broken(&self) -> bool {
         self.inner.lock().phase.is_broken()
     }
 
-    /// Whether work may still rely on the entry to keep others out. This is as of the last
-    /// refresh. A quorum asks it of its members before it gives up their entries, and before it
-    /// repairs one: if it acquired a broken member again at once, a break would never reach a
-    /// majority.
+    /// Whether work may still be relying on the entry for exclusion, as of the last refresh.
     ///
-    /// That includes a broken lease whose guard has not been released or dropped yet. If we removed
-    /// its entry, the next holder would start while the old one is still working (hazard H47).
+    /// This includes a broken lease whose guard hasn't been released or dropped yet. Removing its
+    /// entry would let the next holder start while the old one is still working (hazard H47).
+    ///
+    /// A quorum checks this before it gives up its members' entries, and before it repairs a
+    /// member. If it reacquired a broken member immediately, a break would never reach a majority.
     pub(crate) fn is_in_use(&self) -> bool {
         let inner = self.inner.lock();
         inner.phase.is_live() || (inner.phase.is_broken() && !inner.breaks.is_acknowledged())
     }
 
-    /// Records that the holder has stopped its work, and returns whether the caller now has to
-    /// release a broken entry.
+    /// Records that the holder has stopped its work. Returns whether the caller must now release a
+    /// broken entry.
     ///
-    /// A break is the only loss after which a guard still releases, since waiters would otherwise
-    /// have to wait for the entry to expire (hazard H47). After another loss nobody waits for the
-    /// guard: the entry is gone, expires, or is removed by the backend. Only the first call returns
-    /// true, so that a `release` and the drop that follows it send one release between them.
+    /// A break is the only loss after which a guard still releases, because waiters would otherwise
+    /// have to wait for the entry to expire (hazard H47). After any other loss, the entry is
+    /// already gone, expires, or is removed by the backend.
+    ///
+    /// Only the first call returns true, so `release` followed by a drop sends only one release.
     pub(crate) fn acknowledge_break(&self) -> bool {
         let mut inner = self.inner.lock();
         if !inner.phase.is_broken() {
@@ -942,8 +965,8 @@ impl LeaseState {
 
 // The ticket and the members.
 impl LeaseState {
-    /// The ticket under which this lease is held. `None` if it renews its own entry, as a ticket
-    /// itself does, or is the composite lease of a quorum.
+    /// Returns the ticket that this lease is under. Returns `None` for a lease that renews its own
+    /// entry (including a ticket's own lease), and for a composite lease.
     pub(super) fn ticket(&self) -> Option<&Self> {
         match &self.basis {
             Basis::Ticket(ticket) => Some(ticket),
@@ -951,13 +974,12 @@ impl LeaseState {
         }
     }
 
-    /// Whether this lease is held under that very ticket.
+    /// Whether this lease is under `ticket`, compared by identity.
     pub(crate) fn is_under(&self, ticket: &Arc<Self>) -> bool {
         matches!(&self.basis, Basis::Ticket(own) if Arc::ptr_eq(own, ticket))
     }
 
-    /// The leases at the single stores, if this is the composite lease of a quorum. Every other
-    /// lease has none, and gets its validity from its own renewals or its ticket's.
+    /// Returns the per-store leases of a composite lease, or `None` for any other lease.
     fn members(&self) -> Option<&Mutex<Members<Arc<Self>>>> {
         match &self.basis {
             Basis::Members(members) => Some(members),
@@ -965,9 +987,9 @@ impl LeaseState {
         }
     }
 
-    /// Adds a member that a quorum has acquired late, so that the composite lease can survive the
-    /// loss of one more. This does not revive a lease that has ended. Other leases have no members,
-    /// and are only refreshed.
+    /// Adds a member that the quorum acquired late, so that the composite lease can survive one
+    /// more loss. This doesn't revive an ended lease. A lease that isn't composite is only
+    /// refreshed.
     pub(crate) fn add_member(&self, member: Arc<Self>) {
         if let Some(members) = self.members() {
             members.lock().add(member);
@@ -975,7 +997,8 @@ impl LeaseState {
         self.refresh();
     }
 
-    /// What this lease occupies in `store`, if a request for the same name there competes with it.
+    /// Returns this lease's occupancy in `store`, if a request of `kind` for the same name there
+    /// would compete with it.
     pub(crate) fn occupancy_against(&self, store: &RecordStore, kind: Kind) -> Option<Occupancy> {
         if let Some(members) = self.members() {
             return members.lock().live().iter().find_map(|it| it.occupancy_against(store, kind));
@@ -983,12 +1006,13 @@ impl LeaseState {
         self.occupancy.as_ref().filter(|it| it.competes_with(store, kind)).cloned()
     }
 
-    /// Appends the ids under which records know this lease, its ticket, and the members that were
-    /// live at the last refresh.
+    /// Appends the ids that records use for this lease, its ticket, and the members that were live
+    /// at the last refresh.
     pub(super) fn collect_holder_ids(&self, ids: &mut Vec<HolderId>) {
-        // Entries refer to a ticket by its id, and not by that of the ticket's own entry. The
-        // ticket's lease has that id as its name, while a lock's name is normally no id. Without it,
-        // `Lock::expire` would not find the entry that a crashed process had under a ticket.
+        // Entries refer to a ticket by the ticket's id, which differs from the id of the ticket's
+        // own entry. A ticket's lease is named after that id, whereas a lock's name normally
+        // doesn't parse as one. `Lock::expire` needs this id to find an entry that a crashed
+        // process held under a ticket.
         if let Ok(ticket_id) = self.name.parse() {
             ids.push(ticket_id);
         }
@@ -1018,7 +1042,7 @@ mod tests {
 
     const BROKEN: LossReason = LossReason::Broken { by: None, reason: None };
 
-    /// A ticket and a lease with the id 2 under it, both acquired at 100 s.
+    /// Returns a ticket, and a lease with id 2 under it. Both are acquired at 100 s.
     fn ticket_and_lease(clock: &Arc<ManualClock>) -> (Arc<LeaseState>, LeaseState) {
         let ticket = Arc::new(clock.lease(id(1), at(100)));
         let lease = clock.lease(id(2), at(100)).under_ticket(Arc::clone(&ticket));
@@ -1066,7 +1090,7 @@ mod tests {
         assert!(!lease.is_held());
     }
 
-    /// A user's subscriber that panics when it is told that a quorum has too few members.
+    /// A user's subscriber that panics on the "too few members" event.
     struct PanicsAtTooFew;
 
     impl tracing::Subscriber for PanicsAtTooFew {
@@ -1092,8 +1116,9 @@ mod tests {
         let composite = clock.lease(id(2), at(100)).with_members(1, vec![Arc::clone(&member)]);
         member.end(LossReason::RecordDeleted);
 
-        // With a single subscriber, `tracing` lets the first thread that reaches an event decide
-        // for all whether it is enabled, and that thread could belong to another test.
+        // Register a second subscriber. With only one, `tracing` lets the first thread to reach an
+        // event decide for all threads whether it is enabled, and that thread could be another
+        // test's.
         let _second = tracing::Dispatch::new(PanicsAtTooFew);
         let refresh = || tracing::subscriber::with_default(PanicsAtTooFew, || composite.refresh());
         assert!(catch_unwind(AssertUnwindSafe(refresh)).is_err());
@@ -1244,7 +1269,7 @@ mod tests {
     }
 
     impl Quorum {
-        /// The members were last renewed at the times in `renewed`.
+        /// Creates one member for each time in `renewed`, last renewed at that time.
         fn new(renewed: &[ClockReading], now: ClockReading) -> Self {
             let clock = ManualClock::new(now);
             let members: Vec<_> =

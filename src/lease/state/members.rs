@@ -1,22 +1,23 @@
-//! The members of a composite lease.
+//! Derives a quorum lock's validity from its leases at the individual stores.
 //!
-//! A quorum lock has a lease on each of several stores. These are the *members* of one *composite
-//! lease*, which is held while `needed` of them are. It has no record and no renewals of its own.
-//! Instead, it is valid from the `needed`-th most recent renewal of its live members.
+//! Those leases are the *members* of one *composite lease*, which is held while `needed` of them
+//! are. The composite lease has no record or renewals of its own. Each live member has a time of
+//! last renewal, and the composite lease is valid from the `needed`-th most recent of these.
 //!
-//! For example, take three members with a validity of 27 s, of which two are needed. If they were
-//! last renewed at 103, 107 and 109 s, the composite lease is valid from 107 s. It ends at 134 s,
-//! when only one member is left. If the member of 109 s is lost, the deadline moves back to 130 s.
+//! For example, suppose that two of three members are needed, and each is valid for 27 s. If they
+//! were last renewed at 103, 107 and 109 s, the composite lease is valid from 107 s. It ends at 134
+//! s, when only one member is left. If the member renewed at 109 s is lost, the deadline moves back
+//! to 130 s.
 //!
-//! **Invariant.** While a composite lease says that it is held, at least `needed` members say the
-//! same, each within its own validity. A member that has ended never counts again.
+//! **Invariant.** Whenever a composite lease is held, at least `needed` members are held too, each
+//! within its own validity. A member that has ended never counts again.
 
 use std::time::Duration;
 
 use crate::lease::state::phase::LeasePhase;
 use crate::runtime::clock::ClockReading;
 
-/// The state of one member at a check.
+/// The state of one member, as reported to [`Members::check`].
 #[derive(Clone, Debug)]
 pub(super) enum MemberState {
     /// The member has not ended.
@@ -27,24 +28,24 @@ pub(super) enum MemberState {
     Ended(LeasePhase),
 }
 
-/// The result of a check of all members.
+/// The result of [`Members::check`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Tally {
-    /// Enough members are live, and the composite lease is valid from this time. It is overdue if
-    /// too few of them are held.
+    /// Enough members are live, and the composite lease is valid from `valid_from`. It is overdue
+    /// if too few of them are held.
     Enough { valid_from: ClockReading, is_overdue: bool },
-    /// Too few members are live. The composite lease ends with the phase of the member whose end
-    /// made them too few.
+    /// Too few members are live. The composite lease takes the final phase of the member that
+    /// brought the count below `needed`.
     TooFew(LeasePhase),
 }
 
-/// The members that had not ended at the last check. `M` is the handle of a member's lease.
+/// The members that were live at the last check. `M` is a handle to a member's lease.
 #[derive(Debug)]
 pub(super) struct Members<M> {
     needed: usize,
     live: Vec<M>,
-    /// Working memory of [`check`](Self::check). We keep it because `LockGuard::is_held` promises
-    /// not to allocate.
+    /// Scratch space for [`check`](Self::check), reused because `LockGuard::is_held` promises not
+    /// to allocate.
     validities: Vec<Validity>,
 }
 
@@ -64,22 +65,23 @@ impl<M> Members<M> {
         Self { needed, live: members, validities }
     }
 
-    /// Adds a member that was acquired after the composite lease began, such as at a store that was
-    /// slow or down. It counts from the next check on. `needed` stays the same, so the lease can
-    /// then survive the loss of one more member.
+    /// Adds a member that was acquired after the composite lease began, for example because its
+    /// store was slow or down. It counts from the next check. `needed` doesn't change, so the lease
+    /// can then survive one more loss.
     pub(super) fn add(&mut self, member: M) {
         self.live.push(member);
     }
 
-    /// The members that had not ended at the last check.
+    /// Returns the members that were live at the last check.
     pub(super) fn live(&self) -> &[M] {
         &self.live
     }
 
-    /// Asks `state_of` about every member, and removes those that have ended.
+    /// Calls `state_of` for every member, removes those that have ended, and tallies the rest.
     ///
-    /// After [`Tally::TooFew`] the composite lease has ended, and this must not be called again. If
-    /// no further member had ended, we would look for `needed` live ones among too few, and panic.
+    /// Don't call this again after it returns [`Tally::TooFew`], which ends the composite lease.
+    /// Unless another member had ended, it would slice `needed` members from a shorter list and
+    /// panic.
     pub(super) fn check(
         &mut self,
         now: ClockReading,
@@ -98,10 +100,9 @@ impl<M> Members<M> {
                 }
                 MemberState::Ended(phase) => {
                     self.live.remove(index);
-                    // A member may end without harm while `needed` are left. The first one that
-                    // leaves fewer ends the composite lease, and its phase tells the holder why,
-                    // such as a break or a takeover. Those after it make no difference any more,
-                    // and must not replace that reason.
+                    // The first member to bring the count below `needed` ends the composite lease.
+                    // Its phase gives the holder the reason, such as a break or a takeover, so
+                    // later members must not overwrite it.
                     if self.live.len() < self.needed && decisive_end.is_none() {
                         decisive_end = Some(phase);
                     }
@@ -115,18 +116,18 @@ impl<M> Members<M> {
         }
     }
 
-    /// The validity that the `needed` most recently renewed members have in common.
+    /// Returns the validity common to the `needed` most recently renewed members.
     fn tally_of_live(&mut self) -> Tally {
-        // The age is measured by the clock that has moved further, which is also how each member
-        // decides about its own expiry. We count the youngest: with older ones, a single slow store
-        // would end a lease that a majority still renews. An overdue member comes last, since it
-        // can look young after the wall clock was set back.
+        // Count the most recently renewed members. Otherwise one slow store would end a lease that
+        // a majority is still renewing. Age is measured by whichever clock has advanced further, as
+        // it is for each member's own expiry. Overdue members sort last, because they can look
+        // recent after the wall clock is set back.
         self.validities.sort_unstable_by_key(|validity| (validity.is_overdue, validity.age));
         let counted = &self.validities[..self.needed];
 
-        // If the wall clock was set between two renewals, the clocks disagree about which of them
-        // is older. We take the earliest time by each clock. Otherwise the composite lease could
-        // outlast a member that the other clock has ended.
+        // If the wall clock was adjusted between two renewals, the clocks disagree about which is
+        // older. Take the earliest time on each clock separately, or the composite lease could
+        // outlast a member that has expired by the other clock.
         let boot = counted.iter().map(|validity| validity.valid_from.boot).min();
         let wall = counted.iter().map(|validity| validity.valid_from.wall).min();
         // `needed` is at least 1, so the defaults are never used.

@@ -1,18 +1,19 @@
-//! Whether a lease is still held, and when it ends.
+//! Tracks whether a lease is still held, and when it ends.
 //!
-//! [`LeaseState`] is the state of one acquisition, and [`LeaseWatch`] follows its changes. The
-//! [`phase`] module has the state diagram, and [`lease_state`] explains how it all fits together.
+//! [`LeaseState`] is the state of one acquisition, and [`LeaseWatch`] follows its changes. See
+//! [`phase`] for the state diagram, and [`lease_state`] for how it all fits together.
 //!
-//! The state is made of parts. Each has private fields, is told the time, and calls no other part:
+//! The state is split into parts. Each has private fields, takes the time as an argument, and never
+//! calls another part:
 //!
 //! - [`renewals`]: the last acknowledged write, from which the lease's validity is measured.
-//! - [`hold_time`]: the maximum hold, which ends the lease of a job that hangs.
-//! - [`overdue`]: which renewal ends the wait of a lease that has outlasted its deadline.
-//! - [`work_outcome`]: whether the work has failed or was interrupted, for the release to say.
+//! - [`hold_time`]: the maximum hold, which ends the lease of a hung job.
+//! - [`overdue`]: whether a late renewal can restore a lease that is past its deadline.
+//! - [`work_outcome`]: whether the work failed or was interrupted, which the release records.
 //! - [`breaks`]: the leases that an operator has broken.
-//! - [`members`]: the leases of which a quorum's lease consists.
+//! - [`members`]: the per-store leases that make up a quorum's lease.
 //!
-//! Only [`lease_state`] moves things between them.
+//! Only [`lease_state`] passes data between the parts.
 
 mod breaks;
 mod deadline;

@@ -1,4 +1,4 @@
-//! [`Occupancy`]: whom a lease keeps waiting.
+//! [`Occupancy`] determines which requests may have to wait for a lease.
 
 use std::sync::{Arc, Weak};
 
@@ -6,15 +6,16 @@ use proto::record::Kind;
 
 use crate::storage::RecordStore;
 
-/// The store in which a lease has its entry, and how much of the lock it takes there.
+/// The store that has a lease's entry, and how much of the lock the lease takes there.
 #[derive(Clone, Debug)]
 pub(crate) struct Occupancy {
-    /// Weak, because a watch may keep the state of a lease long after its store has been dropped.
+    /// Weak, because a watch may keep the lease's state alive long after the store is dropped.
     store: Weak<RecordStore>,
     kind: Kind,
-    /// How many permits of a semaphore it has. Otherwise 1.
+    /// The number of permits held, for a semaphore. Otherwise 1.
     pub(crate) permits: u32,
-    /// The limit that the record had at the grant. After a resize, the program may pass another.
+    /// The record's limit when the lease was granted. After a resize, this may differ from the
+    /// limit that the program passes.
     pub(crate) limit: u32,
 }
 
@@ -23,13 +24,14 @@ impl Occupancy {
         Self { store: Arc::downgrade(store), kind, permits, limit }
     }
 
-    /// Whether a request for the same name may have to wait until this lease has ended.
+    /// Whether a request of `kind` for the same name in `store` may have to wait for this lease to
+    /// end.
     ///
-    /// That is so even for a reader beside a reader. It queues behind any writer that has arrived
-    /// meanwhile, and that writer waits for the first reader.
+    /// This is true even if both are readers. The second reader queues behind any writer that
+    /// arrived in between, and that writer waits for the first reader.
     pub(super) fn competes_with(&self, store: &RecordStore, kind: Kind) -> bool {
         let is_plain = |kind| matches!(kind, Kind::Lock | Kind::Once);
-        // A request of another kind is refused, and does not wait.
+        // A request of a different kind is refused, so it never waits.
         let is_same_kind = self.kind == kind || (is_plain(self.kind) && is_plain(kind));
         is_same_kind && self.store.upgrade().is_some_and(|own| own.has_same_records(store))
     }

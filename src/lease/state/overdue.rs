@@ -1,46 +1,47 @@
-//! What we remember about a lease that is past its deadline, and may still be renewed.
+//! The state of an *overdue* lease: one that is past its deadline, but may still be renewed.
 //!
-//! A lease is normally lost when its validity runs out, for example while a laptop sleeps. Often
-//! nobody has taken the lock in that time. If the holder promises to suspend its work at the
-//! deadline, it may keep trying to renew. The lease is then *overdue*: neither held nor lost.
+//! A lease is normally lost when its validity runs out, for example while a laptop sleeps. But
+//! often nobody has taken the lock in the meantime. So a holder that promises to suspend its work
+//! at the deadline may keep trying to renew. Its lease is then overdue: neither held nor lost.
 //!
-//! Only an acknowledged renewal makes it held again. A renewal succeeds only while our entry is in
-//! the record, and an entry that has left a record never returns. So the renewal proves that no
-//! other holder came in between (hazard H41).
+//! Only an acknowledged renewal makes the lease held again. A renewal succeeds only if our entry is
+//! still in the record, and a removed entry never returns. The renewal therefore proves that there
+//! was no other holder in between (hazard H41).
 //!
-//! The clocks alone prove nothing, because the wall clock may be the only one that has counted a
-//! pause, and may then be set back (hazard H8). That also spoils a renewal that was in flight at the
-//! time. It may have been applied before the pause, and the clocks no longer show how old it is.
+//! The clocks alone can't prove that. A freeze may show only on the wall clock, which may then be
+//! set back (hazard H8). In that case we also can't trust a renewal that was in flight at the time:
+//! it may have been applied before the freeze, and neither clock shows its true age.
 
 use std::time::Duration;
 
 use crate::lease::state::deadline::Deadline;
 use crate::runtime::clock::{BootTime, ClockReading};
 
-/// One period in which a lease is overdue.
+/// One continuous period during which a lease is overdue.
 #[derive(Debug)]
 pub(crate) struct Overdue {
     /// When this process noticed that the deadline had passed.
     since: BootTime,
     last_reading: ClockReading,
-    /// When we last read the clocks before the wall clock was set back, if it was.
+    /// If the wall clock has been set back, the time of our last reading before that happened.
     set_back_after: Option<BootTime>,
 }
 
 impl Overdue {
-    /// A period that begins `now`.
+    /// Starts an overdue period at `now`.
     pub(crate) fn new(now: ClockReading) -> Self {
         Self { since: now.boot, last_reading: now, set_back_after: None }
     }
 
-    /// When the period began, by the clock that cannot be set back.
+    /// Returns when the period began, on the monotonic clock.
     pub(crate) fn since(&self) -> BootTime {
         self.since
     }
 
-    /// Takes a reading of the clocks, to notice if the wall clock is set back.
+    /// Records a clock reading, to detect the wall clock being set back.
     pub(crate) fn on_clocks_read(&mut self, now: ClockReading) {
-        // Threads may bring their readings out of order, which says nothing about the wall clock.
+        // Readings from different threads can arrive out of order. Don't mistake an older one for
+        // the wall clock being set back.
         if now.boot < self.last_reading.boot {
             return;
         }
@@ -50,8 +51,8 @@ impl Overdue {
         self.last_reading = now;
     }
 
-    /// Takes a renewal that was `sent` and is acknowledged `now`, and returns whether it makes a
-    /// lease of `ttl` held again.
+    /// Called when a renewal that was sent at `sent` is acknowledged. Returns whether it makes a
+    /// lease with this `ttl` held again.
     pub(crate) fn on_renewed(
         &mut self,
         sent: ClockReading,

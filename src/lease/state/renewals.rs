@@ -1,9 +1,9 @@
-//! What a holder knows about the writes that keep its lease alive.
+//! Tracks the writes that keep a lease alive.
 //!
-//! A lease is valid from the time at which its last acknowledged write was *sent*. The store may
-//! have applied that write at any moment afterwards, and from then on contenders may have been
-//! timing it. If we measured from the response instead, a slow response would let the holder
-//! outlast a takeover.
+//! A lease is valid from when its last acknowledged write was *sent*. The store may have applied
+//! that write at any later moment, and contenders may have started timing the lease from then. If
+//! we measured from the response instead, a slow response would let the holder keep working after a
+//! takeover.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use crate::runtime::clock::ClockReading;
 /// The outcome of a lease's renewals so far.
 #[derive(Debug)]
 pub(super) struct Renewals {
-    /// A timestamp from before we sent the write that established or last renewed the lease.
+    /// A timestamp taken before we sent the write that acquired or last renewed the lease.
     valid_from: ClockReading,
     count: u64,
-    /// Why the last renewal failed, if it did. It is boxed because few leases ever have one, and a
-    /// process may hold thousands.
+    /// Why the last renewal failed, if it did. Boxed because failures are rare, and a process may
+    /// hold thousands of leases.
     last_failure: Option<Box<Failure>>,
 }
 
-/// A failed renewal, with the text of its error.
+/// A failed renewal, with its error message.
 #[derive(Debug)]
 enum Failure {
     Denied(String),
@@ -31,33 +31,33 @@ enum Failure {
 }
 
 impl Renewals {
-    /// A lease that is valid from `valid_from` and was never renewed.
+    /// Creates the state for a lease that is valid from `valid_from` and hasn't been renewed yet.
     pub(super) fn new(valid_from: ClockReading) -> Self {
         Self { valid_from, count: 0, last_failure: None }
     }
 
-    /// Continues from an entry that was last written at `valid_from`, after `count` renewals. This
-    /// replaces the time at which the state was made, which is after the store's response, and
+    /// Continues from an entry that was last written at `valid_from` and has had `count` renewals.
+    ///
+    /// This overwrites the time given to `new`. That time is after the store's response, so it
     /// would let the holder trust its lease for too long.
     pub(super) fn adopt_entry(&mut self, valid_from: ClockReading, count: u64) {
         self.valid_from = valid_from;
         self.count = count;
     }
 
-    /// Records that the store has acknowledged a renewal that was sent at `sent`. The validity
-    /// starts again from there, and an earlier failure is forgotten, so that it is not blamed for a
-    /// later expiry.
+    /// Called when the store acknowledges a renewal that was sent at `sent`. Restarts the validity
+    /// from that time, and clears any earlier failure so that it isn't blamed for a later expiry.
     pub(super) fn on_acknowledged(&mut self, sent: ClockReading) {
         self.valid_from = sent;
         self.count += 1;
         self.last_failure = None;
     }
 
-    /// Remembers why a renewal failed, to explain the loss if no later one succeeds in time.
+    /// Records why a renewal failed, to explain the loss if no later renewal succeeds in time.
     ///
-    /// The kind of error only chooses the reason that the holder is told. A denial points to
-    /// credentials or permissions, which the user has to repair. Everything else, such as a timeout
-    /// or an error of the server, counts as an unreachable store.
+    /// The error's kind affects only the reported reason. A denial means that the user has to fix
+    /// credentials or permissions. Anything else, such as a timeout or a server error, is reported
+    /// as an unreachable store.
     pub(super) fn on_failed(&mut self, error: &Error) {
         let cause = with_causes(error);
         let failure = match error.kind() {
@@ -67,12 +67,13 @@ impl Renewals {
         self.last_failure = Some(Box::new(failure));
     }
 
-    /// Adopts the start of validity that the members of a quorum give its lease.
+    /// Sets the start of validity of a quorum's lease, as computed from its members.
     ///
-    /// Such a lease sends no writes of its own, so a move forward counts as a renewal. The start
-    /// moves backward when a recently renewed member is lost, which is no renewal. The count only
-    /// informs watchers. We adopt the start in both cases, or the quorum's lease could outlast its
-    /// majority.
+    /// The start moves backward when a recently renewed member is lost. We must adopt it then too,
+    /// or the lease could outlast its majority.
+    ///
+    /// A quorum's lease sends no writes of its own, so each move forward counts as a renewal. This
+    /// count is only informational, for watchers.
     pub(super) fn on_members_moved(&mut self, valid_from: ClockReading, now: ClockReading) {
         if now.since(valid_from) < self.age(now) {
             self.count += 1;
@@ -80,34 +81,36 @@ impl Renewals {
         self.valid_from = valid_from;
     }
 
-    /// The time from which the lease's own validity is measured. Under a ticket, regular renewals
-    /// do not move it, because they are the ticket's.
+    /// Returns the time from which the lease's own validity is measured. Under a ticket, regular
+    /// renewals go to the ticket and don't move this time.
     pub(super) fn valid_from(&self) -> ClockReading {
         self.valid_from
     }
 
-    /// The time since the last acknowledged write was sent, by whichever of the two clocks has
-    /// moved further.
+    /// Returns the time since the last acknowledged write was sent, according to whichever clock
+    /// has advanced further.
     pub(super) fn age(&self, now: ClockReading) -> Duration {
         now.since(self.valid_from)
     }
 
-    /// The number of acknowledged renewals, including those that the entry had before we adopted
-    /// it. It only informs watchers.
+    /// Returns the number of acknowledged renewals, including those that the entry had before we
+    /// adopted it. Watchers see this count, and a ticket can be renewed late only if it isn't zero.
     pub(super) fn count(&self) -> u64 {
         self.count
     }
 
-    /// The error of the last renewal. `None` if that renewal succeeded, or there was none.
+    /// Returns the last renewal's error, or `None` if it succeeded or there hasn't been a renewal.
     pub(super) fn last_error(&self) -> Option<&str> {
         match self.last_failure.as_deref()? {
             Failure::Denied(cause) | Failure::Unreachable(cause) => Some(cause),
         }
     }
 
-    /// The reason to report if the lease runs out now. If the last renewal failed, its error
-    /// explains the loss. Otherwise none was sent or answered in time, as when the process was
-    /// frozen, and all we know is that the lease has expired.
+    /// Returns the reason to report if the lease runs out now.
+    ///
+    /// If the last renewal failed, its error is the reason. Otherwise no renewal was sent or
+    /// answered in time (for example, the process was frozen), and all we know is that the lease
+    /// expired.
     pub(super) fn reason_for_expiry(&self) -> LossReason {
         match self.last_failure.as_deref() {
             None => LossReason::Expired,

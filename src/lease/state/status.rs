@@ -1,4 +1,4 @@
-//! A copy of a lease's state, for the programs that watch it.
+//! A point-in-time copy of a lease's state, for watchers.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,47 +8,54 @@ use crate::lease::state::phase::LeasePhase;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseStatus {
-    /// The phase.
+    /// The lease's phase.
     pub phase: LeasePhase,
-    /// The number of acknowledged renewals. For a lease under a ticket, those of the ticket.
+    /// The number of acknowledged renewals. For a lease that is renewed through its ticket in the
+    /// lock's queue, this counts the ticket's renewals.
     pub renewals: u64,
-    /// When the lease ends unless it is renewed, by the monotonic clock that counts suspend
-    /// (`CLOCK_BOOTTIME`). That clock is the same in every process of this host, so another process
-    /// can enforce the deadline. For an overdue lease it is in the past.
+    /// When the lease ends unless it is renewed, on the monotonic clock that includes suspend time
+    /// (`CLOCK_BOOTTIME`).
+    ///
+    /// All processes on this host share that clock, so another process can enforce the deadline. If
+    /// the lease is overdue, the deadline is in the past.
     pub boot_deadline: Duration,
-    /// The same deadline by the wall clock. The lease ends as soon as either clock reaches its
+    /// The same deadline on the wall clock. The lease ends as soon as either clock reaches its
     /// deadline.
     pub wall_deadline: SystemTime,
-    /// Whether the deadline is the end of the [maximum hold](crate::Lock::max_hold), which no
-    /// renewal moves.
+    /// Whether the deadline comes from the [maximum hold](crate::Lock::max_hold), in which case no
+    /// renewal can extend it.
     pub ends_at_max_hold: bool,
-    /// When another process began waiting, by its wall clock: see
+    /// When another process began waiting for the lock, by that process's wall clock. See
     /// [`LockGuard::wanted_since`](crate::LockGuard::wanted_since).
     pub wanted_since: Option<SystemTime>,
-    /// The error of the last renewal, as a string; `None` after a success.
+    /// The error message of the last renewal, or `None` if it succeeded.
     pub last_error: Option<String>,
     /// Whether a renewal after the deadline can still make the lease held again.
     ///
-    /// A supervisor uses this to choose what to do with the work at the deadline: suspend it if
-    /// this is true, and end it otherwise. It is false
-    /// - without [late renewals](crate::StoreBuilder::late_renewals),
-    /// - after the end of the lease, and
-    /// - while the deadline is that of the maximum hold, which is final.
+    /// A supervisor uses this to decide what to do at the deadline: suspend the work if this is
+    /// true, and end it otherwise. It is false if:
+    ///
+    /// - [late renewals](crate::StoreBuilder::late_renewals) are off,
+    /// - the lease has ended, or
+    /// - the deadline comes from the maximum hold, which is final.
     pub renews_late: bool,
 }
 
 impl LeaseStatus {
-    /// Combines the statuses of two leases that are only useful together.
+    /// Combines the statuses of two leases that the same work depends on.
     ///
-    /// The result claims no more than either of them. It has the earlier deadline by each clock,
-    /// and otherwise describes the lease that is worse off: the one with the worse phase, or with
-    /// equal phases the one that ends first. The work needs both leases, so with a later deadline
-    /// it would go on after one of them had ended. For the same reason, a waiter for either counts
-    /// as a waiter for both, and we report the one that has waited longest.
+    /// The result never promises more than either input:
     ///
-    /// So `renews_late` and `ends_at_max_hold` can describe another lease than the one whose
-    /// deadline we report. A supervisor may then suspend work that it could have ended, or the
-    /// reverse, but it stops the work at the earlier deadline either way.
+    /// - It has the earlier deadline on each clock, so that the work stops when either lease ends.
+    /// - It has the earlier `wanted_since`, because a waiter for either lease is waiting for the
+    ///   work.
+    /// - It has the lower renewal count.
+    /// - The other fields come from the lease with the worse phase or, if the phases are equal, the
+    ///   one that ends first.
+    ///
+    /// `renews_late` and `ends_at_max_hold` may therefore describe a different lease than the
+    /// deadline does. A supervisor may then suspend work that it could have ended, or vice versa,
+    /// but it stops the work at the earlier deadline either way.
     pub(super) fn combine(self, other: Self) -> Self {
         let renewals = self.renewals.min(other.renewals);
         let boot_deadline = self.boot_deadline.min(other.boot_deadline);

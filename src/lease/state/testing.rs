@@ -1,4 +1,4 @@
-//! Times and leases for the unit tests of this folder. All times are whole seconds.
+//! Clock and lease fixtures for this module's unit tests. All times are whole seconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,12 @@ pub(crate) fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-/// A timestamp at which both clocks show `second`.
+/// Returns a reading in which both clocks show `second`.
 pub(crate) fn at(second: u64) -> ClockReading {
     clocks(second, second)
 }
 
-/// A timestamp at which the two clocks may disagree.
+/// Returns a reading with separate monotonic and wall clock times.
 pub(crate) fn clocks(boot: u64, wall: u64) -> ClockReading {
     ClockReading {
         boot: BootTime::new(seconds(boot)),
@@ -33,7 +33,7 @@ pub(crate) fn id(number: u128) -> HolderId {
     HolderId::from_random(number)
 }
 
-/// A clock that a test sets by hand. Its sleeps never end.
+/// A clock that the test sets manually. Its sleeps never complete.
 #[derive(Debug)]
 pub(crate) struct ManualClock {
     now: Mutex<ClockReading>,
@@ -48,8 +48,8 @@ impl ManualClock {
         *self.now.lock() = now;
     }
 
-    /// A lease that was acquired at `acquired`, with the default TTL of 30 s. It is at risk after
-    /// 15 s and ends after 27 s.
+    /// Creates a lease that was acquired at `acquired`, with the default TTL of 30 s. It is at risk
+    /// after 15 s and ends after 27 s.
     pub(crate) fn lease(self: &Arc<Self>, id: HolderId, acquired: ClockReading) -> LeaseState {
         let config = Arc::new(LockOptions::default().check().expect("the defaults are valid"));
         let token = FencingToken::ZERO.next();

@@ -1,10 +1,11 @@
-//! [`LeaseWatch`]: follows the changes of a lease, or of several that are only useful together.
+//! [`LeaseWatch`] follows the changes to a lease, or to several leases that the same work needs.
 //!
-//! Each lease counts its changes, and a watch remembers the counts that it has seen. A lease under
-//! a ticket needs more. Tickets do not know the leases under them, so a
-//! renewal or the loss of a ticket does not touch those leases. Their watchers therefore also wait
-//! for changes of the ticket, and then *refresh* the lease themselves, which brings its phase up
-//! to date with the ticket and the clocks.
+//! Each lease counts its changes, and a watch remembers the counts that it has seen.
+//!
+//! That isn't enough for a lease *under a ticket*, which stays valid through the renewals of its
+//! ticket (its place in the lock's queue). A ticket has no reference to the leases under it, so its
+//! renewal or loss doesn't update them. Their watchers therefore also wait for changes to the
+//! ticket, and then *refresh* the lease, which updates its phase from the ticket and the clocks.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -23,35 +24,37 @@ use crate::lease::state::lease_state::LeaseState;
 use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::status::LeaseStatus;
 
-/// Watches a lease for changes: see [`LockGuard::watch`](crate::LockGuard::watch).
+/// Watches a lease for changes. See [`LockGuard::watch`](crate::LockGuard::watch).
 ///
-/// A watch does not keep the lock held. A clone has seen the same changes as its original, and then
-/// continues independently.
+/// A watch doesn't keep the lock held. A clone starts out having seen the same changes as the
+/// original, and is independent from then on.
 #[derive(Clone)]
 pub struct LeaseWatch {
-    /// Never empty. There are several for the guard of `lock_all`.
+    /// Never empty. A `lock_all` guard has one lease per lock.
     leases: Vec<WatchedLease>,
 }
 
 impl LeaseWatch {
-    /// Follows one lease from now on.
+    /// Starts watching one lease.
     pub(crate) fn new(state: &Arc<LeaseState>) -> Self {
-        // We count before we refresh, so that `changed` reports whatever the refresh finds.
-        // Otherwise it would never report a deadline that has passed just now.
+        // Take the count before refreshing, so that `changed` reports whatever the refresh finds.
+        // Otherwise it would never report a deadline that has just passed.
         let seen = SeenChanges::current(state);
         state.refresh();
         Self { leases: vec![WatchedLease { state: Arc::clone(state), seen }] }
     }
 
-    /// Follows several leases as one, which ends with the first of them. There must be at least
-    /// one. This is the watch of `lock_all`, whose work needs all of its locks. Without any lease,
-    /// `status` and `changed` would panic.
+    /// Combines `watches` into one watch that ends when any of them does. Used by `lock_all`, whose
+    /// work needs all of its locks.
+    ///
+    /// `watches` must not be empty, or `status` and `changed` will panic.
     pub(crate) fn first_to_end(watches: impl Iterator<Item = Self>) -> Self {
         Self { leases: watches.flat_map(|watch| watch.leases).collect() }
     }
 
-    /// The current status. This checks the clocks, and sends no request. For several leases, it has
-    /// the worst phase and the earliest deadline.
+    /// Returns the current status. Checks the clocks, but sends no request.
+    ///
+    /// For several leases, the status has the worst phase and the earliest deadline.
     pub fn status(&self) -> LeaseStatus {
         for state in self.states() {
             state.refresh();
@@ -59,8 +62,10 @@ impl LeaseWatch {
         self.last_status()
     }
 
-    /// Waits for the next change, such as a renewal, a warning, a new waiter or the end, and
-    /// returns the new status. After it has returned the end of the lease, it never completes.
+    /// Waits for the next change, and returns the new status.
+    ///
+    /// Changes include a renewal, the lease becoming at risk, a new waiter, and the end of the
+    /// lease. Once this has reported the end, later calls never complete.
     ///
     /// # Cancel safety
     /// Cancel safe: no change is missed.
@@ -68,8 +73,8 @@ impl LeaseWatch {
         self.change_of_any_lease().await;
 
         let status = self.last_status();
-        // Of several leases, the status has ended as soon as one has. The others must not make us
-        // report that end again and again.
+        // With several leases, the combined status ends when the first lease does. Changes to the
+        // others must not make us report that end again.
         if !status.phase.is_live() {
             self.on_end_reported();
         }
@@ -80,11 +85,10 @@ impl LeaseWatch {
         select_all(self.leases.iter_mut().map(|lease| Box::pin(lease.changed()))).map(drop).boxed()
     }
 
-    /// Makes sure that [`changed`](Self::changed) reports the end only once.
+    /// Ensures that [`changed`](Self::changed) reports the end only once.
     ///
-    /// Of several leases, those that are still live would go on waking us with their renewals, and
-    /// those that have ended too may have changes that we have not seen. So we drop the former, and
-    /// count all changes of the latter as seen.
+    /// Drops the leases that are still live, since their renewals would keep waking us. For the
+    /// ended ones, marks all outstanding changes as seen.
     fn on_end_reported(&mut self) {
         self.leases.retain(|lease| !lease.state.is_live());
         debug_assert!(!self.leases.is_empty(), "a lease that has ended stays ended");
@@ -94,14 +98,16 @@ impl LeaseWatch {
         }
     }
 
-    /// Whether all leases are held right now, by the clocks and without a request. The work needs
-    /// all of them, so one that has ended or is overdue makes this false.
+    /// Returns `true` if all the watched leases are held right now, and `false` if any has ended or
+    /// is overdue. Checks the clocks, but sends no request.
     pub fn is_held(&self) -> bool {
         self.states().all(LeaseState::is_held)
     }
 
-    /// Completes when the lease is lost, with the reason. After a release it never completes,
-    /// because callers take that for a failure. To wait for either, use [`ended`](Self::ended).
+    /// Waits until the lease is lost, and returns the reason.
+    ///
+    /// This never completes after a release, because callers treat its completion as a failure. To
+    /// wait for either a loss or a release, use [`ended`](Self::ended).
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -109,9 +115,10 @@ impl LeaseWatch {
         self.wait_for_phase(|phase| phase.loss().cloned())
     }
 
-    /// Completes when the lease is at risk, overdue or lost. The latter two can come without a
-    /// warning, for example after a host suspend or a break, and whoever waits for the warning must
-    /// not miss that. A release is no cause for a warning, so this never completes after one.
+    /// Waits until the lease is at risk, overdue or lost. Never completes after a release.
+    ///
+    /// Overdue and lost are included because a lease can reach them without first being at risk,
+    /// for example after a host suspend or a break.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -122,7 +129,8 @@ impl LeaseWatch {
         })
     }
 
-    /// Completes when the lease has ended permanently, with its last phase: `Lost` or `Released`.
+    /// Waits until the lease has ended permanently, and returns its final phase: `Lost` or
+    /// `Released`.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -130,12 +138,12 @@ impl LeaseWatch {
         self.wait_for_phase(|phase| if phase.is_live() { None } else { Some(phase) })
     }
 
-    /// Runs `work` while the lease is held, and drops it as soon as it is not.
+    /// Runs `work`, and drops it as soon as the lease is no longer held.
     ///
     /// # Errors
-    /// As [`LockGuard::run`](crate::LockGuard::run).
+    /// Same as [`LockGuard::run`](crate::LockGuard::run).
     pub(crate) async fn run<T>(self, work: impl Future<Output = T>) -> Result<T> {
-        // The lease comes first, so that the clocks are read before each step of the work.
+        // Poll the lease first, so that the clocks are checked before each poll of the work.
         let output = tokio::select! {
             biased;
             phase = self.not_held() => return Err(not_held_error(phase)),
@@ -151,11 +159,12 @@ impl LeaseWatch {
         self.wait_for_phase(|phase| if phase.is_held() { None } else { Some(phase) })
     }
 
-    /// Waits until `answer` has one for the phase.
+    /// Waits until `answer` returns `Some` for the current phase.
     ///
-    /// This reads the clocks whenever it is polled, and not only after a change. After a suspend,
-    /// the caller's work may wake up to a second before the library's timer. A `select!` that asks
-    /// us first would otherwise let that work run beside the next holder (hazard H11).
+    /// Reads the clocks on every poll, not just after a change. After a host suspend, the caller's
+    /// work may wake up to a second before the library's timer does. If we relied on that timer,
+    /// even a `select!` that polls us first would let the work overlap with the next holder (hazard
+    /// H11).
     fn wait_for_phase<T: 'static>(
         &self,
         answer: fn(LeasePhase) -> Option<T>,
@@ -170,7 +179,7 @@ impl LeaseWatch {
             });
 
             poll_fn(|context| {
-                // This never completes. It only has us woken at the next change.
+                // This never completes. Polling it only registers our waker for the next change.
                 let _: Poll<()> = changes.as_mut().poll(context);
                 answer(this.phase()).map_or(Poll::Pending, Poll::Ready)
             })
@@ -178,57 +187,58 @@ impl LeaseWatch {
         })
     }
 
-    /// The worst phase among the leases right now. This checks the clocks.
+    /// Checks the clocks, and returns the worst phase among the leases.
     fn phase(&self) -> LeasePhase {
         let phases = self.states().map(LeaseState::phase);
         phases.min_by_key(LeasePhase::health).expect("a watch has at least one lease")
     }
 
-    /// Since when another process has waited for any of the leases, which is the time of the one
-    /// that has waited longest. `None` if the records last showed no waiter. This sends no request.
+    /// Returns the earliest time at which another process began waiting for any of the leases, or
+    /// `None` if the latest records show no waiter. Sends no request.
     pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
         self.states().filter_map(LeaseState::wanted_since).min()
     }
 
-    /// The states of the watched leases, without a refresh. Once `changed` has reported an end,
-    /// only the leases that had ended are left.
+    /// Returns the states of the watched leases, without refreshing them. Once `changed` has
+    /// reported an end, only the leases that had ended remain.
     pub(crate) fn states(&self) -> impl Iterator<Item = &LeaseState> {
         self.leases.iter().map(|lease| &*lease.state)
     }
 
-    /// As [`states`](Self::states), for a caller that keeps them.
+    /// Like [`states`](Self::states), but returns the `Arc`s so that the caller can keep them.
     pub(crate) fn shared_states(&self) -> impl Iterator<Item = &Arc<LeaseState>> {
         self.leases.iter().map(|lease| &lease.state)
     }
 
-    /// The combined status of all leases, as of their last refresh. It has the worst phase and the
-    /// earliest deadline among them, because the work needs them all.
+    /// Returns the combined status as of each lease's last refresh. The work needs all the leases,
+    /// so this has the worst phase and the earliest deadline.
     fn last_status(&self) -> LeaseStatus {
         let statuses = self.states().map(LeaseState::status);
         statuses.reduce(LeaseStatus::combine).expect("a watch has at least one lease")
     }
 }
 
-/// For the command, which supervises its program.
+/// Used by the CLI to supervise its child.
 #[doc(hidden)]
 impl LeaseWatch {
-    /// Whether a lease is renewed in its ticket instead of the lock's record, as for a reader or a
-    /// permit among more than four holders. With several leases, one is enough. Such renewals do
-    /// not show that the lock's record was deleted or replaced, but
-    /// [`confirm`](crate::LockGuard::confirm) does.
+    /// Whether any of the leases is renewed through its ticket instead of the lock's record, as a
+    /// reader or a permit is when there are more than four holders.
+    ///
+    /// Such renewals can't detect that the lock's record was deleted or replaced, but
+    /// [`confirm`](crate::LockGuard::confirm) can.
     pub fn is_under_ticket(&self) -> bool {
         self.states().any(|state| state.ticket().is_some())
     }
 
-    /// The ids under which the store knows this lease: those of its entries and of its tickets.
+    /// Returns the ids of this lease's entries and tickets in the store.
     ///
-    /// A supervisor gives these to a second process that outlives it. If the supervisor crashes,
+    /// A supervisor sends these to a second process that outlives it. If the supervisor crashes,
     /// that process stops the work and passes the ids to [`Lock::expire`](crate::Lock::expire), so
-    /// that the next holder need not wait for the TTL.
+    /// that the next holder doesn't have to wait for the TTL.
     ///
-    /// Treat the list as a whole, because its order and its length mean nothing. It can differ from
-    /// [`LockGuard::id`](crate::LockGuard::id) after a hand-off. For a quorum it changes as members
-    /// leave and join, so ask again after each [change](Self::changed).
+    /// Treat the list as opaque: its order and length mean nothing. After a hand-off, the ids can
+    /// differ from [`LockGuard::id`](crate::LockGuard::id). For a quorum, they change as members
+    /// leave and join, so call this again after each [change](Self::changed).
     pub fn holders(&self) -> Vec<HolderId> {
         let mut ids = Vec::new();
         for state in self.states() {
@@ -244,7 +254,7 @@ impl fmt::Debug for LeaseWatch {
     }
 }
 
-/// One lease, and how far a watch has followed it.
+/// One lease, and which of its changes the watch has seen.
 #[derive(Clone)]
 struct WatchedLease {
     state: Arc<LeaseState>,
@@ -256,35 +266,35 @@ impl WatchedLease {
     async fn changed(&mut self) {
         let state = &*self.state;
         let Some(ticket) = state.ticket() else {
-            // Without a ticket, only the lease's own changes matter. We need no timer here,
-            // because the driver, or the task of a quorum, refreshes the lease at its deadlines and
-            // that counts as a change.
+            // Without a ticket, only the lease's own changes matter. No timer is needed: the driver
+            // or the quorum's task refreshes the lease at its deadlines, which produces a change.
             state.changed_since(self.seen.own).await;
             self.seen = SeenChanges::current(state);
             return;
         };
 
-        // We need no timer here either. The driver refreshes the ticket at its deadline, and this
-        // lease at any of its own, such as a maximum hold. `biased`
-        // only keeps a simulation repeatable.
+        // No timer is needed here either. The driver refreshes the ticket at its deadline, and this
+        // lease at any deadline of its own, such as a maximum hold. `biased` is only there to keep
+        // simulations deterministic.
         tokio::select! {
             biased;
             () = state.changed_since(self.seen.own) => {}
-            // A ticket may outlive this lease, and its renewals are then of no interest any more.
-            // Each of them would make us report the end of the lease once more.
+            // Ignore the ticket once this lease has ended. It may outlive the lease, and each of
+            // its renewals would make us report the end again.
             () = ticket.changed_since(self.seen.ticket), if state.is_live() => {}
         }
 
-        // The order matters. The refresh applies every change of the ticket that we count as seen,
-        // even if it was a change of our own that woke us. Without it we could count the loss of
-        // the ticket and never report it. A change of the ticket after the count wakes us again.
+        // Read the ticket's count first, then refresh, even if it was our own change that woke us.
+        // That way, every ticket change that we mark as seen has been applied to the lease.
+        // Otherwise we could mark the ticket's loss as seen and never report it. Any later change
+        // to the ticket wakes us again.
         let ticket_changes = ticket.changes();
         state.refresh();
         self.seen = SeenChanges { own: state.changes(), ticket: ticket_changes };
     }
 }
 
-/// How many changes of a lease and of its ticket a watch has seen.
+/// The change counts that a watch has seen, for a lease and its ticket.
 #[derive(Clone, Copy, Debug)]
 struct SeenChanges {
     own: u64,
@@ -293,8 +303,8 @@ struct SeenChanges {
 }
 
 impl SeenChanges {
-    /// All changes so far. A watch that has seen these waits for the next change. A lease without a
-    /// ticket gets 0 for the ticket's count, which is never read.
+    /// Returns the current counts, so that a watch waits for the next change. Without a ticket, the
+    /// ticket's count is 0 and is never read.
     fn current(state: &LeaseState) -> Self {
         let ticket = state.ticket().map_or(0, LeaseState::changes);
         Self { own: state.changes(), ticket }
@@ -310,7 +320,7 @@ mod tests {
 
     const DELETED: LeasePhase = LeasePhase::Lost(LossReason::RecordDeleted);
 
-    /// The phase that `changed` returns at once, or `None` if it would wait.
+    /// Returns the phase if `changed` is ready immediately, or `None` if it would wait.
     fn next_phase(watch: &mut LeaseWatch) -> Option<LeasePhase> {
         watch.changed().now_or_never().map(|status| status.phase)
     }

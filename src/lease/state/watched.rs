@@ -1,8 +1,10 @@
-//! A value whose changes other tasks can wait for.
+//! A value that tasks can watch for changes.
 //!
-//! This does the job of `tokio::sync::watch` in a sixth of its memory, which matters because a
-//! process may hold thousands of leases, of which few have watchers. The value has a counter of its
-//! changes. A watcher remembers the count that it last saw, and waits until the counter differs.
+//! This is like `tokio::sync::watch`, but uses a sixth of the memory. That matters because a
+//! process may hold thousands of leases, few of which have watchers.
+//!
+//! Each change increments a counter. A watcher remembers the count that it last saw, and waits
+//! until the counter differs.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::MutexGuard;
@@ -12,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::runtime::mutex::Mutex;
 
-/// A value behind a mutex, with a counter of its changes.
+/// A value behind a mutex, with a change counter.
 #[derive(Debug)]
 pub(super) struct Watched<T> {
     value: Mutex<T>,
@@ -25,26 +27,27 @@ impl<T> Watched<T> {
         Self { value: Mutex::new(value), changes: AtomicU64::new(0), changed: Notify::new() }
     }
 
-    /// Locks the value, to read it or to make a change that watchers need not be woken for.
+    /// Locks the value. Changes made through the returned guard don't wake watchers.
     pub(super) fn lock(&self) -> MutexGuard<'_, T> {
         self.value.lock()
     }
 
-    /// Runs `change` on the value, and wakes the watchers if it returns true. Returns its result.
+    /// Calls `change` on the value, and wakes the watchers if it returns true. Returns the result
+    /// of `change`.
     pub(super) fn modify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.lock();
 
-        // `change` may log or count, which runs the user's subscriber or recorder. If that panics,
-        // the value may already say that a lease is lost. We then wake the watchers anyway, or
-        // their work would go on without a lease (hazard H31).
+        // `change` may log or update metrics, which runs the user's subscriber or recorder. That
+        // code could panic after the lease has been marked as lost. We must still wake the
+        // watchers, or their work would continue without a lease (hazard H31).
         let outcome = catch_unwind(AssertUnwindSafe(|| change(&mut value)));
-        // Only a clear "no change" wakes nobody. Watchers refresh a lease through this function, so
-        // they would otherwise wake each other forever.
+        // Don't wake anybody if `change` returned false. Watchers refresh the lease through this
+        // function, so they would wake each other forever.
         let may_have_changed = !matches!(outcome, Ok(false));
 
         if may_have_changed {
-            // We count under the lock, so whoever reads the new value also finds the new count. We
-            // wake after unlocking, because a watcher will want the lock next.
+            // Increment under the lock, so that anyone who sees the new value also sees the new
+            // count. Notify after unlocking, because a woken watcher takes the lock next.
             self.changes.fetch_add(1, Ordering::SeqCst);
             drop(value);
             self.changed.notify_waiters();
@@ -56,7 +59,7 @@ impl<T> Watched<T> {
         }
     }
 
-    /// The number of changes so far, for [`changed_since`](Self::changed_since).
+    /// Returns the number of changes so far, to pass to [`changed_since`](Self::changed_since).
     pub(super) fn changes(&self) -> u64 {
         self.changes.load(Ordering::SeqCst)
     }
@@ -64,15 +67,14 @@ impl<T> Watched<T> {
     /// Waits until the number of changes differs from `seen`.
     ///
     /// # Cancel safety
-    /// Cancel safe: it has no effect.
+    /// Cancel safe: it has no side effects.
     pub(super) async fn changed_since(&self, seen: u64) {
         loop {
-            // We create the future before we look at the counter, because `notify_waiters` reaches
-            // it from its creation on. In the other order, a change between the two would be
-            // missed.
+            // Create the future before reading the counter. It receives `notify_waiters` from the
+            // moment of its creation, so a change between the two steps isn't missed.
             let changed = self.changed.notified();
-            // The counter decides, and not the wake-up. That comes after the count, so it may
-            // belong to a change that the caller has seen already, and we then wait again.
+            // Go by the counter, not the notification. A notification is sent after the increment,
+            // so it may be for a change that the caller has already seen.
             if self.changes() != seen {
                 return;
             }

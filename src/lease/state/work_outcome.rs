@@ -1,16 +1,16 @@
-//! What the release of a lease will say about the work that ran under it.
+//! Tracks how the work under a lease went, so that the release can record it.
 //!
-//! The holder can say that itself, by marking its guard. The library also knows of work that was
-//! given to `run`: we count such work when it begins, and again when it returns. If the lease is
-//! released in between, the work was dropped or is still running, so it was interrupted.
+//! The holder can report the outcome explicitly, by marking its guard. The library also tracks when
+//! work passed to `run` starts and returns. If the lease is released in between, the work was
+//! dropped or is still running, so it is recorded as interrupted.
 
 use proto::record::Explanation;
 
 #[derive(Debug, Default)]
 pub(super) struct WorkOutcome {
-    /// How many pieces of work have begun and have not returned.
+    /// The number of pieces of work that have started but not returned.
     unfinished: u32,
-    /// Whether any work is known to have run under the lease, here or in an earlier process.
+    /// Whether any work is known to have run under the lease, in this process or an earlier one.
     is_used: bool,
     mark: Option<Box<Explanation>>,
 }
@@ -33,20 +33,22 @@ impl WorkOutcome {
         self.unfinished = self.unfinished.saturating_sub(1);
     }
 
-    /// Takes the holder's own word, which replaces whatever was said before.
+    /// Sets the holder's own explanation, replacing any earlier one.
     pub(super) fn mark(&mut self, explanation: Explanation) {
         self.mark = Some(Box::new(explanation));
     }
 
-    /// Takes what the library has noticed, unless the hold has a mark. An earlier mark is nearer to
-    /// the cause: a shutdown that follows a failure must not hide it.
+    /// Sets an explanation that the library inferred, unless one is already set. The earlier one is
+    /// closer to the root cause: for example, a shutdown must not hide the failure that preceded
+    /// it.
     pub(super) fn mark_by_default(&mut self, explanation: Explanation) {
         if self.mark.is_none() {
             self.mark(explanation);
         }
     }
 
-    /// What a release has to say now. `None` if nothing is known to have gone wrong.
+    /// Returns the explanation that a release would record now, or `None` if nothing is known to
+    /// have gone wrong.
     pub(super) fn explanation(&self) -> Option<Explanation> {
         match &self.mark {
             Some(mark) => Some(Explanation::clone(mark)),
