@@ -1,5 +1,5 @@
-//! One run of the command. It is a program of its own, so that the short suite of `./test` need not
-//! build the command's other tests.
+//! A smoke test that runs the CLI once. It's a separate test binary, so that the short suite of
+//! `./test` doesn't have to build the CLI's other tests.
 
 #![cfg(unix)]
 
@@ -9,7 +9,7 @@ use std::process::Command;
 fn run_holds_the_lock_while_its_command_runs() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let program = env!("CARGO_BIN_EXE_leaselock");
-    // The inner run does not inherit the lock, because its environment is empty.
+    // The inner run starts with an empty environment, and must find the lock busy.
     let script = r#"echo "token $LEASELOCK_TOKEN"; env -i "$0" --store "$1" run -n demo -- true; echo "inner $?""#;
     let store = format!("file://{}", directory.path().display());
 

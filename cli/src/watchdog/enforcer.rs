@@ -1,9 +1,10 @@
-//! Keeps the *tree*, which is the child and all its descendants, within the lease.
+//! Stops the *tree* (the child and all its descendants) from running beyond the lease.
 //!
 //! The watchdog owns an [`Enforcer`] while a child runs, and calls [`Enforcer::step`] after every
-//! message, signal and timer. If the watchdog dies, the supervisor makes one to end the tree. All
-//! our signals to the tree come from here, which is how we avoid sending a process a second TERM of
-//! our own accord: many programs take that as an order to exit without cleaning up.
+//! message, signal and timer. If the watchdog dies, the supervisor creates one to terminate the
+//! tree. Every signal that we send to the tree goes through here, so that we can avoid sending a
+//! process a second SIGTERM on our own initiative. Many programs treat a second one as an order to
+//! exit without cleaning up.
 //!
 //! ```text
 //!            first deadline, and a late renewal is possible
@@ -18,18 +19,26 @@
 //!   Killed
 //! ```
 //!
-//! TERM goes from the top down. The child gets it first, because a parent may want to end its
-//! children in its own way. Once the child has ended, every other process gets it as soon as its
-//! own parent has ended too, which makes it an *orphan* that we adopt. After three quarters of the
-//! grace period, all that were there at the start get it, whether or not their parents have ended.
-//! But after a TERM from outside the lease is healthy, and a program may need its helpers to save
-//! its work. So then only the commands of a shell get that delayed TERM.
+//! SIGTERM is sent from the top down, because a parent may want to shut down its children itself:
 //!
-//! **Invariant.** From the deadline of KILL on, every process is stopped or killed. Only later
-//! deadlines, which come from an acknowledged renewal, let it continue (hazard H41). One exception
-//! is the watchdog of a `leaselock run` inside the tree, which is continued so that it can free its
-//! own lock. The other is a process that our signals do not reach, about which we can only warn.
-//! With `--on-lost warn`, for which `policy.stops_child()` is false, the deadlines never come.
+//! - The child gets it first.
+//! - Once the child has exited, each remaining process gets it as soon as its own parent has exited
+//!   too. It is then an *orphan*, which we adopt.
+//! - After three quarters of the grace period, every process that existed at the start gets it,
+//!   even if its parent is still running.
+//!
+//! If the SIGTERM came from outside, that last, delayed SIGTERM goes only to the commands of a
+//! shell. The lease is still healthy in that case, and a program may need its helper processes to
+//! save its work.
+//!
+//! **Invariant.** From the SIGKILL deadline on, every process is stopped or killed. The tree can
+//! resume only if an acknowledged renewal moves the deadlines (hazard H41). There are two
+//! exceptions:
+//!
+//! - The watchdog of a nested `leaselock run` is resumed, so that it can free its own lock.
+//! - If our signals can't reach a process, we can only warn about it.
+//!
+//! With `--on-lost warn` (`policy.stops_child()` is false), the deadlines are never reached.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -52,62 +61,62 @@ use crate::watchdog::process_tree::ProcessTree;
 use crate::watchdog::protocol::FromWatchdog;
 use crate::watchdog::unstoppable::{self, UnstoppableProcesses};
 
-/// The longest sleep before we read the clocks again. Timers stand still while the host is
-/// suspended, so after one long sleep the child could run far beyond its lease. The value trades
-/// how long the child may run after the host wakes against how often an idle process wakes.
+/// The longest we sleep before reading the clocks again. Timers don't advance while the host is
+/// suspended, so a single long sleep could let the child run far beyond its lease. The value trades
+/// how long the child may run after the host wakes against how often we wake up when idle.
 pub(crate) const MAX_SLEEP: Duration = Duration::from_millis(250);
-/// The interval between two looks at a tree that is paused or was told to end. The kernel notifies
-/// us only about our own children, not about the processes below them.
+/// How often to poll a tree that is paused or has been told to exit. We have to poll because the
+/// kernel notifies us only about our own children, not about their descendants.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// A process that survives KILL for this long is stuck in the kernel, or runs as another user. We
-/// stop waiting for it then, or we might never exit.
+/// How long to wait for a process after SIGKILL. One that survives this long is stuck in the kernel
+/// or runs as another user, and waiting for it could keep us from ever exiting.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// A process that stops within this time after we have continued it is taken to be reacting to the
-/// pause, as `su` does, and is continued again. A longer time allows for a slower reaction, but
-/// undoes more stops that were intended.
+/// If a process stops within this time of being resumed, we assume that it's reacting to the pause,
+/// as `su` does, and resume it again. A longer time tolerates slower reactions, but also undoes
+/// more deliberate stops.
 const RESUME_SETTLE_TIME: Duration = Duration::from_secs(5);
-/// How many names of processes a warning lists.
+/// The maximum number of process names in a warning.
 const MAX_NAMES: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct Enforcer {
     policy: StopPolicy,
     tree: ProcessTree,
-    /// The pid of the child, which is also the id of its process group.
+    /// The child's pid, which is also its process group id.
     child: Pid,
-    /// Set once the child itself has ended. Other processes of the tree may still run.
+    /// Set once the child itself has exited. Its descendants may still be running.
     child_exit: Option<ChildExit>,
-    /// Whether there is a controlling terminal.
+    /// Whether we have a controlling terminal.
     at_terminal: bool,
     deadlines: SignalDeadlines,
     phase: Phase,
-    /// When the child got its last TERM.
+    /// When the child was last sent SIGTERM.
     child_term_at: Option<Timestamp>,
-    /// The processes that have got a TERM.
+    /// The processes that have already been sent SIGTERM.
     term_sent_to: BTreeSet<ProcessIdentity>,
     pending_term: Option<PendingTerm>,
-    /// The processes that a TERM from outside has left for the child to end.
+    /// The processes that were spared a SIGTERM from outside, so that the child can shut them down.
     helpers: Vec<ProcessInfo>,
-    /// When we last continued the tree, unless that is more than [`RESUME_SETTLE_TIME`] ago.
+    /// When we last resumed the tree. Cleared after [`RESUME_SETTLE_TIME`].
     resumed_at: Option<Timestamp>,
     unstoppable: UnstoppableProcesses,
-    /// What the supervisor has not been told yet.
+    /// Events that haven't been sent to the supervisor yet.
     events: Vec<FromWatchdog>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Running,
-    /// The tree is stopped with SIGSTOP, in the hope of a late renewal.
+    /// The tree is stopped with SIGSTOP while we wait for a late renewal.
     Paused {
-        /// How much of `--max-pause` is used up.
+        /// How much of `--max-pause` has been used.
         waited: Duration,
-        /// When we last added to `waited`, with the latest wall time of this pause.
+        /// When `waited` was last updated. Its wall time is the highest seen during this pause.
         last_step: Timestamp,
     },
-    /// The tree must end, even if a renewal succeeds meanwhile.
+    /// The tree is being terminated. A successful renewal no longer changes that.
     Ending,
-    /// We have sent KILL, and repeat it until the tree is empty.
+    /// We have sent SIGKILL, and keep resending it until the tree is empty.
     Killed {
         since: Timestamp,
     },
@@ -119,7 +128,7 @@ struct ChildExit {
     at: Timestamp,
 }
 
-/// Processes that get TERM at a certain time, even if their parents are still running then.
+/// A delayed SIGTERM: `processes` get it at time `at`, even if their parents are still running.
 #[derive(Debug)]
 struct PendingTerm {
     at: Timestamp,
@@ -127,9 +136,10 @@ struct PendingTerm {
 }
 
 impl Enforcer {
-    /// Begins to watch `child`, and assumes that it runs and has had no signal. That is true in the
-    /// watchdog, which has just started it. `after_watchdog_died` builds on this for a child that
-    /// has run for a while, and corrects those assumptions.
+    /// Starts watching `child`, which is assumed to be running and not yet signalled.
+    ///
+    /// That holds in the watchdog, which has just started the child. `after_watchdog_died` also
+    /// calls this, for a child that has been running for a while, and then corrects the state.
     pub(super) fn new(
         policy: StopPolicy,
         tree: ProcessTree,
@@ -154,7 +164,7 @@ impl Enforcer {
         }
     }
 
-    /// Takes over, in the supervisor, the tree of a watchdog that has died.
+    /// Creates an enforcer in the supervisor, to take over the tree of a dead watchdog.
     pub(crate) fn after_watchdog_died(
         policy: StopPolicy,
         tree: ProcessTree,
@@ -164,22 +174,23 @@ impl Enforcer {
         let mut enforcer = Self::new(policy, tree, child, deadlines);
         let now = Timestamp::now();
 
-        // The child has asked Linux for a TERM at the death of its parent, so ours would be its
-        // second. But Linux forgets that request when a process changes its user or group. Then,
-        // and on other systems, the child has had no TERM, and `end_after_crash` sends one.
+        // The child asked Linux for a SIGTERM when its parent dies, so it has already had one.
+        // However, Linux clears that setting when a process changes its user or group. In that
+        // case, and on other systems, the child hasn't had a SIGTERM, and `end_after_crash` sends
+        // one.
         if procfs::has_our_credentials(child.as_raw()) {
             enforcer.on_term_sent_to_child(now);
         }
 
-        // The child may have been reaped already. We would then never see it end, and would signal
-        // a pid that is no longer its own. Nobody reads the status, so we make one up.
+        // If the child was already reaped, we would never see it exit, and would signal a pid that
+        // it no longer owns. Record the exit now, with a placeholder status that is never read.
         if !process::is_child_alive(child) {
             enforcer.child_exit = Some(ChildExit { status: ChildStatus::Killed(SIGTERM), at: now });
         }
         enforcer
     }
 
-    /// Warns at once if the child's `command` starts work that we could not stop.
+    /// Warns immediately if the child's `command` starts work that we can't stop.
     pub(super) fn check_command(&mut self, command: &[OsString]) {
         if self.policy.stops_child()
             && let Some(warning) = self.unstoppable.check_command(command)
@@ -188,37 +199,37 @@ impl Enforcer {
         }
     }
 
-    /// Replaces the deadlines after a renewal or a loss. The next [`step`](Self::step) acts on
-    /// them.
+    /// Replaces the deadlines after the lease is renewed or lost. They take effect at the next
+    /// [`step`](Self::step).
     pub(super) fn set_deadlines(&mut self, deadlines: SignalDeadlines) {
-        // Once the tree has been told to end, a renewal must not postpone KILL. A process that
-        // ignores TERM would otherwise run, and keep the lock, for as long as renewals succeed.
+        // Once termination has begun, a renewal must not postpone SIGKILL. Otherwise a process that
+        // ignores SIGTERM would keep running, and keep the lock, for as long as renewals succeed.
         if !self.is_ending() {
             self.deadlines = deadlines;
         }
     }
 
-    /// Delivers a signal that the supervisor has received on behalf of the child.
+    /// Forwards a signal that the supervisor received on the child's behalf.
     pub(super) fn forward(&mut self, signal: i32) {
         let now = Timestamp::now();
 
-        // The child has been reaped, so its pid may belong to another process by now. The signal is
-        // dropped, and `end_leftovers` sees to the rest of the tree.
+        // Drop the signal: the child has been reaped, so its pid may have been reused.
+        // `end_leftovers` deals with the rest of the tree.
         if self.child_exit.is_some() {
             return;
         }
 
         if !self.may_run(now) {
-            // A paused child could handle the signal only after a renewal, which may take as long
-            // as `--max-pause`. The user wants it to end now (INT, TERM or QUIT, for example), so
-            // we give the lease up. If the tree is being ended already, the request adds nothing,
-            // and is dropped.
+            // The user wants the child to exit now (SIGINT, SIGTERM or SIGQUIT, for example), so
+            // give up the lease. A paused child couldn't handle the signal until the next renewal,
+            // which may take up to `--max-pause`. This does nothing if the tree is already being
+            // terminated.
             if signals::asks_to_end(signal) {
                 self.end_because_of_lease(now);
                 return;
             }
-            // CONT would let the tree run without a lease. We hold it back until the renewal. Any
-            // other signal goes through below, and a stopped child finds it when it is continued.
+            // Defer SIGCONT until the renewal, since it would let the tree run without a lease.
+            // Other signals are sent below, and a stopped child receives them when it resumes.
             if signal == SIGCONT {
                 self.tree.mark_all_for_resume();
                 return;
@@ -227,37 +238,37 @@ impl Enforcer {
 
         match signal {
             SIGTERM => self.forward_term(now),
-            // A terminal or a shell would send these to the whole job. A script that alone got INT,
-            // for example, would go on waiting for its foreground command.
+            // A terminal or shell would send these to the whole job. For example, if only a script
+            // got SIGINT, it would keep waiting for its foreground command.
             SIGINT | SIGQUIT | SIGCONT => self.signal_child_group(signal),
-            // Likewise at a terminal. Without one they are orders to a server, for example to
-            // reload its configuration, and HUP would kill its workers.
+            // The same goes for these at a terminal. Without one, they tell a server to do
+            // something, such as reload its configuration, and SIGHUP would kill its workers.
             SIGHUP | SIGWINCH if self.at_terminal => self.signal_child_group(signal),
-            // Some servers take these as orders too. A child without a handler would be stopped,
-            // and since no shell is there to continue it, it would keep the lock forever.
+            // Some servers treat these as commands too. A child without a handler would be stopped,
+            // and with no shell to resume it, it would keep the lock forever.
             _ if JOB_CONTROL.contains(&signal) => {
                 if procfs::catches_signal(self.child.as_raw(), signal) {
                     self.signal_child(signal);
                 }
             }
-            // The rest, such as USR1, or HUP without a terminal, is for the child alone. Most of
-            // these would kill a descendant that has no handler.
+            // Everything else, such as SIGUSR1, or SIGHUP without a terminal, goes only to the
+            // child. Most of these signals would kill a descendant that has no handler.
             _ => self.signal_child(signal),
         }
     }
 
-    /// Passes on a TERM from outside. This schedules no KILL, because the lease is renewed for as
-    /// long as the child cleans up.
+    /// Forwards a SIGTERM from outside. No SIGKILL is scheduled, because we keep renewing the lease
+    /// for as long as the child takes to clean up.
     fn forward_term(&mut self, now: Timestamp) {
-        // One request often reaches us twice: `timeout`, for example, signals its command and then
-        // its whole group. A later TERM is a deliberate second request, and goes through.
+        // Drop duplicates. One request often reaches us twice: `timeout`, for example, signals its
+        // command and then its whole group. A later SIGTERM is deliberate, and is forwarded.
         if self.child_term_at.is_some_and(|sent| !sent.plus(SIGNAL_DEBOUNCE).reached(now)) {
             return;
         }
 
         let processes = self.tree.without_nested_runs();
         if self.is_ending() {
-            // KILL is on its way, and no process may lose the TERM that comes before it.
+            // SIGKILL is already scheduled, so every process must still get its SIGTERM first.
             self.schedule_term(processes, now, self.policy.grace());
         } else {
             let (commands, helpers) = split_off_shell_commands(self.child, processes);
@@ -268,16 +279,16 @@ impl Enforcer {
         self.resume_all(now);
     }
 
-    /// Handles a CONT to this process, which was stopped and perhaps the tree with it.
+    /// Called when this process gets SIGCONT. The tree may have been stopped along with us.
     ///
-    /// An outer `leaselock run` that ends a pause continues only us, and leaves our tree to us,
-    /// because our lease may have run out in the meantime.
+    /// When an outer `leaselock run` ends a pause, it resumes only us and leaves us to resume our
+    /// tree, because our own lease may have expired in the meantime.
     pub(super) fn on_continued(&mut self) {
-        // This pauses or kills the tree if a deadline has passed while we were stopped.
+        // Pause or kill the tree if a deadline passed while we were stopped.
         self.step();
 
-        // We did not stop these processes ourselves, so `resume` would skip them, now or after a
-        // renewal. If our lease no longer covers them, they stay stopped until that renewal.
+        // `resume` would skip these processes, now or after a renewal, because we didn't stop them
+        // ourselves. If our lease no longer covers them, they stay stopped until it's renewed.
         self.tree.mark_all_for_resume();
         let now = Timestamp::now();
         if self.may_run(now) {
@@ -285,12 +296,12 @@ impl Enforcer {
         }
     }
 
-    /// Reaps children, moves to the next phase if it is time, and sends the signals that are due.
+    /// Reaps children, advances the phase if necessary, and sends any signals that are due.
     pub(super) fn step(&mut self) {
         let now = Timestamp::now();
         self.reap_children(now);
 
-        // There is nothing left to stop. Going on would tell the user that we are stopping it.
+        // Nothing is left to stop. Carrying on would wrongly tell the user that we're stopping it.
         if self.tree.poll_empty() {
             return;
         }
@@ -298,35 +309,35 @@ impl Enforcer {
         match self.phase {
             Phase::Running => self.step_running(now),
             Phase::Paused { waited, last_step } => self.step_paused(waited, last_step, now),
-            // There is no way back from these phases. Their signals are sent below.
+            // A renewal can't undo these phases. Their signals are sent below.
             Phase::Ending | Phase::Killed { .. } => {}
         }
 
-        // A paused tree is not killed at its deadline, since a renewal may still save it.
+        // A paused tree isn't killed at its deadline, because a renewal may still arrive.
         if self.is_ending() && self.deadlines.kill.reached(now) {
             self.tree.kill();
-            // We keep the time of the first KILL, or we would never find that the tree is stuck.
+            // Keep the time of the first SIGKILL, or `is_stuck` would never become true.
             if self.phase == Phase::Ending {
                 self.phase = Phase::Killed { since: now };
             }
         } else if self.may_run(now) {
-            // A paused tree gets neither: it could not handle a TERM, and a CONT would let it work
-            // without the lease.
+            // Neither applies to a paused tree: it couldn't handle SIGTERM, and SIGCONT would let
+            // it run without the lease.
             self.send_due_terms(now);
             self.keep_resumed(now);
         }
     }
 
-    /// Leaves `Running` if the child has ended or its first deadline has come. Until then, it only
-    /// looks for processes that we could not stop at that deadline, to warn the user early.
+    /// Leaves `Running` if the child has exited or the first deadline has been reached. Until then,
+    /// checks for processes that we wouldn't be able to stop, to warn the user early.
     fn step_running(&mut self, now: Timestamp) {
         if let Some(exit) = self.child_exit {
-            // This comes before the deadlines. The child has finished under the lock, so its
-            // result must not be reported as cut short by the lease.
+            // Check this before the deadlines. The child finished under the lock, so it must not be
+            // reported as cut short by the lease.
             self.end_leftovers(exit.at, now);
         } else if self.deadlines.first().reached(now) {
-            // No renewal has come in time, or the lease is lost. A pause keeps the child's work for
-            // a late renewal. Without one, the tree has to end before the lease does.
+            // The renewal is late, or the lease is lost. Pausing preserves the child's work in case
+            // a renewal still arrives. If we can't pause, the tree must exit before the lease ends.
             if self.try_pause() {
                 self.phase = Phase::Paused { waited: Duration::ZERO, last_step: now };
                 self.events.push(FromWatchdog::Paused);
@@ -334,17 +345,18 @@ impl Enforcer {
                 self.end_because_of_lease(now);
             }
         } else if self.policy.stops_child() {
-            // With `--on-lost warn` we stop nothing anyway, so these warnings would be noise.
+            // Skipped with `--on-lost warn`, where we stop nothing and the warnings would be noise.
             let warnings = self.unstoppable.poll_warnings(&self.tree, now);
             self.events.extend(warnings.into_iter().map(FromWatchdog::Warning));
         }
     }
 
-    /// Continues the tree after a renewal, or ends it if we can no longer wait for one. Otherwise
-    /// the pause goes on.
+    /// Resumes the tree after a renewal, or terminates it if we can no longer wait for one.
+    /// Otherwise it stays paused.
     fn step_paused(&mut self, waited: Duration, last_step: Timestamp, now: Timestamp) {
-        // Only the wall clock may have counted a sleep. If we let it go back, old deadlines would be
-        // in the future again, and the tree would continue without a renewal (hazard H8).
+        // Don't let the wall time go backwards. It may be the only clock that counted a suspend, so
+        // the old deadlines would be in the future again, and the tree would resume without a
+        // renewal (hazard H8).
         let latest = Timestamp { wall: now.wall.max(last_step.wall), ..now };
 
         // The deadlines are in the future again, so the store has acknowledged a renewal.
@@ -355,52 +367,50 @@ impl Enforcer {
             return;
         }
 
-        // A longer gap between two steps means that the host was asleep. That time does not count,
+        // A gap of more than `MAX_SLEEP` means that the host was suspended. Don't count that time,
         // or we would kill the tree on waking, before a renewal has had a chance.
         let waited = waited + now.boot.saturating_sub(last_step.boot).min(MAX_SLEEP);
         self.phase = Phase::Paused { waited, last_step: latest };
 
-        // We pause again at every step, because any other process may have sent the tree CONT. This
-        // is also where we notice that the lease was lost, since `may_pause` is false then. Without
-        // the limit of `--max-pause`, an outage of the store would leave the job stopped for as
-        // long as it lasts.
+        // Pause again at every step, because another process may have sent the tree SIGCONT. This
+        // also detects a lost lease, since `may_pause` is then false. `--max-pause` keeps a store
+        // outage from leaving the job stopped for as long as the outage lasts.
         if waited >= self.policy.max_pause() || !self.try_pause() {
             self.end_because_of_lease(now);
         }
     }
 
-    /// How long the caller may sleep before the next [`step`](Self::step), if nothing else happens.
+    /// Returns how long the caller may sleep before the next [`step`](Self::step), if nothing else
+    /// wakes it.
     pub(super) fn next_wakeup(&self) -> Duration {
         let now = Timestamp::now();
         match self.phase {
-            // We wake at the next deadline, or its signal would be late.
+            // Wake by the next deadline, so that its signal is sent on time.
             Phase::Running => self.deadlines.first().left(now).min(MAX_SLEEP),
             Phase::Ending => self.deadlines.kill.left(now).min(RECHECK_INTERVAL),
-            // The deadline has passed, so waiting for it would be a busy loop.
+            // The deadline has already passed, so sleeping until then would be a busy loop.
             Phase::Paused { .. } | Phase::Killed { .. } => RECHECK_INTERVAL,
         }
     }
 
-    /// Returns how the child ended, once there is no process left to wait for.
+    /// Returns the child's exit status, once there are no more processes to wait for.
     ///
-    /// The supervisor releases the lock when it learns this. If we answered as soon as the child
-    /// has ended, its background processes would work alongside the next holder. With `--on-lost
-    /// warn` we wait only for the grace period, because nothing would ever end them, and they could
-    /// keep the lock forever.
+    /// The supervisor releases the lock when it gets this status. If we returned it as soon as the
+    /// child exited, background processes would overlap with the next holder. With `--on-lost warn`
+    /// we wait for those only for the grace period: nothing will terminate them, so they could
+    /// otherwise keep the lock forever.
     pub(super) fn poll_exit(&mut self) -> Option<ChildStatus> {
-        // There is no answer while the child itself is alive.
         let exit = self.child_exit?;
         if self.tree.poll_empty() {
             return Some(exit.status);
         }
 
         if self.is_stuck() {
-            // KILL has not worked, and waiting could take forever. We report the end, and so let
-            // the lock be released. These processes may then overlap with the next holder, so the
-            // user has to know.
+            // SIGKILL didn't work, and waiting could take forever, so report the exit and let the
+            // lock be released. Warn the user, as these processes may overlap with the next holder.
             self.warn_with_names("cannot stop processes in the background");
         } else if self.policy.stops_child() {
-            // The remaining processes are being ended, or soon will be.
+            // The remaining processes are being terminated, or soon will be.
             return None;
         } else {
             let has_work = self.tree.poll_has_work();
@@ -417,27 +427,27 @@ impl Enforcer {
         Some(exit.status)
     }
 
-    /// Removes and returns the events for the supervisor, oldest first.
+    /// Takes the queued events for the supervisor, oldest first.
     pub(super) fn take_events(&mut self) -> Vec<FromWatchdog> {
         std::mem::take(&mut self.events)
     }
 
-    /// Ends the tree after the death of the supervisor or of the watchdog, and waits for that.
+    /// Terminates the tree after the supervisor or the watchdog has died, and waits for it to exit.
     ///
-    /// Returns whether all its work is over. Only then may the caller free the lock before the
-    /// lease expires (hazard H42).
+    /// Returns whether all of the tree's work has ended. Only then may the caller free the lock
+    /// before the lease expires (hazard H42).
     pub(crate) async fn end_after_crash(&mut self) -> bool {
-        // A client of a service, such as `docker run`, has a daemon do its work, which goes on when
-        // the client is killed. We must look for such clients now, while they still exist.
+        // Look for service clients such as `docker run` now, while they still exist. Their work
+        // runs in a daemon, and continues after the client is killed.
         let uses_a_service = self.tree.all().iter().any(unstoppable::uses_a_service);
         self.end_within_lease(Timestamp::now());
 
-        // No SIGCHLD wakes this loop. Most trees end at once, so we start with short delays.
+        // Poll, since SIGCHLD doesn't wake this loop. Most trees exit at once, so start fast.
         let mut delay = Duration::from_millis(1);
         loop {
             self.step();
-            // We give up on a stuck tree, or this process would never exit. Its work may go on, as
-            // may that of a service, so the lease has to expire in both cases.
+            // Give up on a stuck tree, or we would never exit. Its work may continue, and so may a
+            // service's, so in both cases the lease must be left to expire.
             if self.tree.poll_empty() || self.is_stuck() {
                 return self.tree.poll_empty() && !uses_a_service;
             }
@@ -446,43 +456,45 @@ impl Enforcer {
         }
     }
 
-    /// Whether the tree is bound for KILL, which no renewal can undo. A TERM that we have merely
-    /// forwarded does not count.
+    /// Whether SIGKILL has been scheduled or sent, which no renewal can undo. Merely forwarding a
+    /// SIGTERM doesn't count.
     fn is_ending(&self) -> bool {
         matches!(self.phase, Phase::Ending | Phase::Killed { .. })
     }
 
-    /// Whether the first KILL is so long ago that whatever has survived it is not worth waiting
-    /// for.
+    /// Whether `STUCK_AFTER` has passed since the first SIGKILL, so that survivors aren't worth
+    /// waiting for.
     fn is_stuck(&self) -> bool {
         let Phase::Killed { since } = self.phase else { return false };
         since.plus(STUCK_AFTER).reached(Timestamp::now())
     }
 
-    /// Whether the tree may run: it is not paused, and KILL is not due. We continue the user's
-    /// processes only if this is true, since they could otherwise work alongside the next holder.
-    /// Only `ProcessTree::kill` sends CONT regardless, to nested watchdogs, which do no such work.
+    /// Whether the tree may run: it isn't paused, and SIGKILL isn't due.
     ///
-    /// The phase alone does not tell us. If this process was frozen, it can be `Running` long after
-    /// the deadline.
+    /// We resume the user's processes only if this is true, since they could otherwise overlap with
+    /// the next holder. Only `ProcessTree::kill` sends SIGCONT regardless, and only to nested
+    /// watchdogs, which do none of the user's work.
+    ///
+    /// Checking the phase isn't enough. If this process was frozen, the phase can still be
+    /// `Running` long after the deadline.
     fn may_run(&self, now: Timestamp) -> bool {
         !matches!(self.phase, Phase::Paused { .. }) && !self.deadlines.kill.reached(now)
     }
 
-    /// Reaps the child and the orphans that have ended, and notes what has happened to the child.
+    /// Reaps the child and any orphans that have exited, and records changes in the child's state.
     fn reap_children(&mut self, now: Timestamp) {
         while let Some((pid, status)) = process::reap_next(self.child) {
-            // Orphans only need to be reaped. After the child's end, one of them may have its pid,
-            // and its status would replace the child's.
+            // Orphans only need to be reaped. Once the child has exited, an orphan may reuse its
+            // pid, and must not overwrite its status.
             if pid != self.child || self.child_exit.is_some() {
                 continue;
             }
             match status {
-                // This is our own pause, or someone's `kill -STOP`. It does not come from the
-                // terminal, so the supervisor has no reason to stop as well.
+                // Our own pause, or a `kill -STOP`. It didn't come from the terminal, so the
+                // supervisor doesn't need to stop as well.
                 ChildStatus::Stopped(SIGSTOP) => {}
                 ChildStatus::Stopped(signal) => {
-                    // Shortly after a resume, `keep_resumed` would otherwise undo the user's ^Z.
+                    // Prevent `keep_resumed` from undoing a ^Z typed shortly after a resume.
                     self.resumed_at = None;
                     self.events.push(FromWatchdog::Suspended(signal));
                 }
@@ -493,16 +505,16 @@ impl Enforcer {
         }
     }
 
-    /// Stops the tree if a late renewal is possible. Returns whether all its work has stopped.
+    /// Pauses the tree if a late renewal is possible. Returns whether all of its work has stopped.
     ///
-    /// If it has not, part of the tree would work without a lease, so the caller must end it.
+    /// On `false`, the caller must terminate the tree, or part of it would run without a lease.
     fn try_pause(&mut self) -> bool {
-        // No renewal can come: the lease is lost, its deadline is final as with `--max-hold`, or
-        // pauses are turned off. A pause would only use up the time for cleaning up.
+        // No late renewal is possible: the lease is lost, its deadline is final (as with
+        // `--max-hold`), or pausing is disabled. A pause would only waste the child's cleanup time.
         if !self.deadlines.may_pause {
             return false;
         }
-        // Some programs must not be paused: the container of a `docker run` would work on, and
+        // Some programs must not be paused: the container of a `docker run` would keep running, and
         // `script` can hang afterwards.
         if !self.tree.all().iter().all(unstoppable::may_be_paused) {
             return false;
@@ -510,29 +522,29 @@ impl Enforcer {
         self.tree.pause()
     }
 
-    /// Sends CONT to the processes that a pause has stopped or that were marked for it. It notes
-    /// the time, so that `keep_resumed` continues those that stop again in reaction.
+    /// Sends SIGCONT to the processes that we paused or marked for resuming. Records the time, so
+    /// that `keep_resumed` can resume any that react by stopping again.
     fn resume(&mut self, now: Timestamp) {
         debug_assert!(self.may_run(now), "the tree must not continue without a lease");
         self.tree.resume();
         self.resumed_at = Some(now);
     }
 
-    /// Continues every process, whoever has stopped it, because a stopped process cannot handle its
-    /// TERM. systemd and `timeout` also send CONT after TERM.
+    /// Resumes every process, regardless of who stopped it, because a stopped process can't handle
+    /// SIGTERM. systemd and `timeout` also follow SIGTERM with SIGCONT.
     fn resume_all(&mut self, now: Timestamp) {
         self.tree.mark_all_for_resume();
         self.resume(now);
     }
 
-    /// For a while after a resume, continues the processes that stop again in reaction to the
-    /// pause. After that time we take a stop to be intended, and leave it alone.
+    /// Resumes processes that stop again in reaction to the pause. Once `RESUME_SETTLE_TIME` has
+    /// passed, we assume that a stop is deliberate and leave it alone.
     fn keep_resumed(&mut self, now: Timestamp) {
-        // There was no recent resume, so any stop is someone else's wish.
+        // Without a recent resume, any stop is deliberate.
         let Some(resumed_at) = self.resumed_at else { return };
         if resumed_at.plus(RESUME_SETTLE_TIME).reached(now) {
             self.resumed_at = None;
-            // Otherwise the end of the next pause would also continue the processes of this one,
+            // Otherwise the end of the next pause would also resume the processes from this one,
             // even if the user's command has stopped them since.
             self.tree.forget_pause();
         } else {
@@ -540,9 +552,11 @@ impl Enforcer {
         }
     }
 
-    /// Begins to end the tree, and tells the supervisor that the lease is the reason. A tree that
-    /// is ending already keeps its reason. If only leftovers are being ended, for example, the
-    /// child has finished and must not be reported as cut short.
+    /// Starts terminating the tree, and tells the supervisor that the lease is the reason.
+    ///
+    /// Does nothing if termination has already begun, so the original reason stands. For example,
+    /// if only leftover processes are being terminated, the child has finished and must not be
+    /// reported as cut short.
     fn end_because_of_lease(&mut self, now: Timestamp) {
         if !self.is_ending() {
             self.events.push(FromWatchdog::Stopping);
@@ -550,17 +564,16 @@ impl Enforcer {
         }
     }
 
-    /// Ends the processes that the child has left behind, since they must not work after the
-    /// release.
+    /// Terminates the processes that the child left behind, which must not run after the release.
     fn end_leftovers(&mut self, child_ended_at: Timestamp, now: Timestamp) {
-        // With `--on-lost warn` they may run on, and `poll_exit` reports them.
+        // With `--on-lost warn` they may keep running, and `poll_exit` reports them.
         if !self.policy.stops_child() {
             return;
         }
 
-        // If the child was told to end, its leftovers are meant too, and need no warning.
+        // If the child was told to exit, that also covers its leftovers, so no warning is needed.
         if self.child_term_at.is_none() {
-            // Daemons would not end by themselves, so we wait only for work.
+            // Wait only for processes in the child's session. Daemons wouldn't exit on their own.
             let has_work = self.tree.poll_has_work();
             if has_work && self.is_in_grace(child_ended_at, now) {
                 return;
@@ -570,31 +583,35 @@ impl Enforcer {
                 self.events.push(FromWatchdog::LeftWorkBehind);
             }
         }
-        // Leftovers get TERM and the grace period even with `--on-lost kill`, which only concerns
-        // the end of the lease.
+        // Leftovers get SIGTERM and the grace period even with `--on-lost kill`, which applies only
+        // when the lease ends.
         self.begin_ending(now, now.plus(self.policy.grace()));
     }
 
-    /// Whether the work that the child has left may still end by itself. It gets the grace period, as
-    /// far as the lease allows, unless the child was told to end.
+    /// Whether the work that the child left behind still has time to finish on its own. It gets the
+    /// grace period, as far as the lease allows, unless the child was told to exit.
     ///
-    /// In `tee >(gzip > log)`, `gzip` outlives its shell for a moment, and TERM would truncate the
-    /// log. And a daemon that has only just been forked has yet to leave the session.
+    /// For example, in `tee >(gzip > log)`, `gzip` briefly outlives its shell, and SIGTERM would
+    /// truncate the log. A newly forked daemon also needs time to leave the session.
     fn is_in_grace(&self, child_ended_at: Timestamp, now: Timestamp) -> bool {
         let grace_end = child_ended_at.plus(self.policy.grace());
         self.child_term_at.is_none() && !self.deadlines.first().earlier(grace_end).reached(now)
     }
 
-    /// Begins to end the tree in the way that `--on-lost` prescribes: with `term`, TERM now and
-    /// KILL after the grace period, and with `kill`, KILL at once. KILL never comes later than its
-    /// current deadline, so the grace cannot outlast the lease.
+    /// Starts terminating the tree according to `--on-lost`. With `term`, that means SIGTERM now
+    /// and SIGKILL after the grace period. With `kill`, it means SIGKILL immediately.
+    ///
+    /// SIGKILL is never sent later than its current deadline, so the grace period can't outlast the
+    /// lease.
     fn end_within_lease(&mut self, now: Timestamp) {
         self.begin_ending(now, self.policy.stop_now(self.deadlines, now).kill);
     }
 
-    /// Enters [`Phase::Ending`]: TERM now, and KILL at `kill_at` or at the current deadline,
-    /// whichever is earlier. A second call does nothing, since it would take a killed tree back to
-    /// `Ending`, or schedule TERM for the processes of the clean-up.
+    /// Enters [`Phase::Ending`]: sends SIGTERM now, and schedules SIGKILL for `kill_at` or the
+    /// current deadline, whichever is earlier.
+    ///
+    /// A second call does nothing. It would otherwise move a killed tree back to `Ending`, or
+    /// schedule SIGTERM for processes that were started to clean up.
     fn begin_ending(&mut self, now: Timestamp, kill_at: Timestamp) {
         if self.is_ending() {
             return;
@@ -602,72 +619,78 @@ impl Enforcer {
         self.phase = Phase::Ending;
         self.deadlines.kill = self.deadlines.kill.earlier(kill_at);
 
-        // KILL may be due already, after a long pause or with `--on-lost kill`. To handle a TERM,
-        // the tree would have to run without the lease, so it gets none and stays stopped.
+        // SIGKILL may already be due, after a long pause or with `--on-lost kill`. The tree then
+        // gets no SIGTERM and isn't resumed, since it would have to run without the lease to handle
+        // the signal.
         if !self.may_run(now) {
             return;
         }
 
         self.schedule_term(self.tree.without_nested_runs(), now, self.deadlines.kill.left(now));
-        // A child that has had its TERM is cleaning up, and one that has ended has lost its pid.
+        // Skip a child that's already cleaning up after SIGTERM, or that has exited and so no
+        // longer owns its pid.
         if self.child_term_at.is_none() && self.child_exit.is_none() {
             self.send_term_to_child(now);
         }
         self.resume_all(now);
     }
 
-    /// Schedules TERM for `processes`, after three quarters of `grace`.
+    /// Schedules SIGTERM for `processes`, after three quarters of `grace`.
     ///
-    /// A shell runs its trap only when its foreground command has ended, so that command needs a
-    /// TERM of its own. The last quarter is left for the trap. Callers list them now, because
-    /// those that start later may be the clean-up itself. Those below a nested `leaselock run` are
-    /// left out, since they get their TERM from its watchdog.
+    /// A shell runs its trap only once its foreground command has exited, so that command needs its
+    /// own SIGTERM. The last quarter of `grace` is left for the trap.
+    ///
+    /// Callers list the processes up front, because any that start later may be part of the
+    /// cleanup. They leave out processes under a nested `leaselock run`, whose own watchdog sends
+    /// them SIGTERM.
     fn schedule_term(&mut self, processes: Vec<ProcessInfo>, now: Timestamp, grace: Duration) {
         let mut at = now.plus(grace / 4 * 3);
-        // Repeated requests must not postpone it.
+        // Repeated requests must not postpone the signal.
         if let Some(pending) = &self.pending_term {
             at = at.earlier(pending.at);
         }
         self.pending_term = Some(PendingTerm { at, processes });
     }
 
-    /// Sends TERM to the child alone, and notes that, so that it gets no second one of our own
-    /// accord. The child must not have been reaped.
+    /// Sends SIGTERM to the child only, and records it so that we don't send another on our own
+    /// initiative. The child must not have been reaped.
     fn send_term_to_child(&mut self, now: Timestamp) {
         self.on_term_sent_to_child(now);
         self.signal_child(SIGTERM);
     }
 
-    /// Notes that the child has had a TERM, from us or from Linux at the watchdog's death. We would
-    /// otherwise send it another, which could cut its clean-up short.
+    /// Records that the child was sent SIGTERM, either by us or by Linux when the watchdog died.
+    /// This keeps us from sending another, which could cut its cleanup short.
     fn on_term_sent_to_child(&mut self, now: Timestamp) {
         self.child_term_at = Some(now);
-        // The child may be among the processes of `pending_term`, and must be skipped there.
-        // If it cannot be read, it has been reaped or is not visible in `/proc`.
+        // The child may also be listed in `pending_term`, and must be skipped there. The read fails
+        // if the child has been reaped or isn't visible in `/proc`.
         if let Some(child) = ProcessInfo::read(self.child.as_raw()) {
             self.term_sent_to.insert(child.identity());
         }
     }
 
-    /// Sends TERM to the descendants whose turn has come, at most once to each.
+    /// Sends SIGTERM to the descendants for which it is due, at most once each.
     fn send_due_terms(&mut self, now: Timestamp) {
-        // While the child lives, it may be ending the others in its own way. And if it has ended
-        // without being asked to, `end_leftovers` may still be giving them time.
+        // While the child is alive, it may be shutting down its descendants itself. If it exited
+        // without being told to, `end_leftovers` may still be giving them time to finish.
         let was_told_to_end = self.is_ending() || self.child_term_at.is_some();
         let orphans_are_due = self.child_exit.is_some() && was_told_to_end;
 
-        // Going from the top down takes further steps. With `--on-lost warn` there are none,
-        // because `poll_exit` reports the child's end at once. It also needs a *visible* tree,
-        // whose processes we can list in `/proc`. Failing either, all processes get their TERM
-        // together, or those further down would miss theirs.
+        // If we can't go top down, signal all processes at once, or the deeper ones would be
+        // missed. Going top down needs:
+        //
+        // - further calls to `step`. With `--on-lost warn` there are none, because `poll_exit`
+        //   reports the child's exit immediately.
+        // - a *visible* tree, meaning that we can list its processes in `/proc`.
         let can_go_top_down = self.policy.stops_child() && self.tree.is_visible();
         let all_are_due = orphans_are_due && !can_go_top_down;
 
         let mut due = Vec::new();
         let pending = self.pending_term.take_if(|pending| all_are_due || pending.at.reached(now));
         if let Some(pending) = pending {
-            // The list is empty if we cannot see the tree, so the group is all that we can reach. A
-            // child that is still alive then gets a second TERM, which we cannot avoid.
+            // If the tree isn't visible, the list is empty and we can reach only the process group.
+            // If the child is still alive, it then unavoidably gets a second SIGTERM.
             if !self.tree.is_visible() {
                 self.tree.signal_group(Signal::SIGTERM);
             }
@@ -677,14 +700,14 @@ impl Enforcer {
             due.append(&mut self.helpers);
         }
         if orphans_are_due {
-            // These are our own children, so no parent is left to end them.
+            // These are now our own children, so they have no other parent to shut them down.
             due.extend(self.tree.top_level());
         }
 
         for process in due {
             let is_first_term = self.term_sent_to.insert(process.identity());
-            // An orphan is listed at every step, and may be in the pending list too. A second TERM
-            // could cut its clean-up short.
+            // An orphan is listed at every step, and may also be in the pending list. A second
+            // SIGTERM could cut its cleanup short.
             if is_first_term {
                 let _ = process.signal(Signal::SIGTERM);
             }
@@ -695,18 +718,19 @@ impl Enforcer {
         self.signal_or_warn(self.child.as_raw(), signal);
     }
 
-    /// Signals the child's whole process group, as a terminal would. Descendants that have left the
-    /// group, such as daemons, get nothing.
+    /// Signals the child's whole process group, as a terminal would. This misses descendants that
+    /// have left the group, such as daemons.
     fn signal_child_group(&mut self, signal: i32) {
         self.signal_or_warn(-self.child.as_raw(), signal);
     }
 
-    /// `target` is the child's pid, or its negative for the group. We need not check who has that
-    /// pid now, because the kernel does not reuse it before we have reaped the child.
+    /// Signals `target`, which is the child's pid, or its negative for the process group. There's
+    /// no need to check who owns the pid, because the kernel can't reuse it until we reap the
+    /// child.
     fn signal_or_warn(&mut self, target: i32, signal: i32) {
         debug_assert!(self.child_exit.is_none(), "the child's pid may have been reused");
-        // The user should learn why the signal has no effect. Any other error means that the target
-        // is gone, which needs no warning.
+        // On EPERM, tell the user why the signal had no effect. Any other error means that the
+        // target is gone, which needs no warning.
         if process::send_signal(target, signal) == Err(Errno::EPERM) {
             let signal = signals::name(signal);
             let text = format!("cannot send {signal}: the command runs as another user");
@@ -721,11 +745,11 @@ impl Enforcer {
     }
 }
 
-/// Divides `processes`, which lists parents first, into the commands of a shell and all others.
+/// Splits `processes` into the commands run by a shell, and the rest. Parents must be listed first.
 ///
-/// A shell counts only if it gets TERM from us, because it is the `child` or such a command itself.
-/// One that another program has started has no trap to run, and its commands are that program's
-/// helpers.
+/// A shell counts only if we send it SIGTERM, that is, if it's the `child` or is itself a command
+/// of such a shell. A shell that another program started has no trap to run, so its commands count
+/// as that program's helpers.
 fn split_off_shell_commands(
     child: Pid,
     processes: Vec<ProcessInfo>,
@@ -747,8 +771,8 @@ fn split_off_shell_commands(
     (commands, others)
 }
 
-/// Appends the first few `names` to `text`, so that a large tree still makes one short line. There
-/// are none if the tree is not visible, and `text` would then end in a bare colon.
+/// Appends the first few `names` to `text`, so that even a large tree gives one short line. If
+/// there are no names, as when the tree isn't visible, the colon is omitted too.
 fn with_names(text: &str, names: &BTreeSet<String>) -> String {
     if names.is_empty() {
         return text.to_owned();

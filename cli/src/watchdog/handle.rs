@@ -1,4 +1,4 @@
-//! The watchdog as the supervisor sees it: a child process, with a pipe in each direction.
+//! The supervisor's handle to the watchdog: a child process, with a pipe in each direction.
 //!
 //! This file runs in the supervisor.
 
@@ -13,8 +13,8 @@ use crate::sys::capture::Capture;
 use crate::sys::process;
 use crate::watchdog::protocol::{self, FromWatchdog, Receiver, ToWatchdog};
 
-/// Dropping it closes the pipes, which the watchdog takes for a crash of the supervisor. A normal
-/// exit therefore calls [`kill_and_reap`](Self::kill_and_reap) first.
+/// Dropping the handle closes the pipes, which the watchdog treats as a supervisor crash. Call
+/// [`kill_and_reap`](Self::kill_and_reap) before a normal exit.
 #[derive(Debug)]
 pub(crate) struct WatchdogHandle {
     pid: Pid,
@@ -37,41 +37,44 @@ impl WatchdogHandle {
         self.pid
     }
 
-    /// The stderr of its children, with `--keep-stderr`.
+    /// Returns the captured stderr of the watchdog's children, if `--keep-stderr` is on.
     pub(crate) fn capture(&self) -> Option<&Capture> {
         self.capture.as_ref()
     }
 
-    /// Writes a message to the watchdog, which does not acknowledge it. This blocks while the pipe
-    /// is full. It does nothing if the watchdog is dead, which the receiver of
-    /// [`events`](Self::events) shows.
+    /// Sends a message to the watchdog, blocking while the pipe is full. Messages aren't
+    /// acknowledged.
+    ///
+    /// Does nothing if the watchdog is dead. The receiver from [`events`](Self::events) reports
+    /// that.
     pub(crate) fn send(&self, message: &ToWatchdog) {
         protocol::send(&self.to_watchdog, message);
     }
 
-    /// Opens a receiver for the events of the next child. Receivers share one pipe and buffer what
-    /// they read, so use only one at a time.
+    /// Opens a receiver for events about the next child. Use only one receiver at a time, because
+    /// they share one pipe and buffer what they read.
     pub(crate) fn events(&self) -> io::Result<Receiver<FromWatchdog>> {
         Receiver::new(&self.from_watchdog)
     }
 
-    /// Whether the watchdog has not ended, by asking the kernel. A stopped one counts as alive. It
-    /// neither blocks nor reaps.
+    /// Asks the kernel whether the watchdog is still alive, without blocking or reaping. A stopped
+    /// watchdog counts as alive.
     pub(crate) fn is_alive(&self) -> bool {
         process::is_child_alive(self.pid)
     }
 
-    /// Ends the watchdog with KILL, so that it frees no lock, and blocks until it is gone. On
-    /// Linux, any children that it had then belong to this process. The supervisor calls this
-    /// before it exits, and also to reap a watchdog that has died by itself.
+    /// Kills the watchdog with SIGKILL, so that it doesn't free any lock, and blocks until it's
+    /// gone. On Linux, its children are reparented to this process.
+    ///
+    /// The supervisor calls this before exiting, and also to reap a watchdog that has already died.
     pub(crate) fn kill_and_reap(&self) {
-        // A watchdog that died earlier may have been reaped, and its pid given to another process.
+        // If the watchdog died earlier, it may have been reaped and its pid reused.
         if self.is_alive() {
-            // It blocks every other signal that could end it.
+            // The watchdog blocks every other signal that could terminate it.
             let _ = kill(self.pid, Signal::SIGKILL);
         }
-        // A signal may interrupt the wait before the watchdog has ended. Any other error means that
-        // it has been reaped already.
+        // Retry if a signal interrupts the wait. Any other error means that the watchdog has
+        // already been reaped.
         while waitpid(self.pid, None) == Err(Errno::EINTR) {}
     }
 }

@@ -1,28 +1,30 @@
-//! The watchdog: the process that keeps the user's command within the lease.
+//! The watchdog: the process that stops the user's command from outliving the lease.
 //!
-//! `run` and `elect` consist of three processes. The *supervisor* is the one that the user started.
-//! It holds the lock and renews the lease. It forks the *watchdog*, and the watchdog starts the
-//! user's command, which we call the *child* (CMD in the help). The child and all its descendants
-//! are the *tree*.
+//! `run` and `elect` consist of three processes:
+//!
+//! - The *supervisor* is the process that the user started. It holds the lock and renews the lease.
+//! - The *watchdog* is forked by the supervisor.
+//! - The *child* is the user's command (CMD in the help), and is started by the watchdog. The child
+//!   and all its descendants form the *tree*.
 //!
 //! ```text
 //! supervisor ── ToWatchdog: start, deadlines, holders, signals ──► watchdog ──► child ──► …
 //!            ◄── FromWatchdog: forked, paused, stopping, ended ───
 //! ```
 //!
-//! The supervisor cannot enforce the lease itself, because a lease usually runs out when the
-//! supervisor has been frozen or killed. It therefore tells the watchdog in advance when the tree
-//! must stop, and moves these deadlines after each renewal. The watchdog reads the clocks itself
-//! and needs no further message to act. It is the child's parent because only a parent can learn
-//! from the kernel that no descendant is left.
+//! The supervisor can't enforce the lease itself, because a lease usually expires precisely when
+//! the supervisor has been frozen or killed. Instead, it tells the watchdog in advance when the
+//! tree must stop, and moves these deadlines after each renewal. The watchdog reads the clocks
+//! itself, so it needs no further message to act. It has to be the child's parent, because only a
+//! parent can learn from the kernel that no descendants are left.
 //!
-//! Each of the two notices the death of the other when its pipe closes:
+//! The supervisor and the watchdog each detect the other's death when their pipe closes:
 //!
-//! - If the supervisor dies, the watchdog ends the tree and then frees the lock at the store.
-//! - If the watchdog dies, the supervisor adopts the tree, and does the same.
-//! - If both die, Linux sends the child TERM, and the lease expires by itself.
+//! - If the supervisor dies, the watchdog terminates the tree and then frees the lock in the store.
+//! - If the watchdog dies, the supervisor adopts the tree and does the same.
+//! - If both die, Linux sends the child SIGTERM, and the lease is left to expire.
 //!
-//! This folder runs in the watchdog, except for [`handle`], which is the supervisor's view of it.
+//! This module runs in the watchdog, except for [`handle`], which is the supervisor's handle to it.
 //! The supervisor also computes the [`deadlines`], and runs an [`Enforcer`] if the watchdog dies.
 
 use std::ffi::OsString;
@@ -56,35 +58,35 @@ pub(crate) mod process_tree;
 pub(crate) mod protocol;
 mod unstoppable;
 
-/// The error for a lease that has run out between its acquisition and the start of the child.
+/// Returns the error for a lease that expired after it was acquired but before the child started.
 pub(crate) fn lost_before_start() -> CliError {
     CliError::new(exit::LOST, "the lease was lost before the command could be started")
 }
 
-/// Which of the two processes the caller of [`fork`] has become.
+/// Which of the two processes we are after [`fork`].
 #[derive(Debug)]
 pub(crate) enum Role {
     Supervisor(WatchdogHandle),
     Watchdog(Watchdog),
 }
 
-/// Splits this process into the supervisor and the watchdog, connected by two pipes. With
-/// `captures_stderr`, the child's stderr is a further pipe, which leads to the supervisor.
+/// Forks this process into the supervisor and the watchdog, connected by two pipes. With
+/// `captures_stderr`, a third pipe carries the child's stderr to the supervisor.
 ///
-/// Call it before any thread exists. A fork copies only the calling thread, so a lock that another
-/// thread held would stay locked in the watchdog forever.
+/// Must be called before any thread is spawned. A fork copies only the calling thread, so a mutex
+/// held by another thread would stay locked in the watchdog forever.
 pub(crate) fn fork(captures_stderr: bool) -> io::Result<Role> {
     let (from_supervisor, to_watchdog) = io::pipe()?;
     let (from_watchdog, to_supervisor) = io::pipe()?;
     let pipe = if captures_stderr { Some(capture::pipe(Output::MAX_BYTES)?) } else { None };
     let (capture, child_stderr) = pipe.unzip();
 
-    // If the watchdog dies, the tree must come to the supervisor. It would otherwise go to init,
-    // where we could neither find it nor learn that it has ended.
+    // If the watchdog dies, the tree must be reparented to the supervisor. Under init, we could
+    // neither find the tree nor tell when it has exited.
     process::adopt_orphans();
 
-    // On return, each process closes the ends that it does not keep. A process that kept the
-    // other's writing end open would never see the end of the pipe, and so miss the other's death.
+    // On return, each process closes the pipe ends that it doesn't use. If it kept the other
+    // process's write end open, it would never see EOF, and wouldn't notice that process dying.
     Ok(match process::fork()? {
         ForkResult::Parent { child } => {
             Role::Supervisor(WatchdogHandle::new(child, to_watchdog, from_watchdog, capture))
@@ -96,13 +98,13 @@ pub(crate) fn fork(captures_stderr: bool) -> io::Result<Role> {
     })
 }
 
-/// What a dead supervisor has left in the store, and the watchdog may remove.
+/// What a dead supervisor left in the store that the watchdog may remove.
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers {
     pub(crate) holders: Vec<HolderId>,
-    /// Its tickets, if it was waiting for the lock.
+    /// The supervisor's tickets (its places in the queue), if it was waiting for the lock.
     pub(crate) tickets: Vec<HolderId>,
-    /// The item of `each` whose key the holders belong to.
+    /// Under `each`, the item whose key `holders` hold.
     pub(crate) item: Option<Item>,
 }
 
@@ -110,19 +112,21 @@ pub(crate) struct Leftovers {
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     from_supervisor: PipeReader,
-    /// Shared with the closure that runs in the child before its exec.
+    /// Shared with the closure that runs in the child before exec.
     to_supervisor: Arc<PipeWriter>,
-    /// The child's stderr, unless that is our own.
+    /// The child's stderr, or `None` if it inherits ours.
     child_stderr: Option<PipeWriter>,
 }
 
 impl Watchdog {
-    /// Serves the supervisor until it dies, and then ends the tree.
+    /// Handles the supervisor's messages until the supervisor dies, then terminates the tree.
     ///
-    /// One watchdog starts `command` once for each term of an election, and the command of an
-    /// [`Item`] in its place. After a normal end the supervisor kills the watchdog, so this function
-    /// returns only after a crash. It then returns what may be removed from the store, which is
-    /// nothing if work may still go on.
+    /// One watchdog can start many children: `command` once per election term, or each [`Item`]'s
+    /// own command instead.
+    ///
+    /// This returns only after a crash, because on a normal exit the supervisor kills the watchdog.
+    /// The result lists what may be removed from the store, which is nothing if work may still be
+    /// running.
     pub(crate) async fn serve(
         &self,
         lock_name: &str,
@@ -134,13 +138,13 @@ impl Watchdog {
         let mut sigchld = signal(SignalKind::child())?;
         let mut sigcont = signal(SignalKind::from_raw(Signal::SIGCONT as i32))?;
 
-        // `Some` from the start of a child until its tree has ended.
+        // `Some` from when a child starts until its whole tree has exited.
         let mut running: Option<Enforcer> = None;
         let mut leftovers = Leftovers::default();
         loop {
             let wakeup = running.as_ref().map(Enforcer::next_wakeup);
             tokio::select! {
-                // Messages come first, so that a renewal which is already in the pipe moves the
+                // Read messages first, so that a renewal that's already in the pipe moves the
                 // deadlines before the timer enforces the old ones.
                 biased;
                 message = messages.next() => match (message, &mut running) {
@@ -148,11 +152,11 @@ impl Watchdog {
                     (None, _) => break,
                     (Some(ToWatchdog::Item(item)), _) => leftovers.item = Some(item),
                     (Some(ToWatchdog::Start { environment, gets_terminal, deadlines }), _) => {
-                        // From now on, only the list of holders says what may be freed.
+                        // From now on, only `leftovers.holders` says what may be freed.
                         leftovers.tickets.clear();
 
-                        // The supervisor sends this only while no child runs. With `--on-lost
-                        // warn`, not even our death may stop the child.
+                        // The supervisor sends `Start` only while no child is running. With
+                        // `--on-lost warn`, the child must survive even our death.
                         let dies_with_parent = policy.stops_child();
                         let setup = ChildSetup { environment, gets_terminal, dies_with_parent };
                         let command = leftovers.item.as_ref().map_or(command, |item| &item.command);
@@ -163,37 +167,36 @@ impl Watchdog {
                             }
                         }
                     }
-                    // This counts without a child too: the list comes before `Start`, and is
-                    // emptied after `Ended`.
+                    // Accept this even without a child: the list is sent before `Start`, and
+                    // cleared after `Ended`.
                     (Some(ToWatchdog::Holders(current)), _) => leftovers.holders = current,
                     (Some(ToWatchdog::Tickets(current)), _) => leftovers.tickets = current,
                     (Some(ToWatchdog::Deadlines(deadlines)), Some(enforcer)) => {
                         enforcer.set_deadlines(deadlines);
                     }
                     (Some(ToWatchdog::Signal(signal)), Some(enforcer)) => enforcer.forward(signal),
-                    // The supervisor sent this before it learned that no child is running. It is
-                    // dropped, and the next `Start` brings deadlines of its own.
+                    // The supervisor sent this before it learned that no child is running. Ignore
+                    // it: the next `Start` carries its own deadlines.
                     (Some(ToWatchdog::Deadlines(_) | ToWatchdog::Signal(_)), None) => {}
                 },
                 _ = sigcont.recv() => {
-                    // We may have been stopped together with the tree, which then relies on us to
-                    // continue it.
+                    // The tree may have been stopped along with us, and relies on us to resume it.
                     if let Some(enforcer) = &mut running {
                         enforcer.on_continued();
                     }
                 }
-                // These two only wake us for the step below. Without a child there is no deadline,
-                // and a sleep of zero would make this a busy loop.
+                // These two branches only wake us for the step below. The timer is disabled without
+                // a child: there's no deadline then, and a zero sleep would make this a busy loop.
                 _ = sigchld.recv() => {}
                 () = clock::sleep(wakeup.unwrap_or_default()), if wakeup.is_some() => {}
             }
 
-            // No child runs while the supervisor waits for the lock or releases it.
+            // There's no child while the supervisor is waiting for the lock or releasing it.
             let Some(enforcer) = &mut running else { continue };
             enforcer.step();
             let exit_status = enforcer.poll_exit();
 
-            // `Ended` goes last, because the supervisor stops reading when it gets that.
+            // Send `Ended` last, because the supervisor stops reading once it gets that.
             for event in enforcer.take_events() {
                 self.send(&event);
             }
@@ -203,8 +206,8 @@ impl Watchdog {
             }
         }
 
-        // Freeing the lock lets the next holder start at once. If any of our work may still go on,
-        // we leave the lease to expire instead (hazard H42).
+        // Freeing the lock lets the next holder start immediately. If any of our work may still be
+        // running, leave the lease to expire instead (hazard H42).
         let lock_name = match &leftovers.item {
             Some(item) => &format::key_with_item(&item.key, Some(&item.text)),
             None => lock_name,
@@ -224,20 +227,20 @@ impl Watchdog {
         policy: StopPolicy,
         deadlines: SignalDeadlines,
     ) -> Result<Enforcer, CliError> {
-        // The supervisor has checked the lease, but either process may have been frozen since. The
-        // child would then run without the lock until our first step. If only TERM is due, the
-        // lease is still valid, and that step pauses or ends the child in time.
+        // The supervisor checked the lease, but either process may have been frozen since, and the
+        // child would then run without the lock until our first step. If only SIGTERM is due, the
+        // lease hasn't expired yet, and that step pauses or terminates the child in time.
         if deadlines.kill.reached(Timestamp::now()) {
             return Err(lost_before_start());
         }
 
-        // This makes us adopt orphans, so it must precede the child, which may detach a daemon at
-        // once. The list of children to spare is empty, because all children of the watchdog come
-        // from the user's command.
+        // Create the tree first: this makes us adopt orphans, and the child may detach a daemon
+        // immediately. There are no unrelated children to spare, because all of the watchdog's
+        // children come from the user's command.
         let tree = ProcessTree::new(Vec::new());
 
-        // The child sends its pid itself, before its exec. If we sent it afterwards and died in
-        // between, the supervisor would not know that there is a child to stop.
+        // The child reports its own pid before exec. If we reported it afterwards and died in
+        // between, the supervisor wouldn't know that there's a child to stop.
         let to_supervisor = Arc::clone(&self.to_supervisor);
         let report_pid =
             move |pid: Pid| protocol::send(&to_supervisor, &FromWatchdog::Forked(pid.as_raw()));
@@ -248,49 +251,48 @@ impl Watchdog {
         Ok(enforcer)
     }
 
-    /// Tells the supervisor. If that is dead, the event is lost silently, and `serve` learns of the
-    /// death from the other pipe.
+    /// Sends `event` to the supervisor. If the supervisor is dead, the event is silently dropped,
+    /// and `serve` detects the death on the other pipe.
     fn send(&self, event: &FromWatchdog) {
         protocol::send(&self.to_supervisor, event);
     }
 }
 
-/// Ends the tree, if one is running. Returns whether all work under the lock is certainly over.
+/// Terminates the tree, if any. Returns whether all work under the lock has definitely ended.
 async fn end_after_supervisor_died(
     running: Option<Enforcer>,
     lock_name: &str,
     policy: StopPolicy,
 ) -> bool {
     let Some(mut enforcer) = running else {
-        // The last child may have left processes that we could not stop, or were told not to. We
-        // adopt all its orphans, so any child of ours is such a process.
+        // The previous child may have left processes that we couldn't stop, or were told not to. We
+        // adopt all of its orphans, so any child that we still have is one of those.
         return !process::has_children();
     };
 
-    // With `--on-lost warn`, the user has asked us never to stop the child. Its work then goes on,
-    // so the lock must not be freed early.
+    // With `--on-lost warn`, the user has asked us never to stop the child. It keeps running, so
+    // the lock must not be freed early.
     let (work_is_over, fate) = if policy.stops_child() {
         (enforcer.end_after_crash().await, "was stopped")
     } else {
         (false, "keeps running without the lock")
     };
 
-    // We print this even with `-q`, because nobody else is left to say why the job has ended.
+    // Print this even with `-q`, because no other process is left to say why the job ended.
     format::print_status(&format!("{lock_name}: leaselock was killed: the command {fate}"));
     work_is_over
 }
 
-/// Keeps signals that are meant for the supervisor from ending the watchdog too, since the
-/// watchdog must outlive the child.
+/// Protects the watchdog from signals meant for the supervisor, since it must outlive the child.
 fn shield_from_signals() -> nix::Result<()> {
-    // A shutdown sends TERM to every process. We need only the two signals that `serve` waits for.
+    // A shutdown sends SIGTERM to every process. Block all but the two signals that `serve` needs.
     let mut blocked = SigSet::all();
     blocked.remove(Signal::SIGCHLD);
     blocked.remove(Signal::SIGCONT);
     blocked.thread_set_mask()?;
 
-    // KILL and STOP cannot be blocked. Users send them to the supervisor's process group, or to
-    // every process with its name, so we take a group and a name of our own.
+    // SIGKILL and SIGSTOP can't be blocked. Users send them to the supervisor's process group, or
+    // to every process with its name, so switch to our own group and name.
     setpgid(getpid(), getpid())?;
     process::rename(WATCHDOG_NAME);
     Ok(())

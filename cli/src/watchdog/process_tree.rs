@@ -1,20 +1,23 @@
-//! The child and all its descendants, in any process group, in any session, as any user.
+//! Finds and signals the child and all its descendants, whatever their process group, session or
+//! user.
 //!
-//! A process group is not enough to find them, because `setsid`, `timeout` and daemons leave it. So
-//! this process becomes a *subreaper*: Linux makes it the parent of every descendant whose own
-//! parent has ended. No process can then leave the tree, and the kernel tells us reliably when the
-//! tree is empty, because we then have no children. `/proc` only tells us where to send signals.
+//! A process group isn't enough to track them, because `setsid`, `timeout` and daemons leave it.
+//! Instead, this process becomes a *subreaper*: Linux reparents every orphaned descendant to it. No
+//! process can then escape the tree, and the kernel tells us reliably when the tree is empty,
+//! because we have no children left. `/proc` is only used to find where to send signals.
 //!
-//! The tree is *visible* if we can walk it in `/proc`. Where we cannot, as on macOS, signals go to
-//! the child's process group instead.
+//! The tree is *visible* if we can walk it in `/proc`. Otherwise, as on macOS, signals go to the
+//! child's process group instead.
 //!
-//! The processes that stay in the child's Unix session are its *work*, such as a job that a script
-//! has started with `&`. The others are daemons, which programs such as git and gpg leave without
-//! the user's knowledge. We stop both, but only work shows that the child has not finished.
+//! We call the processes that stay in the child's Unix session its *work*. An example is a job that
+//! a script started with `&`. The rest are daemons, which programs such as git and gpg leave behind
+//! without the user's knowledge. We stop both kinds, but only remaining work means that the child
+//! hasn't finished.
 //!
 //! The child may itself call `leaselock run`, so the tree can contain a *nested watchdog*. The
-//! processes below that one depend on a second lease, which only it knows. We pause and kill them
-//! like all others, but leave it to their watchdog to continue them and to send them TERM.
+//! processes under it depend on a second lease, which only that watchdog knows about. We pause and
+//! kill them like any others, but leave it to their own watchdog to resume them and send them
+//! SIGTERM.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,43 +30,46 @@ use crate::clock::Timestamp;
 use crate::sys::process;
 use crate::sys::procfs::{self, ProcessIdentity, ProcessInfo};
 
-/// How often we walk the tree to stop processes that were forked during the previous walk. There
-/// has to be a limit, because a process of another user cannot be stopped and may fork forever. At
-/// the limit a pause counts as failed, so a lower value ends more trees that fork busily, and a
-/// higher one delays their KILL.
+/// The maximum number of passes over the tree, each stopping the processes that were forked during
+/// the previous one. We need a limit because another user's process can't be stopped, and may fork
+/// forever.
+///
+/// Reaching the limit fails the pause. A lower value therefore terminates more trees that fork
+/// rapidly, and a higher one delays their SIGKILL.
 const MAX_STOP_PASSES: usize = 20;
-/// How long a pause waits, in total, for parents to stop before it stops their children. It must
-/// fit into the margin between KILL and the end of the lease, which is this long for a TTL of 1 s.
+/// The total time that a pause may spend waiting for parents to stop before stopping their
+/// children. Must fit in the margin between SIGKILL and the end of the lease, which is exactly this
+/// long for a TTL of 1 s.
 const MAX_WAIT_FOR_PARENTS: Duration = Duration::from_millis(50);
-/// The interval at which we look whether a parent has stopped. It is short because all parents of
-/// the tree share [`MAX_WAIT_FOR_PARENTS`].
+/// How often to check whether a parent has stopped. This is short because all parents in the tree
+/// share [`MAX_WAIT_FOR_PARENTS`].
 const STOP_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// The descendants of this process that belong to the user's command.
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
-    /// The child's process group. We forget it once it is empty, because an unrelated group may
-    /// then get its id, and would get our signals.
+    /// The child's process group. Cleared once the group is empty, because an unrelated group may
+    /// then reuse its id and would get our signals.
     group: Option<Pid>,
     /// Whether this process is a subreaper.
     adopts_orphans: bool,
-    /// Whether `/proc` leads to all processes of the tree.
+    /// Whether we can find all of the tree's processes through `/proc`.
     is_visible: bool,
-    /// Children of this process that do not belong to the tree. The watchdog has none. The
-    /// supervisor may, for example as the first process of a container, which adopts all orphans.
+    /// Children of this process that aren't part of the tree. The watchdog has none. The supervisor
+    /// may have some, for example as a container's first process, which adopts all orphans.
     unrelated_children: Vec<i32>,
-    /// The processes that [`resume`](Self::resume) continues. A pause adds only those that it has
-    /// stopped itself, because the user's command may have stopped others on purpose.
+    /// The processes that [`resume`](Self::resume) sends SIGCONT to. A pause adds only those that
+    /// it stopped itself, because the user's command may have stopped others on purpose.
     to_resume: BTreeSet<ProcessIdentity>,
 }
 
 impl ProcessTree {
-    /// Makes this process adopt orphans from now on, where the system can, which is only on Linux.
-    /// `unrelated_children` are children of ours that the tree neither signals nor waits for.
+    /// Creates a tree, and makes this process adopt orphans from now on (Linux only). The tree
+    /// neither signals nor waits for `unrelated_children`.
     pub(crate) fn new(unrelated_children: Vec<i32>) -> Self {
         let adopts_orphans = process::adopt_orphans();
-        // Without adoption, a walk would miss every orphan. With the `/proc` of another pid
-        // namespace, it would find pids that mean other processes here, and we would kill those.
+        // Without adoption, a walk would miss every orphan. If `/proc` belongs to another pid
+        // namespace, its pids refer to different processes here, and we would kill the wrong ones.
         let is_visible = adopts_orphans && procfs::is_proc_of_this_namespace();
         Self {
             group: None,
@@ -74,7 +80,7 @@ impl ProcessTree {
         }
     }
 
-    /// Sets the process group of the child, once that has been started.
+    /// Sets the child's process group, once the child has started.
     pub(super) fn with_group(self, group: Pid) -> Self {
         Self { group: Some(group), ..self }
     }
@@ -83,26 +89,26 @@ impl ProcessTree {
         self.is_visible
     }
 
-    /// Returns whether all processes have ended and been reaped. It also forgets an empty group.
+    /// Returns whether all processes have exited and been reaped. Clears `group` if it's empty.
     pub(super) fn poll_empty(&mut self) -> bool {
         let group_is_alive = self.poll_group_alive();
         if !self.adopts_orphans {
-            // Orphans go to init, so the group is all that we can know about. We miss a daemon that
-            // has left it, but waiting for our own children would miss every orphan.
+            // Orphans go to init, so we can only check the group. That misses a daemon that has
+            // left the group, but checking our own children would miss every orphan.
             !group_is_alive
         } else if self.is_visible && !self.unrelated_children.is_empty() {
-            // The kernel's answer would include the unrelated children, which may never end.
+            // Asking the kernel would also count the unrelated children, which may never exit.
             self.roots().is_empty()
         } else {
-            // Every descendant is our child or below one. If there are unrelated children that we
-            // cannot tell apart without `/proc`, this errs towards "not empty". The caller then
-            // gives up some time after KILL, and lets the lease expire instead of freeing the lock.
+            // Every descendant is one of our children or is under one. Without `/proc` we can't
+            // exclude unrelated children, so this errs towards "not empty". The caller then gives
+            // up some time after SIGKILL, and lets the lease expire instead of freeing the lock.
             !process::has_children()
         }
     }
 
-    /// Returns whether a process is left in the child's session, which is also ours. If the tree is
-    /// not visible we cannot tell, and count every process that we know to be there.
+    /// Returns whether any process remains in the child's session, which is also ours. If the tree
+    /// isn't visible we can't check sessions, so every process that we know of counts.
     pub(super) fn poll_has_work(&mut self) -> bool {
         if !self.is_visible {
             return !self.poll_empty();
@@ -111,8 +117,8 @@ impl ProcessTree {
         let own_session = getsid(None);
         let mut has_work = false;
         self.walk(|process| {
-            // A child of ours that has only just ended may have left us children of its own, which
-            // this walk misses. So it counts until we have reaped it.
+            // Count a child of ours until we have reaped it. If it has only just exited, its own
+            // children may have been reparented to us, and this walk would miss them.
             let may_work = process.is_alive || process.parent == getpid().as_raw();
             has_work |= may_work && getsid(Some(Pid::from_raw(process.pid))) == own_session;
             Descend::Yes
@@ -120,9 +126,10 @@ impl ProcessTree {
         has_work
     }
 
-    /// Returns whether the child's process group has members, and forgets the group if it has none.
+    /// Returns whether the child's process group has members, and clears `group` if not.
     fn poll_group_alive(&mut self) -> bool {
-        // Only ESRCH proves that it is empty. EPERM means that its members belong to another user.
+        // Only ESRCH proves that the group is empty. EPERM means that another user owns its
+        // members.
         if let Some(group) = self.group
             && killpg(group, None) == Err(Errno::ESRCH)
         {
@@ -131,42 +138,46 @@ impl ProcessTree {
         self.group.is_some()
     }
 
-    /// Signals the child's process group, which misses descendants that have left it. Once the
-    /// group has been found empty we send nothing, because its id may be a stranger's by now.
+    /// Signals the child's process group, which misses descendants that have left it. Does nothing
+    /// once the group has been found empty, because its id may have been reused.
     pub(super) fn signal_group(&self, signal: Signal) {
         if let Some(group) = self.group {
-            // An error means that the group has ended, or runs as another user.
+            // An error means that the group is gone, or runs as another user.
             let _ = killpg(group, signal);
         }
     }
 
-    /// The live processes, parents before their children. Empty if the tree is not visible.
+    /// Returns the live processes, parents first. Empty if the tree isn't visible.
     pub(super) fn all(&self) -> Vec<ProcessInfo> {
         self.walk(|_| Descend::Yes)
     }
 
-    /// Like [`all`](Self::all), but without the processes below a nested watchdog. If we continued
-    /// those, they might run after their own lease has ended, and our TERM would be their second.
+    /// Like [`all`](Self::all), but excludes processes under a nested watchdog. Resuming those
+    /// could let them run after their own lease has ended, and a SIGTERM from us would be their
+    /// second.
     pub(super) fn without_nested_runs(&self) -> Vec<ProcessInfo> {
         self.walk(|process| if process.is_watchdog() { Descend::No } else { Descend::Yes })
     }
 
-    /// Our own live children: the child, and the processes whose parents have ended.
+    /// Returns our own live children: the child, and any adopted orphans.
     pub(super) fn top_level(&self) -> Vec<ProcessInfo> {
         self.walk(|_| Descend::No)
     }
 
     /// Stops all processes with SIGSTOP. Returns false if some may still be running.
     ///
-    /// Each parent gets a moment to stop before its children do. Shells, `su` and `sudo` would
-    /// otherwise see their child stop, and go on to their next command or stop themselves.
+    /// Each parent is given a moment to stop before its children are stopped. Otherwise shells,
+    /// `su` and `sudo` would see their child stop, and move on to the next command or stop
+    /// themselves.
     pub(super) fn pause(&mut self) -> bool {
         self.stop_all(Timestamp::now().plus(MAX_WAIT_FOR_PARENTS))
     }
 
-    /// Continues the processes in `to_resume`, and leaves stopped those that the user's command has
-    /// stopped itself. Children go first, so that no parent finds its child stopped. If the tree is
-    /// not visible we have no such list, and continue the whole group, which is what we stopped.
+    /// Sends SIGCONT to the processes in `to_resume`. Any that the user's command stopped itself
+    /// stay stopped. Children go first, so that no parent sees a stopped child.
+    ///
+    /// If the tree isn't visible, there is no such list. We stopped the whole group in that case,
+    /// so we resume the whole group.
     pub(super) fn resume(&self) {
         if !self.is_visible {
             self.signal_group(Signal::SIGCONT);
@@ -179,10 +190,11 @@ impl ProcessTree {
         }
     }
 
-    /// Continues the resumed processes that have stopped again. `su` stops itself when it learns
-    /// that its child was stopped, even if that is over, and nobody else would continue it. A
-    /// process that is running gets no further CONT, and one that we did not resume is not ours to
-    /// continue.
+    /// Resumes any process that we resumed earlier but that has stopped again. Running processes,
+    /// and those that we didn't resume, are left alone.
+    ///
+    /// `su` stops itself when it learns that its child was stopped, even if the child is already
+    /// running again, and nothing else would resume it.
     pub(super) fn resume_again(&self) {
         for process in self.without_nested_runs() {
             if process.is_stopped && self.to_resume.contains(&process.identity()) {
@@ -191,31 +203,31 @@ impl ProcessTree {
         }
     }
 
-    /// Makes [`resume`](Self::resume) continue every current process, whoever has stopped it.
+    /// Makes [`resume`](Self::resume) apply to every current process, regardless of who stopped it.
     pub(super) fn mark_all_for_resume(&mut self) {
         self.to_resume.extend(self.without_nested_runs().iter().map(ProcessInfo::identity));
     }
 
-    /// Forgets the last pause, so that the next one does not continue a process that the user's
-    /// command has stopped in the meantime.
+    /// Clears `to_resume`, so that the end of the next pause doesn't resume a process that the
+    /// user's command has stopped in the meantime.
     pub(super) fn forget_pause(&mut self) {
         self.to_resume.clear();
     }
 
-    /// Kills all processes that we can find. Call it again until the tree is empty. If the tree is
-    /// not visible, we can reach only the child's group.
+    /// Kills every process that we can find. Call this repeatedly until the tree is empty. If the
+    /// tree isn't visible, it reaches only the child's process group.
     pub(super) fn kill(&mut self) {
         if !self.is_visible {
             self.signal_group(Signal::SIGKILL);
             return;
         }
 
-        // We stop everything first. Otherwise a shell could react to the death of its child by
-        // starting its next command. The lease is about to end, so we wait for no parent.
+        // Stop everything first, or a shell could react to its child's death by starting its next
+        // command. The lease is about to end, so don't wait for parents to stop.
         self.stop_all(Timestamp::now());
 
-        // A nested watchdog is spared and continued. It finds its supervisor dead, frees its own
-        // lock and exits. If we killed it, that lock would stay taken until its lease expires.
+        // Spare nested watchdogs, and resume them. Each will find its supervisor dead, free its own
+        // lock and exit. If we killed it, that lock would stay held until its lease expired.
         let (watchdogs, others): (Vec<_>, Vec<_>) =
             self.all().into_iter().partition(ProcessInfo::is_watchdog);
         for process in others {
@@ -225,19 +237,21 @@ impl ProcessTree {
             let _ = watchdog.signal(Signal::SIGCONT);
         }
 
-        // We find the children of a process that `/proc` hides only when we adopt them after its
-        // death. Through the group, we may reach them now. A nested watchdog has a group of its
-        // own, so this does not hit it.
+        // If `/proc` hides a process, we find its children only once it has died and we adopt them.
+        // Signalling the group may reach them now. Nested watchdogs are unaffected, because each
+        // has its own group.
         self.signal_group(Signal::SIGKILL);
     }
 
-    /// Sends SIGSTOP to every running process. Until `wait_for_parents_until`, each parent may stop
-    /// before we go on to its children. Returns false if some process may still be running, so that
-    /// the caller ends the tree instead of trusting the pause.
+    /// Sends SIGSTOP to every running process. Until `wait_for_parents_until`, waits for each
+    /// parent to stop before moving on to its children.
+    ///
+    /// Returns false if some process may still be running, so that the caller terminates the tree
+    /// instead of relying on the pause.
     fn stop_all(&mut self, wait_for_parents_until: Timestamp) -> bool {
         if !self.is_visible {
-            // The group is all that we can reach, and we have to take it for the whole tree. If it
-            // is empty, whatever remains has left it and cannot be stopped.
+            // We can reach only the group, so we have to treat it as the whole tree. If it's empty,
+            // any remaining processes have left it and can't be stopped.
             let Some(group) = self.group else { return false };
             return killpg(group, Signal::SIGSTOP).is_ok();
         }
@@ -247,19 +261,19 @@ impl ProcessTree {
         let mut some_may_run = false;
         let mut found_all = false;
 
-        // A process may fork just before its SIGSTOP arrives, so one walk is not enough. We are
-        // done when a whole walk meets no new process.
+        // A process may fork just before its SIGSTOP arrives, so repeat until a whole walk finds no
+        // new process.
         for _ in 0..MAX_STOP_PASSES {
             let seen_before = seen.len();
             self.walk(|process| {
                 let is_new = seen.insert(process.pid);
-                // A process that is stopped already was stopped by an earlier call, or by someone
-                // else. In the second case it is not ours to continue. A zombie does no work, and a
-                // process of an earlier pass has had its signal.
+                // Skip processes that an earlier pass has signalled, and zombies, which do no work.
+                // Also skip any that are already stopped. Either an earlier call stopped them, or
+                // someone else did, in which case we must not resume them.
                 if is_new && process.is_alive && !process.is_stopped {
                     stopped.push(process.identity());
                     let is_denied = process.signal(Signal::SIGSTOP) == Err(Errno::EPERM);
-                    // We cannot list the children of a hidden process, so they would run on.
+                    // We can't list a hidden process's children, so they would keep running.
                     some_may_run |= is_denied || process.is_hidden();
                     wait_until_parent_stops(process.pid, wait_for_parents_until);
                 }
@@ -275,9 +289,9 @@ impl ProcessTree {
         found_all && !some_may_run
     }
 
-    /// Our children that belong to the tree, including zombies. Without the filter, a supervisor
-    /// that has taken over from a dead watchdog would kill processes that have nothing to do with
-    /// the user's command.
+    /// Returns our children that belong to the tree, including zombies. Without the filter, a
+    /// supervisor that took over from a dead watchdog would kill processes unrelated to the user's
+    /// command.
     fn roots(&self) -> Vec<i32> {
         let mut children = procfs::children(getpid().as_raw());
         children.retain(|child| !self.unrelated_children.contains(child));
@@ -286,21 +300,21 @@ impl ProcessTree {
 
     /// Visits the processes, parents first, and returns the live ones.
     ///
-    /// We list the children of a process after `visit` has returned. So if `visit` stops the
-    /// process, the list includes whatever it has forked until then.
+    /// A process's children are listed after `visit` returns. So if `visit` stops the process, the
+    /// list includes everything that it forked before it stopped.
     fn walk(&self, mut visit: impl FnMut(&ProcessInfo) -> Descend) -> Vec<ProcessInfo> {
-        // Without a visible tree, the pids could be incomplete or mean other processes.
+        // If the tree isn't visible, the pids could be incomplete or refer to other processes.
         let mut unvisited = if self.is_visible { self.roots() } else { Vec::new() };
         let mut alive = Vec::new();
         while let Some(pid) = unvisited.pop() {
-            // It has been reaped since we listed it. Its children have come to us, and the next
-            // walk finds them.
+            // The process may have been reaped since we listed it. We have then adopted its
+            // children, and the next walk finds them.
             let Some(process) = look_up(pid) else { continue };
             if visit(&process) == Descend::Yes {
                 unvisited.extend(procfs::children(pid));
             }
-            // A zombie does no work and takes no signal, so it should not appear in a warning
-            // either.
+            // Omit zombies: they do no work, can't handle signals, and shouldn't appear in
+            // warnings.
             if process.is_alive {
                 alive.push(process);
             }
@@ -309,29 +323,30 @@ impl ProcessTree {
     }
 }
 
-/// Whether a walk goes on to the children of a process.
+/// Whether a walk should visit a process's children.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Descend {
     Yes,
     No,
 }
 
-/// Returns `None` if the process is gone.
+/// Looks up a process, even one that `/proc` hides. Returns `None` if it's gone.
 fn look_up(pid: i32) -> Option<ProcessInfo> {
     if let Some(process) = ProcessInfo::read(pid) {
         return Some(process);
     }
 
-    // A `/proc` that is mounted with `hidepid` hides the processes of other users. If we took those
-    // for ended, we would believe that a pause had stopped everything.
+    // If `/proc` is mounted with `hidepid`, it hides other users' processes. Treating those as
+    // exited would make us wrongly believe that a pause had stopped everything.
     let exists = kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);
     exists.then(|| ProcessInfo::hidden(pid))
 }
 
-/// Blocks until the process has stopped or is gone, but not beyond `deadline`. A process without
-/// children has no stop of a child to react to, so we do not wait for it. The deadline is needed
-/// because some processes do not stop, such as one that is stuck in the kernel, and its children
-/// would meanwhile run on beyond the lease.
+/// Blocks until the process has stopped or is gone, or until `deadline`. Returns immediately if it
+/// has no children, since it then can't react to one of them stopping.
+///
+/// The deadline is needed because some processes don't stop, for example if they're stuck in the
+/// kernel. Their children would keep running beyond the lease while we waited.
 fn wait_until_parent_stops(pid: i32, deadline: Timestamp) {
     while !deadline.reached(Timestamp::now())
         && !procfs::children(pid).is_empty()

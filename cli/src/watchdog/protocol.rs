@@ -1,11 +1,12 @@
-//! The messages between the supervisor and its watchdog: lines of JSON, in one pipe each way.
+//! The messages between the supervisor and its watchdog, sent as JSON lines over one pipe in each
+//! direction.
 //!
-//! For each child, the supervisor sends [`ToWatchdog::Start`], and the watchdog's last answer is
-//! [`FromWatchdog::NotStarted`] or [`FromWatchdog::Ended`]. No message is acknowledged, and none
-//! says goodbye: the end of a pipe means that the other process has died. The watchdog is a fork of
-//! the supervisor, so both always have the same version, and the format may change freely.
+//! For each child, the supervisor sends [`ToWatchdog::Start`], and the watchdog's final reply is
+//! [`FromWatchdog::NotStarted`] or [`FromWatchdog::Ended`]. There are no acknowledgements and no
+//! shutdown message: EOF on a pipe means that the other process has died. The watchdog is a fork of
+//! the supervisor, so both always run the same version, and the format can change freely.
 //!
-//! The workers of `each` talk to their parent in the same way.
+//! The workers of `each` use the same mechanism to talk to their parent.
 
 use std::ffi::OsString;
 use std::io::{self, PipeReader, PipeWriter, Write};
@@ -22,66 +23,68 @@ use crate::watchdog::deadlines::SignalDeadlines;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ToWatchdog {
-    /// From now on, the lock and the command are those of this item of `each`.
+    /// Switches to the lock and command of this `each` item.
     Item(Item),
     /// The lock is held: start the child.
     Start {
         environment: Environment,
-        /// Whether the child starts in the foreground of the terminal.
+        /// Whether the child starts in the terminal's foreground.
         gets_terminal: bool,
         deadlines: SignalDeadlines,
     },
-    /// The lease was renewed or lost, so these deadlines replace the previous ones.
+    /// Replaces the deadlines, because the lease was renewed or lost.
     Deadlines(SignalDeadlines),
-    /// The entries and tickets that the watchdog removes from the store if the supervisor dies.
-    /// This replaces the previous list.
+    /// Replaces the list of entries and tickets that the watchdog removes from the store if the
+    /// supervisor dies.
     Holders(Vec<HolderId>),
-    /// The tickets that the watchdog removes if the supervisor dies while it waits for the lock.
-    /// This replaces the previous list, and `Start` empties it.
+    /// Replaces the list of tickets (places in the queue) that the watchdog removes if the
+    /// supervisor dies while waiting for the lock. `Start` clears the list.
     Tickets(Vec<HolderId>),
-    /// Forward this signal to the child.
+    /// Forwards this signal to the child.
     Signal(i32),
 }
 
-/// One run of an item of `each`.
+/// One run of an `each` item.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Item {
     pub(crate) text: String,
     pub(crate) key: String,
-    /// The user's command with the item in it.
+    /// The user's command, with the item substituted in.
     pub(crate) command: Vec<OsString>,
-    /// Tells this run from the others of its worker.
+    /// Distinguishes this run from the same worker's other runs.
     pub(crate) number: u64,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum FromWatchdog {
-    /// The child has this pid, which is also the id of its process group. Its exec may still fail.
+    /// The child was forked with this pid, which is also its process group id. Exec may still fail.
     Forked(i32),
-    /// The child could not be started, and the supervisor should exit with this error.
+    /// The child couldn't be started. The supervisor should exit with this error.
     NotStarted { code: u8, message: String },
-    /// The child was stopped by this signal of job control, for example after ^Z.
+    /// The child was stopped by this job control signal, for example after ^Z.
     Suspended(i32),
-    /// No renewal came in time, so the watchdog has stopped the tree until one does.
+    /// No renewal arrived in time, so the watchdog has paused the tree until one does.
     Paused,
-    /// A renewal has ended the pause.
+    /// A renewal arrived, and the watchdog has resumed the tree.
     Resumed,
-    /// The watchdog has begun to end the tree because of the lease. No renewal will change that.
+    /// The watchdog has started terminating the tree because of the lease. No renewal can undo
+    /// that.
     Stopping,
-    /// The child has ended, and left processes in its session. The watchdog ends them if it may.
+    /// The child exited but left processes in its session. The watchdog terminates them if it's
+    /// allowed to.
     LeftWorkBehind,
-    /// A message for the user.
+    /// A warning to show to the user.
     Warning(String),
-    /// The child has ended, and so have all its descendants that the watchdog can and may stop.
+    /// The child has exited, as have all descendants that the watchdog is able and allowed to stop.
     Ended(ChildStatus),
 }
 
-/// Writes one message. It blocks while the pipe is full.
+/// Writes one message, blocking while the pipe is full.
 pub(crate) fn send(mut pipe: &PipeWriter, message: &impl Serialize) {
-    // Only defensive: our messages are plain data, which always serializes.
+    // Our messages are plain data, so serialization can't actually fail.
     if let Ok(line) = serde_json::to_string(message) {
-        // An error means that the other process is dead. We learn that from our own `Receiver`, so
-        // that there is one place to handle it.
+        // An error means that the other process is dead. Ignore it here: our own `Receiver` reports
+        // the death too, so it's handled in one place.
         let _ = pipe.write_all((line + "\n").as_bytes());
     }
 }
@@ -94,14 +97,14 @@ pub(crate) struct Receiver<T> {
 }
 
 impl<T: DeserializeOwned> Receiver<T> {
-    /// Registers a duplicate of `pipe` with the runtime, so it must be called within one.
+    /// Registers a duplicate of `pipe` with the runtime. Must be called within a tokio runtime.
     pub(crate) fn new(pipe: &PipeReader) -> io::Result<Self> {
         let pipe = pipe::Receiver::from_owned_fd(pipe.try_clone()?.into())?;
         Ok(Self { lines: BufReader::new(pipe).lines(), message: PhantomData })
     }
 
-    /// Returns the next message, or `None` if the other process has died. A line that does not
-    /// parse counts as its death too, since it may have been killed in the middle of a write.
+    /// Returns the next message, or `None` if the other process has died. An unparsable line also
+    /// gives `None`, since the sender may have been killed in the middle of a write.
     ///
     /// # Cancel safety
     /// No message is lost if the future is dropped.

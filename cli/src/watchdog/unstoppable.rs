@@ -1,9 +1,12 @@
-//! Recognises processes of the child's tree whose work our signals cannot stop.
+//! Detects processes in the child's tree whose work our signals can't stop.
 //!
-//! There are two kinds. We may not signal a process of another user, such as one below `sudo`. And
-//! a client of a *service*, such as `docker run` or `srun`, only asks a daemon to do the work, which
-//! goes on when the client is paused or killed. Such work may outlive the lease, so we warn the user
-//! while the lease is still healthy.
+//! There are two kinds:
+//!
+//! - Another user's processes, such as those under `sudo`, which we aren't permitted to signal.
+//! - Clients of a *service*, such as `docker run` or `srun`. They only ask a daemon to do the work,
+//!   so it continues when the client is paused or killed.
+//!
+//! Such work may outlive the lease, so we warn the user while the lease is still healthy.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -16,18 +19,18 @@ use crate::output::format;
 use crate::sys::procfs::ProcessInfo;
 use crate::watchdog::process_tree::ProcessTree;
 
-/// The time until the first check. Each interval is twice as long as the one before, because a
-/// check reads the state of every process of the tree, which a long job should not pay for often.
+/// The delay before the first check. The interval then doubles each time, because a check reads the
+/// state of every process in the tree, and a long job shouldn't pay that cost often.
 const FIRST_INTERVAL: Duration = Duration::from_millis(250);
-/// The limit of that doubling, so that a process which a long job starts late is still noticed.
+/// The maximum interval, so that we still notice a process that starts late in a long job.
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Looks for unstoppable processes from time to time.
+/// Periodically checks the tree for unstoppable processes.
 #[derive(Debug)]
 pub(super) struct UnstoppableProcesses {
     next_check: Timestamp,
     interval: Duration,
-    /// The warnings so far. Each would otherwise be repeated at every check.
+    /// The warnings already issued, so that each check doesn't repeat them.
     reported: BTreeSet<String>,
 }
 
@@ -40,8 +43,8 @@ impl UnstoppableProcesses {
         }
     }
 
-    /// The warning about the child's own command line. A client that only submits its job, as
-    /// `sbatch` does, has ended before the first check of the tree.
+    /// Returns a warning if the child's own command is a service client. This catches clients such
+    /// as `sbatch`, which only submit a job and exit before the first check of the tree.
     pub(super) fn check_command(&mut self, command: &[OsString]) -> Option<String> {
         let (program, arguments) = command.split_first()?;
         let name = Path::new(program).file_name()?.to_str()?;
@@ -55,7 +58,7 @@ impl UnstoppableProcesses {
         Some(warning)
     }
 
-    /// Checks the tree if a check is due, and returns the warnings that are new.
+    /// Checks the tree if a check is due, and returns any new warnings.
     pub(super) fn poll_warnings(&mut self, tree: &ProcessTree, now: Timestamp) -> Vec<String> {
         if !self.next_check.reached(now) {
             return Vec::new();
@@ -74,7 +77,7 @@ impl UnstoppableProcesses {
     }
 }
 
-/// What to tell the user about this process, or `None` if our signals can stop its work.
+/// Returns the warning for `process`, or `None` if our signals can stop its work.
 fn warning_about(process: &ProcessInfo) -> Option<String> {
     let name = format::printable(&process.name);
     if process.belongs_to_another_user() {
@@ -90,33 +93,35 @@ fn warning_about_client(name: &str) -> String {
     format!("{name} starts processes through a service: they may outlive the lease")
 }
 
-/// Whether it is safe to pause this process with SIGSTOP, and to continue it later. If not, the
-/// watchdog ends the whole tree at its deadline instead of waiting for a late renewal.
+/// Whether it's safe to pause this process with SIGSTOP and resume it later. If not, the watchdog
+/// terminates the whole tree at its deadline instead of waiting for a late renewal.
 ///
-/// The work of a service would go on during the pause, whereas a TERM gives its client the chance
-/// to end it. `script` of util-linux 2.38 has hung after a pause, and we would then renew the lease
-/// forever.
+/// - A service would keep working during the pause, whereas SIGTERM gives its client a chance to
+///   stop the work.
+/// - `script` from util-linux 2.38 has been seen to hang after a pause, which would leave us
+///   renewing the lease forever.
 pub(super) fn may_be_paused(process: &ProcessInfo) -> bool {
     process.name != "script" && !uses_a_service(process)
 }
 
-/// Whether this process is a known client of a service, whose work goes on without it.
+/// Whether this process is a known service client, whose work continues without it.
 pub(super) fn uses_a_service(process: &ProcessInfo) -> bool {
     is_client(&process.name, |words| has_any_argument(process, words))
 }
 
-/// Whether the program `name` is such a client. `has_any` looks for words among its arguments.
+/// Whether the program `name` is a service client. `has_any` tests whether its arguments include
+/// any of the given words.
 fn is_client(name: &str, has_any: impl Fn(&[&str]) -> bool) -> bool {
-    // We look at the name first, and read the arguments only of these few programs. That read
-    // touches the memory of the process and can hang if its disk does, and the watchdog with it.
+    // Match on the name first, so that we read the arguments of only these few programs. That read
+    // touches the process's memory, so if its disk hangs, the watchdog can hang too.
     match name {
-        // These subcommands, with `compose up`, start work in a container. Others, such as `docker
-        // ps`, should neither cause a warning nor prevent a pause.
+        // These subcommands, including `compose up`, start work in a container. Others, such as
+        // `docker ps`, shouldn't cause a warning or prevent a pause.
         "docker" | "docker-compose" | "nerdctl" => has_any(&["run", "exec", "start", "up"]),
         "kubectl" => has_any(&["run", "exec"]),
-        // With `--scope`, it runs the command itself, so the command stays in our tree.
+        // With `--scope`, `systemd-run` runs the command itself, so the command stays in our tree.
         "systemd-run" => !has_any(&["--scope"]),
-        // The clients of batch schedulers, beginning with Slurm.
+        // The rest are batch scheduler clients, starting with Slurm.
         "srun" | "sbatch" | "salloc" => true,
         // PBS, Grid Engine and Cray's launcher.
         "qsub" | "qrsh" | "qlogin" | "pbsdsh" | "aprun" => true,
@@ -124,17 +129,17 @@ fn is_client(name: &str, has_any: impl Fn(&[&str]) -> bool) -> bool {
         "bsub" | "bwait" | "blaunch" | "lsrun" | "jsrun" => true,
         // HTCondor and OAR.
         "condor_submit" | "condor_run" | "condor_wait" | "oarsub" => true,
-        // Flux, whose `flux run` turns into `flux-job attach` while it waits.
+        // Flux. `flux run` becomes `flux-job attach` while it waits.
         "flux" => has_any(&["run", "submit", "bulksubmit", "batch", "alloc", "exec"]),
         "flux-job" => has_any(&["attach"]),
-        // Any other program is taken to do its own work. A client that we do not know is therefore
-        // paused, and causes no warning.
+        // Assume that any other program does its own work. An unknown client is therefore paused,
+        // and causes no warning.
         _ => false,
     }
 }
 
-/// Whether a whole argument, in any position, equals one of `words`. False if the command line
-/// cannot be read, for example because the process has ended.
+/// Whether any of the process's arguments exactly matches one of `words`. Returns false if the
+/// command line can't be read, for example because the process has exited.
 fn has_any_argument(process: &ProcessInfo, words: &[&str]) -> bool {
     let command_line = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
     let mut arguments = command_line.split(|byte| *byte == 0);
@@ -145,7 +150,7 @@ fn has_any_argument(process: &ProcessInfo, words: &[&str]) -> bool {
 mod tests {
     use super::*;
 
-    /// A process without arguments: no process has this pid.
+    /// Returns a process called `name`. It has no arguments, because its pid doesn't exist.
     fn named(name: &str) -> ProcessInfo {
         let mut process = ProcessInfo::hidden(i32::MAX);
         process.name = name.to_owned();

@@ -1,4 +1,4 @@
-//! `ls`, `show` and `break`.
+//! Tests for `ls`, `show` and `break`.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::support::{
     wait_until,
 };
 
-/// A free, a held and an unreadable lock.
+/// Creates a store with one free, one held and one unreadable lock. Also returns the holder.
 fn sample() -> (Sandbox, Running) {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["run", "etl/free", "--", "true"]), 0);
@@ -173,8 +173,8 @@ fn break_replaces_the_unreadable_record_of_a_ticket_by_force() {
     let second = start("true");
     sandbox.wait_for_waiters("a", 1);
 
-    // The release admits the waiter under its ticket. It is frozen, so no renewal finds the damage
-    // before the command does.
+    // The release makes the waiter a holder, whose lease is its ticket. Freeze the waiter first, so
+    // that it can't renew the ticket and find the corruption before the commands below do.
     second.signal(Signal::SIGSTOP);
     wait_until("the stop", || is_stopped(second.pid()));
     fs::write(sandbox.file("go"), "").unwrap();
@@ -193,7 +193,7 @@ fn break_replaces_the_unreadable_record_of_a_ticket_by_force() {
     let next = sandbox.output(&["run", "--json", "-n", "a", "--", "true"]);
     assert_code(&next, 0);
 
-    // The admission is void, so the waiter has to acquire the lock anew.
+    // The break cancelled the waiter's admission, so it has to acquire the lock again.
     second.signal(Signal::SIGCONT);
     let second = second.output();
     assert_code(&second, 0);
@@ -224,7 +224,7 @@ fn huge_record_in_a_directory_is_unreadable_but_a_large_object_is_read() {
     let content = "0123456789".repeat(300_000);
     sandbox.object("large").write(&content);
     sandbox.record("a").write(&content);
-    // The record's version becomes a sparse file of a terabyte.
+    // Replace the record's version file with a sparse file of one terabyte.
     let files = fs::read_dir(sandbox.directory().join("a.lock#")).unwrap();
     let mut paths = files.map(|file| file.unwrap().path());
     let version = paths.find(|path| path.file_stem().is_some_and(|stem| stem == "v")).unwrap();

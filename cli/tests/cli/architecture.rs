@@ -1,10 +1,10 @@
-//! The layers of the command, checked by reading the imports in its sources.
+//! Checks the CLI's layering by reading the imports in its source files.
 
 use std::path::Path;
 
 use leaselock_test_support::imports::Imports;
 
-/// The folders of `src/`, from the top. Each imports only itself and folders further down.
+/// The directories in `src/`, highest layer first. Each may import only itself and lower layers.
 const LAYERS: &[&str] =
     &["commands", "supervisor", "watchdog", "acquire", "config", "args", "sys", "output", "clock"];
 

@@ -1,4 +1,5 @@
-//! A job that outlives the authority of its store's certificate (hazard H51).
+//! Tests that a job keeps working when its store switches to a new certificate authority (hazard
+//! H51).
 
 use std::fs;
 use std::process::Command;
@@ -10,7 +11,7 @@ use crate::support::{
     Running, Sandbox, assert_code, finish, leaselock, line_of, stderr, wait_until,
 };
 
-/// Makes the authorities `old` and `new`, and a server's certificate from each.
+/// Creates two certificate authorities, `old` and `new`, and a server certificate signed by each.
 const AUTHORITIES: &str = "
     make() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 \"$@\"; }
     for it in old new; do

@@ -1,4 +1,4 @@
-//! The environment of CMD, and its background processes.
+//! Tests for CMD's environment, and for the background processes that it leaves behind.
 
 use std::fs;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! Options, variables, `leaselock.toml` and profiles.
+//! Tests for configuration through options, environment variables, `leaselock.toml` and profiles.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,7 @@ mod nested;
 mod no_store;
 mod secrets;
 
-/// A home directory with a project.
+/// A temporary home directory that contains a project directory.
 struct Home(TempDir);
 
 impl Home {
@@ -37,7 +37,7 @@ impl Home {
         self.path().join("project")
     }
 
-    /// Writes the user's file.
+    /// Writes the user's config file, and returns its path.
     fn write(&self, text: &str) -> PathBuf {
         write(&self.path().join(".config/leaselock/leaselock.toml"), text)
     }
@@ -60,13 +60,13 @@ impl Home {
         fs::read_dir(self.path().join("locks")).unwrap().next().is_none()
     }
 
-    /// The URL of a directory for locks.
+    /// Returns the URL of a directory store inside this home.
     fn store(&self) -> String {
         format!("file://{}/locks", self.path().display())
     }
 }
 
-/// Only the owner can read the file. Otherwise secrets in it would cause a warning.
+/// Writes a file that only its owner can read, so that secrets in it don't cause a warning.
 fn write(path: &Path, text: &str) -> PathBuf {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
@@ -74,24 +74,24 @@ fn write(path: &Path, text: &str) -> PathBuf {
     path.to_owned()
 }
 
-/// The value of a key and its source, as `leaselock config` prints them.
+/// Returns the value and source of `key`, as printed by `leaselock config`.
 #[track_caller]
 fn setting(command: &mut Command, key: &str) -> [String; 2] {
     let output = finish(command.arg("config"));
     assert_code(&output, 0);
-    // A long path continues on a line of its own.
+    // Rejoin long paths, which wrap onto a new line.
     let text = stdout(&output).replace("\n ", "  ");
     let row = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')).unwrap();
     <[_; 2]>::from(row.rsplit_once("  ").unwrap()).map(|cell| cell.trim().to_owned())
 }
 
-/// A key in each of its forms.
+/// A config key, with its matching option and environment variable.
 struct Sample {
     key: &'static str,
-    /// `None` if `config` does not have it.
+    /// `None` if the `config` subcommand doesn't accept the option.
     option: Option<&'static str>,
     variable: &'static str,
-    /// From the lowest source to the highest.
+    /// One value per source, from lowest to highest precedence.
     values: [&'static str; 4],
 }
 
@@ -197,7 +197,7 @@ fn sources_of_each_key_have_their_precedence() {
 
 #[test]
 fn default_store_is_in_the_home_of_the_user_database() {
-    // HOME is another directory here, and does not count.
+    // `HOME` points to a different directory here, and must be ignored.
     let home = Home::new();
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap();
     let store = url::Url::from_file_path(user.dir.join(".local/state/leaselock/locks")).unwrap();
@@ -241,7 +241,7 @@ fn acquire_uses_owner_and_wait_but_needs_its_own_ttl() {
     assert!(stderr(&output).contains("held by crew"), "{}", stderr(&output));
 }
 
-/// Prints the record while CMD runs.
+/// A CMD that prints the record while the lock is held.
 const SHOW: &str = "\"$LEASELOCK\" show etl --json";
 
 fn holder(home: &Home, arguments: &[&str]) -> Value {
@@ -292,7 +292,7 @@ fn conflicting_option_wins_over_a_configured_wait() {
         let text = stderr(&output);
         assert!(text.contains(&format!("\"outcome\":\"{outcome}\"")), "{options}: {text}");
     }
-    // An option also wins over a variable.
+    // An option also overrides an environment variable.
     let mut command = home.leaselock(&["run", "-n", "--json", "etl", "--", "true"]);
     let output = finish(command.env("LEASELOCK_WAIT", "5m"));
     assert_eq!(report(&output)["outcome"], "completed");
@@ -304,7 +304,7 @@ fn on_lost_can_be_configured() {
     let script =
         "trap ': >termed; exit' TERM; rm -r ../locks/etl.lock#; while :; do sleep 0.1; done";
     for (on_lost, is_asked) in [("kill", false), ("term", true)] {
-        // The grace is the time that a busy host has for the trap.
+        // The grace period must be long enough for a busy host to run the trap.
         let times = "ttl = '9s'\nkill-grace = '3s'";
         home.write(&format!("store = {:?}\n{times}\non-lost = {on_lost:?}", home.store()));
         assert_code(&home.output(&["run", "etl", "--", "sh", "-c", script]), 120);
@@ -335,7 +335,7 @@ fn options_of_another_provider_are_ignored_unless_given_as_an_option() {
     assert_code(&home.output(&["ls", "--store", &store]), 0);
     let output = home.output(&["ls", "--store", &store, "--store-option", "aws_region=r"]);
     assert_code(&output, 64);
-    // An option without a provider's prefix is not ignored.
+    // An option without a provider prefix isn't ignored.
     home.write("[store-options]\nregion = 'r'");
     assert_code(&home.output(&["ls", "--store", &store]), 64);
 }
@@ -343,7 +343,7 @@ fn options_of_another_provider_are_ignored_unless_given_as_an_option() {
 #[test]
 fn store_option_is_not_trimmed() {
     let home = Home::new();
-    // As in --store-option google_service_account_key="$(cat key.json)".
+    // Whitespace matters in `--store-option google_service_account_key="$(cat key.json)"`.
     let text = stdout(&home.output(&["config", "--store-option", "aws_region= r"]));
     assert!(text.contains("aws_region   r "), "{text}");
     let text = stdout(&home.output(&["config", "--store-option", "aws_region=r\nx=s"]));

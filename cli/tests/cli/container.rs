@@ -1,4 +1,5 @@
-//! `leaselock` as the first process of a container, and as a subreaper. Both adopt orphans.
+//! Tests `leaselock` as a container's first process (pid 1) and as a subreaper. In both roles it
+//! adopts orphans.
 
 #![allow(unsafe_code, reason = "only what is to become `leaselock` itself can make it a subreaper")]
 
@@ -15,7 +16,7 @@ use crate::support::{
     under, wait_for, wait_until, watchdog_of,
 };
 
-/// Leaves twenty orphans that end at once, and waits until all are reaped.
+/// Creates twenty orphans that exit immediately, and waits until all of them are reaped.
 const ORPHANS: &str = "\
 for i in $(seq 20); do sh -c 'sleep 0.01 & echo $! >> orphans'; done
 for i in $(seq 1000); do
@@ -26,10 +27,9 @@ for i in $(seq 1000); do
     sleep 0.02
 done";
 
-/// A command that makes `leaselock` the first process of a namespace.
+/// Returns a command prefix that makes `leaselock` the first process of a new PID namespace.
 ///
-/// The host's owner may forbid that, as the owners of containers often do. The tests of subreapers cover
-/// the same code.
+/// The host may forbid this, as containers often do. The subreaper tests cover the same code.
 pub(crate) fn first_process() -> &'static [&'static str] {
     let ways: [&[&str]; 2] = [
         &["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"],
@@ -43,14 +43,15 @@ pub(crate) fn first_process() -> &'static [&'static str] {
     found.expect("this test needs a PID namespace, which this host does not allow")
 }
 
-/// Makes the process of `command` a subreaper.
+/// Makes `command` run as a subreaper.
 fn adopting(mut command: Command) -> Command {
-    // SAFETY: between fork and exec there is one system call, which neither allocates nor locks.
+    // SAFETY: the closure runs between fork and exec, and makes a single system call, which neither
+    // allocates nor takes a lock.
     unsafe { command.pre_exec(|| Ok(prctl::set_child_subreaper(true)?)) };
     command
 }
 
-/// The `leaselock` whose parent is `starter`.
+/// Waits for `starter` to spawn `leaselock`, and returns its pid.
 fn inside(starter: &Running) -> Pid {
     wait_for("the command", || {
         let found = children_of(starter.pid()).into_iter();
@@ -88,7 +89,7 @@ fn waiting_subreaper_reaps_orphans() {
     let holder = ["run", "a", "--", "sh", "-c", script];
     let holder = Running::start(&mut sandbox.leaselock(&holder));
     line_of(&sandbox.file("held"));
-    // `exec` passes the children of the shell on to `leaselock`.
+    // After `exec`, the shell's children become children of `leaselock`.
     let start = "sleep 0.2 & sleep 0.4 & sleep 0.01 & exec \"$@\"";
     let waiting = ["run", "a", "--", "sh", "-c", "exit 5"];
     let command = under(&sandbox, &["sh", "-c", start, "sh"], &waiting);

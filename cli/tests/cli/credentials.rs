@@ -1,4 +1,5 @@
-//! Wrong credentials, variables and addresses. Each error has its cause, and comes soon.
+//! Tests that bad credentials, variables and addresses fail quickly, with an error that names the
+//! cause.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,11 +15,13 @@ use tempfile::TempDir;
 use crate::container::first_process;
 use crate::support::{Sandbox, assert_code, boot, finish, stderr, under};
 
-/// A permanent error is not retried for 30 s. The rest is time for busy hosts.
+/// Below the 30 s that retrying a permanent error would take, but with slack for a busy host.
 const SOON: Duration = Duration::from_secs(25);
 
-/// A server that gives every request the same answer, and keeps the heads of the requests. It
-/// leaves out the copies of slow requests, which it may only get to when their sender has ended.
+/// An HTTP server that sends the same response to every request, and records the request heads.
+///
+/// It doesn't record hedges (duplicates of slow requests), because it may not read those until
+/// after the sender has exited.
 struct Server {
     address: String,
     heads: Arc<Mutex<Vec<String>>>,
@@ -45,7 +48,7 @@ impl Server {
         Self { address, heads }
     }
 
-    /// The first value of a header.
+    /// Returns the first recorded value of a header.
     fn header(&self, name: &str) -> String {
         let heads = self.heads.lock().unwrap();
         let mut lines = heads.iter().flat_map(|head| head.lines());
@@ -58,7 +61,8 @@ impl Server {
     }
 }
 
-/// Reads a request and answers it. `note` gets its head first, because the answer may end the command.
+/// Reads one request and responds to it. Passes the head to `note` first, because the CLI may exit
+/// as soon as it has the response.
 fn exchange(client: TcpStream, answer: &str, note: impl FnOnce(String)) -> Option<()> {
     let mut reader = BufReader::new(client);
     let mut head = String::new();
@@ -66,7 +70,7 @@ fn exchange(client: TcpStream, answer: &str, note: impl FnOnce(String)) -> Optio
         match reader.read_line(&mut head) {
             Ok(0) => return None,
             Ok(_) => {}
-            // This is no HTTP. Real servers also answer in HTTP.
+            // The request isn't HTTP. Respond in HTTP anyway, as real servers do.
             Err(_) => break,
         }
     }
@@ -78,7 +82,8 @@ fn exchange(client: TcpStream, answer: &str, note: impl FnOnce(String)) -> Optio
     reader.into_inner().write_all(answer.as_bytes()).ok()
 }
 
-/// `leaselock` for a user with only a home, in a cloud without a metadata service.
+/// Returns a `leaselock` command for a new user, who has only a home directory and no cloud
+/// metadata service.
 fn newcomer(home: &TempDir, url: &str, variables: &[(&str, &str)]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_leaselock"));
     command.env_clear().env("HOME", home.path()).env("LEASELOCK_CONFIG", "");
@@ -90,7 +95,7 @@ fn newcomer(home: &TempDir, url: &str, variables: &[(&str, &str)]) -> Command {
 
 const RUN: [&str; 4] = ["run", "x", "--", "true"];
 
-/// The output of a new user's command, which must come soon.
+/// Runs `leaselock run` as a new user, and checks that it exits within `SOON`.
 fn soon(url: &str, variables: &[(&str, &str)]) -> Output {
     let began = boot();
     let output = finish(newcomer(&TempDir::new().unwrap(), url, variables).args(RUN));
@@ -301,7 +306,8 @@ fn endpoint_of_a_profile_needs_permission_for_plain_http() {
     }
 }
 
-/// A service that returns credentials of a container once. They expire after three minutes.
+/// Starts a container credentials endpoint that responds only once, and returns its URL. The
+/// credentials expire after three minutes.
 fn once(id: &str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/credentials", listener.local_addr().unwrap());
@@ -320,7 +326,7 @@ fn once(id: &str) -> String {
 
 #[test]
 fn valid_credentials_are_used_while_their_source_is_down() {
-    // The server causes retries.
+    // A 503 makes the client retry.
     let server = Server::answering(503, "");
     let source = once("lasting");
     let home = TempDir::new().unwrap();
@@ -342,11 +348,12 @@ fn full_quota_is_reported_at_once_without_markup() {
     assert!(said.contains("the store is full") && !said.contains('<'), "{said}");
 }
 
-/// Ends a script whose output stays open after its exit. The library collects the exit code only at the end of the
-/// output, so anybody else who reaps children comes first.
+/// Keeps a script's output open after the script exits. The library collects the exit code only at
+/// EOF, so any other code that reaps children gets there first.
 const LINGER: &str = "sleep 0.3 &";
 
-/// `leaselock` with keys from a `credential_process`, which exits with `code`. The store is `server`.
+/// Returns a `leaselock` command that uses `server` as its store, and gets its credentials from a
+/// `credential_process` that exits with `code`.
 fn with_credential_process(
     sandbox: &Sandbox,
     server: &Server,
@@ -385,7 +392,7 @@ fn check_exit_code_of_credential_process(starter: &[&str]) {
         for code in [0, 1] {
             let (sandbox, server) = (Sandbox::new(), Server::answering(403, ""));
             let mut command = with_credential_process(&sandbox, &server, starter, arguments, code);
-            // `hold` gives up when its input ends.
+            // Keep stdin open, because `hold` gives up at EOF.
             let (input, _open) = std::io::pipe().unwrap();
             let output = finish(command.stdin(Stdio::from(input)));
 
@@ -401,7 +408,8 @@ fn check_exit_code_of_credential_process(starter: &[&str]) {
     }
 }
 
-/// The kernel reaps the children of a process that ignores SIGCHLD, and that setting is inherited.
+/// If a process ignores SIGCHLD, the kernel reaps its children, and `leaselock` can inherit that
+/// setting.
 #[test]
 fn credential_process_works_if_children_are_ignored() {
     let (sandbox, server) = (Sandbox::new(), Server::answering(403, ""));

@@ -1,4 +1,5 @@
-//! Programs leave helpers outside their session. Those are stopped, but are no unfinished work.
+//! Tests for daemons, the helper processes that programs leave outside their session. They're
+//! stopped, but don't count as unfinished work.
 
 use std::fs;
 use std::process::Output;
@@ -7,8 +8,8 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::support::{Sandbox, assert_code, finish, lives, pid_in, require, stderr, stdout};
 
-/// Runs `script` under `--once`, and checks that its success is recorded. The grace is long, because
-/// a new daemon may need a while to leave the session on a busy host.
+/// Runs `script` under `--once`, and checks that its success is recorded. The grace period is long
+/// because, on a busy host, a new daemon may take a while to leave the session.
 #[track_caller]
 fn succeeds(sandbox: &Sandbox, options: &[&str], script: &str) -> Output {
     let once = ["run", "--once", "--ttl=3m", "--kill-grace=1m"];
@@ -23,7 +24,7 @@ fn daemon_is_stopped_without_a_say_in_the_outcome() {
     for daemon in [
         "setsid sleep 1000",
         "(sleep 0.3; exec setsid sleep 1000)",
-        // This one never reaps the child that it has left in the session.
+        // This daemon leaves a child in the session, and never reaps it.
         "(true & exec setsid sleep 1000)",
     ] {
         let sandbox = Sandbox::new();
@@ -72,8 +73,9 @@ fn agent_of_gpg_does_not_undo_a_success() {
     assert!(stderr(&output).contains("in the background: gpg-agent"), "{output:?}");
 }
 
-/// Since version 2.47, each commit leaves a process for maintenance, usually for a moment. Older
-/// versions leave one only if there is something to do. The hook makes sure that one is left.
+/// Since git 2.47, every commit leaves a maintenance process behind, usually briefly. Older
+/// versions do so only if maintenance is needed, so the test's hook makes sure that a process is
+/// always left.
 #[test]
 #[ignore = "needs git"]
 fn each_item_is_committed_once() {

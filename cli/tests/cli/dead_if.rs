@@ -1,4 +1,4 @@
-//! `--dead-if`: a command says whether the holder is dead.
+//! Tests for `--dead-if`, which runs a user's command to check whether the holder is dead.
 
 use std::fs;
 
@@ -10,10 +10,10 @@ use crate::support::{
     wait_for, wait_until,
 };
 
-/// Says `gone`, but never ends. Its child ignores TERM.
+/// A check that prints `gone` but never exits. Its child ignores SIGTERM.
 const HANGS: &str = "echo gone; trap '' TERM; sleep 1000 & echo $! > child; wait";
 
-/// A store in which `x` is held for a day.
+/// Returns a store in which `x` is held for a day.
 fn held() -> Sandbox {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["acquire", "--ttl", "24h", "x"]), 0);
@@ -101,7 +101,7 @@ fn check_that_hangs_ends_with_a_signal_to_the_waiter() {
 #[test]
 fn check_that_hangs_ends_with_the_wait() {
     let sandbox = held();
-    // On a busy host, a wait can end before its first question.
+    // Retry, because on a busy host the wait can time out before the check has run at all.
     wait_for("a question", || {
         let arguments = ["run", "--wait", "1s", "--dead-if", HANGS, "x", "--", "true"];
         assert_code(&sandbox.output(&arguments), 75);

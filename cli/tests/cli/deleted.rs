@@ -1,4 +1,4 @@
-//! A holder notices within one renewal that its record was deleted or replaced.
+//! Tests that a holder notices within one renewal that its record was deleted or replaced.
 
 use std::fs;
 use std::thread;
@@ -8,9 +8,9 @@ use crate::support::{
     KINDS, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, stderr, wait_until,
 };
 
-/// The first renewal comes within 6.6 s, and the second one after 10.8 s at the earliest.
+/// With this TTL, the first renewal happens within 6.6 s, and the second no earlier than 10.8 s.
 const TTL: &str = "18s";
-/// Enough for one renewal and a stall, but not for two renewals.
+/// Long enough for one renewal plus a host stall, but not for two renewals.
 const ONE_RENEWAL: Duration = Duration::from_millis(10_800);
 const JOB: &str = "echo $$ > pid; exec sleep 1000";
 
@@ -19,7 +19,7 @@ fn start(sandbox: &Sandbox, command: &str, kind: &[&str], script: &str) -> Runni
     Running::start(&mut sandbox.leaselock(&words.concat()))
 }
 
-/// Waits for the job, corrupts its record, and expects the job to be stopped after one renewal.
+/// Waits for the job to start, corrupts its record, and checks that it's stopped after one renewal.
 #[track_caller]
 fn assert_noticed(sandbox: &Sandbox, kind: &[&str], corrupt: impl FnOnce()) {
     let job = pid_in(&sandbox.file("pid"));
@@ -32,7 +32,7 @@ fn assert_noticed(sandbox: &Sandbox, kind: &[&str], corrupt: impl FnOnce()) {
     });
 }
 
-/// Runs the checks at the same time, because each waits for a renewal.
+/// Runs `check` for each kind of lock. They run in parallel, because each waits for a renewal.
 fn for_each_kind(check: fn(&[&str])) {
     thread::scope(|scope| {
         for kind in KINDS.into_iter().chain([&["--shared"][..]]) {

@@ -1,4 +1,4 @@
-//! `acquire`, `renew` and `release` in scripts.
+//! Tests for `acquire`, `renew` and `release`, as scripts use them.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -25,14 +25,14 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
-/// Acquires `a`. Returns the holder's id.
+/// Acquires `a`, and returns the holder id.
 fn acquire(sandbox: &Sandbox) -> String {
     let output = sandbox.output(&["acquire", "--ttl", "10m", "a"]);
     assert_code(&output, 0);
     stdout(&output).trim().to_owned()
 }
 
-/// Acquires `a` with a handle file. Returns its content.
+/// Acquires `a` with a handle file, and returns the file's contents.
 fn acquire_into(sandbox: &Sandbox, file: &str) -> Value {
     let output = sandbox.output(&["acquire", "--ttl", "10m", "--handle", file, "a"]);
     assert_code(&output, 0);
@@ -124,7 +124,7 @@ fn handle_file_is_private() {
     assert_eq!(mode(&file), 0o600);
     assert_eq!(fs::read_dir(sandbox.files()).unwrap().count(), 1, "no draft is left");
 
-    // The file may be the only trace of a lease.
+    // An existing handle file must not be overwritten: it may be the only trace of a lease.
     let again = sandbox.output(&["acquire", "--ttl", "1m", "--handle", "lease.json", "b"]);
     assert_code(&again, 64);
     assert!(stderr(&again).contains("leaselock release --handle lease.json"), "{}", stderr(&again));
@@ -168,7 +168,7 @@ fn failed_acquire_leaves_no_file() {
     assert_eq!(sandbox.record("a").text(), before);
 }
 
-/// `acquire --handle lease.json` that waits for `a`.
+/// Starts `acquire --handle lease.json`, and returns once it's waiting for `a`.
 fn waiting(sandbox: &Sandbox) -> Child {
     let message = sandbox.file("message");
     let mut waiting = sandbox.leaselock(&["acquire", "--ttl", "1m", "--handle", "lease.json", "a"]);
@@ -202,7 +202,7 @@ fn killed_waiter_leaves_no_file() {
     acquire_into(&sandbox, "lease.json");
 }
 
-/// Two jobs may share a workspace.
+/// This can happen when two jobs share a workspace.
 #[test]
 fn existing_handle_is_not_overwritten_after_the_wait() {
     let sandbox = Sandbox::new();
@@ -236,7 +236,7 @@ fn assert_handle_is_refused(sandbox: &Sandbox, fault: &str) {
     assert_eq!(renewals(sandbox), 0);
 }
 
-/// The file may come from another user or from a cloned repository.
+/// A handle file may come from another user or from a cloned repository.
 #[test]
 fn untrusted_handle_is_refused_without_a_misleading_hint() {
     let sandbox = Sandbox::new();
@@ -272,7 +272,8 @@ fn handle_of_another_user_is_refused() {
     assert_code(&sandbox.output(&["release", "--handle", "lease.json"]), 0);
 }
 
-/// An unknown lease would block the lock for its whole TTL.
+/// Without its handle, nobody would know about the lease, and it would block the lock for its whole
+/// TTL.
 #[test]
 fn lock_is_released_if_the_handle_cannot_be_written() {
     let sandbox = Sandbox::new();
@@ -324,7 +325,7 @@ fn invalid_handle_is_refused_and_kept() {
         assert_eq!(fs::read_to_string(sandbox.file("lease.json")).unwrap(), text);
     }
     assert_code(&sandbox.output(&["release", "--handle", "nowhere.json"]), 78);
-    // Reading a pipe would block.
+    // A FIFO must be refused, because reading it would block.
     nix::unistd::mkfifo(&sandbox.file("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     assert_code(&sandbox.output(&["release", "--handle", "pipe"]), 78);
     assert!(sandbox.stored().is_empty());
@@ -353,7 +354,7 @@ fn usage_errors_are_64() {
     assert!(sandbox.stored().is_empty());
 }
 
-/// The examples of `acquire --help`.
+/// Runs the examples in `acquire --help`.
 #[test]
 fn examples_of_the_help_work() {
     let sandbox = Sandbox::new();

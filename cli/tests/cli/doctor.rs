@@ -1,4 +1,4 @@
-//! `doctor`.
+//! Tests for `doctor` and the store check.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -24,7 +24,7 @@ fn fit_store_passes_all_checks() {
     let text = stdout(&output);
     assert_eq!(text.lines().filter(|line| line.starts_with('✓')).count(), 14 + 4, "{text}");
     assert!(text.ends_with("\nVerdict: this store can hold locks.\n"), "{text}");
-    // The first line is the URL, which must stay in one piece.
+    // Skip the first line: it's the URL, which must not be wrapped.
     assert!(text.lines().skip(1).all(|line| line.chars().count() <= 80), "{text}");
     assert!(!text.contains('\u{1b}'), "no colours where nobody looks");
     assert_eq!(sandbox.stored(), [""; 0]);
@@ -36,7 +36,7 @@ fn fit_store_passes_all_checks() {
     assert_eq!(printed["findings"][0]["verdict"], "passed");
 }
 
-/// Exit code, stdout and stderr behind a proxy with this fault.
+/// Runs `doctor` behind a proxy that injects `fault`. Returns the exit code, stdout and stderr.
 fn behind(fault: Fault) -> (i32, String, String) {
     let (proxy, url) = Backend::Ministack.fresh_url().proxied();
     proxy.plan(move |_| fault.clone());
@@ -106,8 +106,10 @@ fn denied_access_is_77_and_no_answer_69() {
     }
 }
 
-/// Runs `doctor --json` behind a proxy that follows `plan`, and compares the exit code and the status of
-/// plain locks, queues, retention and pruning. The first problem must mention `cause`.
+/// Runs `doctor --json` behind a proxy that follows `plan`, and checks the exit code and report.
+///
+/// `statuses` gives the expected status of plain locks, queues, retention and pruning, in that
+/// order. The first problem reported must mention `cause`.
 #[track_caller]
 fn assert_features(
     plan: fn(&RequestView) -> Option<Fault>,
@@ -135,7 +137,7 @@ fn lists(request: &RequestView) -> bool {
     request.query.contains("list-type")
 }
 
-/// Also in a batch.
+/// Whether `request` is a delete, including a batch delete.
 fn deletes(request: &RequestView) -> bool {
     matches!(&*request.method, "DELETE" | "POST")
 }
@@ -287,7 +289,8 @@ fn read_only_directory_is_77() {
     fs::set_permissions(&directory, fs::Permissions::from_mode(0o555)).unwrap();
     let url = format!("file://{}", directory.display());
     let mut doctor = if nix::unistd::geteuid().is_root() {
-        // Root may write everywhere. Another user must be able to run a copy of the program.
+        // Root can write anywhere, so run as another user, with a copy of the binary that this user
+        // can execute.
         let program = sandbox.file("leaselock");
         fs::copy(env!("CARGO_BIN_EXE_leaselock"), &program).unwrap();
         fs::set_permissions(sandbox.files(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -316,7 +319,7 @@ fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
         }
         for _ in 0..buckets {
             let (proxy, url) = Backend::Ministack.fresh_url().proxied();
-            // The check outlasts the wait for one request, and the job.
+            // Make the store check outlast both the wait for a single request and the job.
             proxy.on_all_puts(Fault::DelayBefore(Duration::from_millis(300)));
             stores.push(format!("--store={url}"));
             proxies.push(proxy);
@@ -325,8 +328,8 @@ fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
         let job = "until [ -e go ]; do sleep 0.1; done";
         arguments.extend(["run", "-w", "1s", "x", "--", "sh", "-c", job]);
         let run = Running::start(&mut sandbox.leaselock(&arguments));
-        // A check begins after the store's first answer. The command does not wait for a store that
-        // has given none by the end of the job, because that store may be down.
+        // A store's check starts after its first response. The CLI doesn't wait for a store that
+        // hasn't responded by the end of the job, because that store may be down.
         wait_until("the checks begin", || proxies.iter().all(|proxy| proxy.requests("PUT") > 0));
         fs::write(sandbox.file("go"), "").unwrap();
 
@@ -346,11 +349,11 @@ fn only_the_first_run_says_that_it_checks_the_store() {
     let ((proxy, url), sandbox) = (url.proxied(), Sandbox::new());
     proxy.plan(|request| {
         if request.is_put() {
-            // This slows the check down, because a quick one prints nothing.
+            // Slow the check down, because a fast one prints nothing.
             Fault::DelayBefore(Duration::from_millis(60))
         } else if request.path.ends_with("/x.lock") {
-            // The check begins after the first read, and so after the command has begun to report
-            // on its wait. On a cloud, the credentials and the connection can take that long.
+            // Delay the first read, so that the check starts after the CLI has begun printing wait
+            // messages. On a real cloud, getting credentials and connecting can take this long.
             Fault::DelayBefore(Duration::from_secs(1))
         } else {
             Fault::Pass
@@ -364,7 +367,7 @@ fn only_the_first_run_says_that_it_checks_the_store() {
     }
 }
 
-/// The job goes on in both cases, so without these lines its user would never know.
+/// The job keeps running in both cases, so without these messages the user would never find out.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn overdue_check_and_its_failure_are_printed_even_with_quiet() {
@@ -374,7 +377,7 @@ async fn overdue_check_and_its_failure_are_printed_even_with_quiet() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["--store", &url, "run", "x", "--", "true"]), 0);
 
-    // A line of the cache begins with the time of its pass, which we move to 1970.
+    // Each line of the cache starts with the time when the check passed. Move that back to 1970.
     let cache = String::from_utf8(test_store.get(CACHE).await).unwrap();
     let (_, rest) = cache.split_once(' ').unwrap();
     test_store.put(CACHE, format!("1 {rest}").as_bytes()).await;
@@ -411,7 +414,7 @@ fn replica_gets_a_warning_and_no_refusal() {
         });
     };
 
-    // This is what the objects of the original say.
+    // Objects in the source bucket have this status, so it must not cause a warning.
     answer_with("x-amz-replication-status", "COMPLETED");
     assert_code(&run(), 0);
     assert_eq!(stderr_without_progress(&run()), "");

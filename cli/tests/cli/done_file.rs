@@ -1,4 +1,4 @@
-//! Where `LEASELOCK_DONE_FILE` is, and what happens if there is no place for it.
+//! Tests where `LEASELOCK_DONE_FILE` is placed, and what happens if no location is available.
 
 use std::fs;
 use std::os::unix::fs::{chown, symlink};
@@ -46,7 +46,9 @@ fn watchdog_removes_the_directory_after_a_crash() {
     wait_until("the removal", || !file.parent().unwrap().exists());
 }
 
-/// Kills a run after `occupy` has taken the name of its directory in a folder that it has not used.
+/// Checks that the watchdog's cleanup after a crash spares files that aren't ours. `occupy` creates
+/// a decoy with the name of the run's done-file directory, in a candidate location that the run
+/// didn't use.
 fn assert_crash_spares(occupy: impl FnOnce(&Path)) {
     let sandbox = Sandbox::new();
     let unused = sandbox.file("unused");
@@ -61,7 +63,7 @@ fn assert_crash_spares(occupy: impl FnOnce(&Path)) {
 
     run.signal(Signal::SIGKILL);
 
-    // The watchdog frees the key after it has cleaned up.
+    // This waits for the cleanup, because the watchdog frees the key only afterwards.
     assert_code(&sandbox.output(&["run", "--once", "a", "--", "true"]), 0);
     assert!(!used.exists());
     assert!(foreign.join("done").exists());
@@ -84,19 +86,19 @@ fn watchdog_deletes_no_file_in_the_directory_of_another_user() {
 
 const REMOVE_DIRECTORY: &str = r#"rmdir "${LEASELOCK_DONE_FILE%/*}""#;
 
-/// The page and the help that explain the file.
+/// Returns the two texts that document the done file: its page and `run --help`.
 fn documents() -> [String; 2] {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/tools/once.md");
     [fs::read_to_string(page).unwrap(), stdout(&Sandbox::new().output(&["run", "--help"]))]
 }
 
-/// The messages about a script that exits with 0 and has not succeeded.
+/// Returns what the CLI prints about a `script` that exits with 0 but doesn't count as a success.
 fn messages_about(script: &str) -> String {
     let run = ["run", "--once", "--kill-grace=10ms", "a", "--", "sh", "-c", script];
     stderr(&Sandbox::new().output(&run))
 }
 
-/// The script that `text` recommends, with `work` as its program.
+/// Extracts the script that `text` recommends, and substitutes `work` for its program.
 fn recommended(text: &str, work: &str) -> String {
     let line = text.lines().find(|line| line.contains("touch \"$LEASELOCK_DONE_FILE"));
     let script = line.expect(text).split('\'').nth(1).unwrap();
@@ -104,7 +106,7 @@ fn recommended(text: &str, work: &str) -> String {
     script.replace(program.expect(script), &format!("{{ {work}; }}"))
 }
 
-/// What two calls of one key print, if `starter` starts their script.
+/// Runs `script` through `starter` twice under the same key, and returns the combined stdout.
 fn call_twice(starter: &[&str], script: &str) -> String {
     let sandbox = Sandbox::new();
     let run = [&["run", "--once", "--kill-grace=10ms", "a", "--"], starter, &["sh", "-c", script]]
@@ -152,9 +154,9 @@ fn no_documented_form_pays_twice_as_another_user() {
     assert_eq!(call_twice(&other_user, &script), "");
 }
 
-/// Runs the command with nine items on stdin, in a container in which `folders` are read-only.
+/// Runs the CLI with nine items on stdin, in a container where `folders` are read-only.
 fn with_read_only(sandbox: &Sandbox, folders: &str, arguments: &[&str]) -> Output {
-    // The store may be below one of the folders, and stays writable as a mount of its own.
+    // The store may be inside one of `folders`, so give it its own mount to keep it writable.
     let setup = format!(
         r#"set -e; mount --bind "$0" "$0"
         for folder in {folders}; do mount --rbind $folder $folder; mount -o remount,bind,ro $folder; done

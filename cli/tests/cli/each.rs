@@ -1,4 +1,5 @@
-//! `each`: workers share a list, and end when every item is done or has failed.
+//! Tests for `each`, whose workers share a list of items and exit once every item is done or has
+//! failed.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -17,12 +18,12 @@ use crate::support::{
     stderr, stdout, wait_until, watchdog_of,
 };
 
-/// Notes that the item is done.
+/// A script that appends its item to the file `done`.
 const NOTE: &str = r#"echo "$1" >> done"#;
-/// Notes its pid, and runs until the file `go` exists.
+/// Like `NOTE`, but first writes its pid and waits until the file `go` exists.
 const WAIT: &str = r#"echo $$ > "pid.$1"; until [ -e go ]; do sleep 0.1; done; echo "$1" >> done"#;
 
-/// Gives `command` these bytes on stdin.
+/// Sets the stdin of `command` to `input`.
 fn feed(sandbox: &Sandbox, mut command: Command, input: impl AsRef<[u8]>) -> Command {
     let file = tempfile::NamedTempFile::new_in(sandbox.files()).unwrap();
     fs::write(&file, input).unwrap();
@@ -30,7 +31,7 @@ fn feed(sandbox: &Sandbox, mut command: Command, input: impl AsRef<[u8]>) -> Com
     command
 }
 
-/// Runs `script` with each item as `$1`, under the prefix `job`.
+/// Returns a command that runs `script` with each item as `$1`, under the prefix `job`.
 fn each(sandbox: &Sandbox, options: &[&str], items: &str, script: &str) -> Command {
     let mut command = sandbox.leaselock(&["each", "--json"]);
     command.args(options).args(["job", "--", "sh", "-c", script, "sh", "{}"]);
@@ -41,7 +42,7 @@ fn run_each(sandbox: &Sandbox, options: &[&str], items: &str, script: &str) -> O
     finish(&mut each(sandbox, options, items, script))
 }
 
-/// The lines of the file `done`, sorted.
+/// Returns the lines of the file `done`, sorted.
 fn done(sandbox: &Sandbox) -> Vec<String> {
     let text = fs::read_to_string(sandbox.file("done")).unwrap_or_default();
     let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
@@ -49,7 +50,7 @@ fn done(sandbox: &Sandbox) -> Vec<String> {
     lines
 }
 
-/// The child that runs [`WAIT`] for `item`.
+/// Returns the pid of the child that runs [`WAIT`] for `item`, once it has started.
 fn child(sandbox: &Sandbox, item: &str) -> Pid {
     pid_in(&sandbox.file(&format!("pid.{item}")))
 }
@@ -62,7 +63,7 @@ fn workers(parent: &Running) -> Vec<Pid> {
     children_of(parent.pid()).into_iter().map(|(pid, _)| pid).collect()
 }
 
-/// How each hold of an item's key has ended.
+/// Returns how each past hold of an item's key ended.
 fn endings(sandbox: &Sandbox, item: &str) -> Vec<Value> {
     let shown = sandbox.show(&format!("job/{item}"));
     shown["history"].as_array().unwrap().iter().map(|past| past["ended"].clone()).collect()
@@ -73,7 +74,8 @@ fn hosts_share_the_items(backend: Backend) {
     let url = backend.fresh_url();
     let items: Vec<_> = (10..30).map(|number| number.to_string()).collect();
 
-    // No item ends before each host has begun one, so the test fails if one waits for another's.
+    // No item finishes until every host has started one, so the test fails if a host waits for
+    // another host's item.
     let script = r#"touch "began.$HOST"
         until [ -e began.a ] && [ -e began.b ] && [ -e began.c ]; do sleep 0.1; done
         echo "$1" >> done"#;
@@ -183,7 +185,7 @@ fn item_of_a_dead_host_is_taken_over() {
 fn other_worker_finishes_what_a_killed_one_has_begun() {
     for kills_watchdog in [false, true] {
         let sandbox = Sandbox::new();
-        // A lease of an hour shows that the item is freed, and does not have to expire.
+        // The one-hour TTL proves that the item was freed rather than left to expire.
         let options = ["-j2", "--ttl", "1h", "--max-attempts", "2"];
         let parent = Running::start(&mut each(&sandbox, &options, "a\nb\n", WAIT));
         let children = [child(&sandbox, "a"), child(&sandbox, "b")];
@@ -236,7 +238,7 @@ fn killed_parent_leaves_no_process_and_no_lease() {
 fn signal_stops_the_list_and_the_next_call_goes_on() {
     for (signal, is_for_group) in [(Signal::SIGTERM, false), (Signal::SIGUSR1, true)] {
         let sandbox = Sandbox::new();
-        // The first item succeeds, and the next two answer the signal with 0.
+        // The first item succeeds. The next two exit with 0 when they get the signal.
         let script = r#"trap 'exit 0' TERM USR1
             if mkdir first 2> /dev/null; then echo "$1" >> done; exit; fi
             echo "$1" >> began; while :; do sleep 0.1; done"#;
@@ -393,7 +395,7 @@ fn missing_program_ends_the_call_unless_it_is_the_item() {
         let is_item = |key: &&String| key.starts_with("job/") && !key.contains('=');
         assert!(sandbox.stored().iter().filter(is_item).count() <= 2);
     }
-    // None of that has used up an attempt.
+    // None of those failures used up an attempt.
     assert_code(&run_each(&sandbox, &["--max-attempts", "1"], items, NOTE), 0);
 
     let command = sandbox.leaselock(&["each", "--json", "programs", "--", "{}"]);
@@ -404,7 +406,7 @@ fn missing_program_ends_the_call_unless_it_is_the_item() {
 
 #[test]
 fn list_within_one_of_its_own_items_is_refused() {
-    // `sudo` removes the variable too.
+    // Also try without `LEASELOCK_HELD`, which `sudo` would remove.
     for wrapper in ["", "env -u LEASELOCK_HELD"] {
         let sandbox = Sandbox::new();
         let program = env!("CARGO_BIN_EXE_leaselock");
@@ -424,7 +426,7 @@ fn list_within_one_of_its_own_items_is_refused() {
 fn reader_that_has_gone_stops_the_list() {
     let sandbox = Sandbox::new();
     let program = env!("CARGO_BIN_EXE_leaselock");
-    // With several jobs, the parent has to pass on that the reader has gone.
+    // With several jobs, the parent has to propagate the closed pipe to them.
     let line = format!("seq 9 | {{ {program} each -j2 two -- yes; echo $? > code; }} | head -n 1");
     assert_code(&sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]), 0);
     assert_eq!(
@@ -432,7 +434,7 @@ fn reader_that_has_gone_stops_the_list() {
         ("141", "absent")
     );
 
-    // Each child prints until the reader has gone.
+    // Each child prints until the reader closes the pipe.
     let line = format!("seq 5 | {{ {program} each job -- yes; echo $? > code; }} | head -n 1");
     assert_code(&sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]), 0);
 
@@ -465,7 +467,7 @@ fn broken_host_leaves_the_items_to_the_healthy_one() {
 #[test]
 fn item_that_kills_the_command_is_given_up_alone() {
     let sandbox = Sandbox::new();
-    // Until their last attempts, the sound items are still running when the bad one strikes.
+    // Except on their last attempt, the good items are still running when the bad one kills `each`.
     let script = r#"[ $LEASELOCK_ATTEMPT = 3 ] || touch "began.$1.$LEASELOCK_ATTEMPT"
         if [ $1 = bad ]; then
             until [ $LEASELOCK_ATTEMPT = 3 ] || [ $(ls began.*.$LEASELOCK_ATTEMPT | wc -l) = 4 ]; do sleep 0.1; done
@@ -498,7 +500,7 @@ fn max_failures_counts_over_all_jobs() {
 
     assert_code(&output, 123);
     assert!(stderr(&output).contains("job: stopped by --max-failures"), "{output:?}");
-    // The other two jobs may have begun an item before the fourth failure.
+    // The other two jobs may each have started an item before the fourth failure.
     assert!((4..=6).contains(&done(&sandbox).len()), "{:?}", done(&sandbox));
     let report = report(&output);
     Schema::read().check("batch", &report);
@@ -534,7 +536,7 @@ fn item_in_the_script_of_a_shell_is_refused() {
 #[test]
 fn lines_of_several_jobs_are_not_mixed_up() {
     let sandbox = Sandbox::new();
-    // Each child writes half a line, and the rest only when all have done so.
+    // Each child writes half a line, and finishes it only after all the others have written theirs.
     let script = r#"printf "$1"; printf "$1" >&2; touch "half.$1"
         until [ -e half.a ] && [ -e half.b ] && [ -e half.c ]; do sleep 0.1; done
         echo "$1" >&2; printf "$1\nend""#;
@@ -659,7 +661,7 @@ fn running_item_can_be_broken_as_it_was_written() {
 #[test]
 fn jobs_of_one_call_do_not_all_try_a_bad_item() {
     let sandbox = Sandbox::new();
-    // No item ends before each job has begun one, so three jobs have a success.
+    // No item finishes until every job has started one, so three of the jobs each have a success.
     let script = r#"touch "began.$1"; until [ "$(ls began.* | wc -l)" = 4 ]; do sleep 0.1; done; [ "$1" != 1 ]"#;
     let output = run_each(&sandbox, &["-j4"], "1\n2\n3\n4", script);
     assert_eq!(report(&output)["failures"][0]["attempts"], 2, "{output:?}");
@@ -721,7 +723,7 @@ fn terminal_shows_a_bar_that_leaves_the_output_alone() {
 #[test]
 #[ignore = "needs tmux"]
 fn control_c_stops_all_workers_and_the_loop_of_the_shell() {
-    // In the second case, one child has taken the terminal, as for a password.
+    // In the second case, one child has taken over the terminal, as a password prompt would.
     for question in ["", "if mkdir asks; then read answer < /dev/tty; fi; "] {
         let sandbox = Sandbox::new();
         let terminal = Terminal::open(&sandbox);

@@ -1,4 +1,5 @@
-//! `elect`: one CMD runs at a time, and a leader campaigns again after a loss.
+//! Tests for `elect`: only one CMD runs at a time, and a leader campaigns again after losing its
+//! lease.
 
 use std::fs;
 use std::process::Command;
@@ -15,7 +16,7 @@ use crate::support::{
     wait_for, wait_until, watchdog_of,
 };
 
-/// Records its term and its process number, and runs on.
+/// A CMD that records its term and pid, then runs forever.
 const LEAD: &str = "echo $$ > pid.$LEASELOCK_TERM; echo $LEASELOCK_TERM >> terms
 while :; do sleep 0.1; done";
 
@@ -23,7 +24,8 @@ fn elect(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
     let mut arguments = vec!["elect", "--json"];
     arguments.extend(options);
     arguments.extend(["a", "--", "sh", "-c", script]);
-    // A background job of a shell ignores INT, and the command would keep that.
+    // Reset the signal handlers: a shell's background job ignores SIGINT, and the CLI would inherit
+    // that.
     let mut command = Command::new("env");
     let direct = sandbox.leaselock(&arguments);
     command.arg("--default-signal=INT,QUIT,HUP").arg(direct.get_program()).args(direct.get_args());
@@ -31,7 +33,7 @@ fn elect(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
     Running::start(command.current_dir(sandbox.files()))
 }
 
-/// The term of the run with this number, from 0.
+/// Waits for the `number`th run of CMD, counting from 0, and returns its term.
 #[track_caller]
 fn term(sandbox: &Sandbox, number: usize) -> u64 {
     wait_for("a term", || {
@@ -94,20 +96,20 @@ fn candidate_takes_over_after_the_leader_is_killed() {
 fn broken_leader_stops_cmd_and_campaigns_again() {
     for on_lost in ["term", "kill"] {
         let sandbox = Sandbox::new();
-        // CMD ignores TERM, so only the watchdog can end it after the death of the wrapper.
+        // CMD ignores SIGTERM, so once the supervisor has died, only the watchdog can end it.
         let deaf = format!("trap '' TERM; {LEAD}");
         let candidate = elect(&sandbox, &["--ttl", SHORT_TTL_ARG, "--on-lost", on_lost], &deaf);
         let first = term(&sandbox, 0);
         let watchdog = watchdog_of(candidate.pid());
         let old = leader(&sandbox, first);
-        // Another leader comes in between, so the candidate has to wait.
+        // Start another holder in between, so that the candidate has to wait.
         let script = "echo > between; while ! [ -e go ]; do sleep 0.1; done";
         let expected = first.to_string();
         let put_out = ["break", "a", "--expect-token", &expected, "--reason", "stuck"];
         assert_code(&sandbox.output(&put_out), 0);
         let other = Running::start(&mut sandbox.leaselock(&["run", "a", "--", "sh", "-c", script]));
         wait_until("the end of the first CMD", || !lives(old));
-        // The other leader may come first, or the candidate that campaigns again.
+        // Either the other holder or the re-campaigning candidate may get the lock first.
         let between = || sandbox.file("between").exists();
         wait_until("another leader", || {
             between() || sandbox.show("a")["token"].as_u64().is_some_and(|token| token > first)
@@ -116,7 +118,7 @@ fn broken_leader_stops_cmd_and_campaigns_again() {
         let second = term(&sandbox, 1);
         assert!(second > first);
         assert!(lives(leader(&sandbox, second)));
-        // The watchdog from the start also watches the new CMD.
+        // The original watchdog also watches the new CMD.
         assert_eq!(watchdog_of(candidate.pid()), watchdog);
         let new = leader(&sandbox, second);
         candidate.signal(Signal::SIGKILL);
@@ -166,7 +168,7 @@ fn frozen_leader_is_replaced_and_campaigns_again() {
     assert_eq!(report(&output)["token"].as_u64(), Some(third));
 }
 
-/// This takes more than 30 s, which is how long one acquisition tolerates an outage.
+/// Takes over 30 s, because that's how long a single acquisition tolerates an outage.
 #[test]
 #[ignore = "slow"]
 fn campaign_outlasts_a_long_outage() {
@@ -249,7 +251,8 @@ fn failed_start_ends_the_election() {
     assert_code(&sandbox.output(&["elect", "a"]), 64);
 }
 
-/// A standby may wait for months, and the renewals of a ticket would cost several times its polls.
+/// A standby may wait for months, and renewing a ticket (a place in the queue) would cost several
+/// times as much as polling.
 #[test]
 fn standby_takes_no_ticket() {
     let sandbox = Sandbox::new();
@@ -257,17 +260,19 @@ fn standby_takes_no_ticket() {
     term(&sandbox, 0);
     let _standby = elect(&sandbox, &["--ttl", "2s"], LEAD);
 
-    // After half of its TTL, a waiter sets `wanted_since`. One that may queue takes its ticket first.
+    // A waiter sets `wanted_since` after half its TTL. If it were going to take a ticket, it would
+    // have done so by then.
     wait_until("wanted_since is set", || sandbox.record("a").text().contains("wanted_since"));
 
     assert_eq!(sandbox.show("a")["waiters"], serde_json::json!([]));
 }
 
-/// `docs/operate/cost.md` prices a standby by its polls alone.
+/// `docs/operate/cost.md` counts only polls in the cost of a standby.
 #[test]
 #[ignore = "slow, and needs an emulator"]
 fn standby_only_reads_the_record_and_ever_more_rarely() {
-    // The standby's requests time out after 0.5 s, which ministack can take while other tests check it.
+    // Use MinIO: the standby's requests time out after 0.5 s, and ministack can take that long
+    // while other tests run store checks on it.
     let url = Backend::Minio.fresh_url();
     let (proxy, proxied_url) = url.proxied();
     let sandbox = Sandbox::new();
@@ -282,22 +287,24 @@ fn standby_only_reads_the_record_and_ever_more_rarely() {
     let _standby = start(&proxied_url, "3s");
     let is_write = |entry: &Entry| entry.method == "PUT" && entry.path.ends_with("/a.lock");
     let is_poll = |entry: &Entry| entry.method == "GET" && entry.path.ends_with("/a.lock");
-    // On a busy host, the write of `wanted_since` can time out and be repeated.
+    // On a busy host, the write of `wanted_since` can time out and be retried.
     wait_until("a write of wanted_since, and polls after it", || {
         let log = proxy.log();
         log.iter().any(is_write) && log.iter().rev().take(3).all(is_poll)
     });
-    // That write is due by the time since the start, but the pauses grow with the time since the first
-    // answer. If that was late, the polls have only just begun.
+    // That write is timed from the standby's start, but the poll interval grows with the time since
+    // the first response. If that response was late, polling has only just begun, so give the
+    // interval time to grow.
     thread::sleep(Duration::from_millis(1500));
     let began = boot();
     proxy.clear_log();
     wait_until("twenty more requests", || proxy.log().len() >= 20);
 
     let log = proxy.log();
-    // It looks at the queue once, for the message that says why it waits.
+    // Apart from polling, the standby lists the queue once, for the message that says why it waits.
     let others: Vec<_> = log.iter().filter(|entry| !is_poll(entry)).collect();
     assert!(others.len() <= 1 && others.iter().all(|entry| entry.method == "GET"), "{log:?}");
-    // It has polled for 1.5 s or more, and each pause adds at least 3/64 to that.
+    // The standby had already polled for at least 1.5 s, and each interval adds at least 3/64 to
+    // that time.
     assert!(boot() - began >= Duration::from_millis(1500), "{:?}", boot() - began);
 }

@@ -1,8 +1,12 @@
-//! Loops increment a counter under a lock, while wrappers are killed and frozen.
+//! Tests mutual exclusion. Several loops increment a counter under a lock, while their *wrappers*
+//! (the `leaselock run` processes) are killed or frozen.
 //!
-//! The counter is a ledger. Each increment replaces it by a copy with one more line, `number token`. A lost
-//! increment shows as a missing token of a successful run. Two increments at once show as a repeated number. Each
-//! increment also leaves a mark, and checks for the mark of another one.
+//! The counter is a ledger file. Each increment replaces it with a copy that has one more line,
+//! `number token`. We detect violations in three ways:
+//!
+//! - A lost increment leaves a successful run's token missing from the ledger.
+//! - Two concurrent increments produce a repeated number.
+//! - Each increment creates a mark while it runs, and checks for another increment's mark.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,8 +26,8 @@ use tempfile::TempDir;
 
 use crate::support::{boot, leaselock};
 
-/// The mark is a link that names its process. Creating a link is atomic, and the name shows whether the process
-/// still lives.
+/// The script for one increment. Its mark is a symlink whose target holds its pid: creating a
+/// symlink is atomic, and the pid lets others check whether the process is still alive.
 const INCREMENT: &str = r#"
 read -r _ _ _ wrapper _ < /proc/$PPID/stat
 mark="$$:$wrapper"
@@ -47,21 +51,22 @@ mv "next.$$" ledger
 rm -f inside
 "#;
 
-/// How many shells take the lock again and again.
+/// The number of concurrent loops that repeatedly take the lock.
 const LOOPS: usize = 8;
-/// The loops run at least this long, and until enough has happened, up to the second limit.
+/// The loops run for at least this long, and then until enough has happened or `LONGEST` is
+/// reached.
 const SHORTEST: Duration = Duration::from_secs(4);
 const LONGEST: Duration = Duration::from_secs(100);
 
-/// The disturbance of the loops.
+/// The fault to inject while the loops run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
     None,
-    /// KILL to a random wrapper.
+    /// Send SIGKILL to a random wrapper.
     Killer,
-    /// STOP to a random wrapper, for longer than its TTL.
+    /// Freeze a random wrapper with SIGSTOP, for longer than its TTL.
     Freezer,
-    /// The store answers with 503, or commits and drops the answer.
+    /// The store responds with 503, or commits a write and drops the response.
     Storm,
 }
 
@@ -70,18 +75,19 @@ struct Contest<'a> {
     url: &'a str,
     trouble: Trouble,
     files: TempDir,
-    /// The live wrappers.
+    /// The pids of the running wrappers.
     wrappers: Mutex<BTreeSet<i32>>,
     over: AtomicBool,
     succeeded: Mutex<BTreeSet<u64>>,
-    /// The number of runs that exited with 120 or 121, or died of KILL.
+    /// The number of runs that exited with 120 or 121, or were killed by SIGKILL.
     disturbed: AtomicUsize,
-    /// How often an active increment was hit.
+    /// How many times we signalled a wrapper in the middle of its increment.
     hits: AtomicUsize,
 }
 
 impl Contest<'_> {
-    /// Whether enough has happened for a proof. A slow host needs longer.
+    /// Whether enough has happened for the result to be meaningful. This takes longer on a slow
+    /// host.
     fn is_enough(&self, began: Duration) -> bool {
         let passed = boot() - began;
         if passed > LONGEST {
@@ -89,8 +95,8 @@ impl Contest<'_> {
         }
         let had_trouble = match self.trouble {
             Trouble::None | Trouble::Storm => true,
-            // A wrapper that is frozen just as its increment ends may still succeed, so hits alone
-            // do not show that any run was disturbed.
+            // `hits` alone doesn't prove that a run was disturbed: a wrapper that's frozen just as
+            // its increment ends may still succeed.
             Trouble::Killer | Trouble::Freezer => {
                 self.hits.load(Ordering::Relaxed) >= 2 && self.disturbed.load(Ordering::Relaxed) > 0
             }
@@ -124,10 +130,10 @@ impl Contest<'_> {
     }
 
     fn once(&self, round: usize) {
-        // Long enough for the lease of a killed or frozen wrapper to expire.
+        // Make some increments long enough for a killed or frozen wrapper's lease to expire.
         let long = self.trouble != Trouble::None && round.is_multiple_of(4);
         let sleep = if long { EXPIRING_TTL * 5 / 4 } else { Duration::from_millis(20) };
-        // Without trouble every run has to succeed, so a stall must not end its lease.
+        // Without faults every run must succeed, so the lease has to survive a host stall.
         let ttl = if self.trouble == Trouble::None { PATIENT_TTL } else { EXPIRING_TTL };
         let ttl = humantime::format_duration(ttl).to_string();
         let mut command = leaselock(self.url, self.files.path());
@@ -156,7 +162,8 @@ impl Contest<'_> {
         }
     }
 
-    /// Waits for the end. The wrapper leaves the list before another process can get its number.
+    /// Waits for a wrapper to exit. Removes it from `wrappers` before reaping it, so that we never
+    /// signal a reused pid.
     fn wait(&self, child: Child) -> std::process::Output {
         let pid = number(&child);
         waitid(Id::Pid(Pid::from_raw(pid)), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).unwrap();
@@ -168,8 +175,8 @@ impl Contest<'_> {
         let mut turn = 0;
         let kills = matches!(self.trouble, Trouble::Killer | Trouble::Freezer);
         while kills && !self.over.load(Ordering::Acquire) {
-            // Each killed waiter holds the queue up for as much as a TTL. If we kept up the first
-            // pace, hardly any increment would ever finish.
+            // Slow down after a while. Each killed waiter blocks the queue for up to a TTL, so at
+            // the initial rate hardly any increment would finish.
             thread::sleep(if turn < 24 { EXPIRING_TTL / 4 } else { EXPIRING_TTL * 2 });
             turn += 1;
             match self.trouble {
@@ -185,7 +192,8 @@ impl Contest<'_> {
         }
     }
 
-    /// Every second time the wrapper of the active increment, otherwise any.
+    /// Signals a wrapper, and returns its pid. On even turns, prefers the one whose increment is
+    /// running.
     fn victim(&self, turn: usize, signal: Signal) -> Option<i32> {
         let end = boot() + EXPIRING_TTL / 4;
         while turn.is_multiple_of(2) && boot() < end {
@@ -204,7 +212,7 @@ impl Contest<'_> {
         Some(victim)
     }
 
-    /// The wrapper of the active increment.
+    /// Returns the pid of the wrapper whose increment is running.
     fn inside(&self) -> Option<i32> {
         let mark = fs::read_link(self.files.path().join("inside")).ok()?;
         mark.to_str()?.split(':').nth(1)?.parse().ok()

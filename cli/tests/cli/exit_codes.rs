@@ -1,4 +1,4 @@
-//! The exit codes in `--help`.
+//! Tests for the exit codes that `--help` documents.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -210,7 +210,8 @@ fn help_has_all_exit_codes() {
     }
 }
 
-/// It may belong to a share that is not mounted. Other hosts would lock in the real one.
+/// The directory may be on a share that isn't mounted, while other hosts take locks in the real
+/// one.
 #[test]
 fn missing_directory_is_78_until_init() {
     let sandbox = Sandbox::new();
@@ -228,7 +229,7 @@ fn missing_directory_is_78_until_init() {
     assert_code(&refused, 64);
 }
 
-/// A user who has forgotten `--once` would otherwise run the work each time.
+/// Otherwise, a user who forgot `--once` would run the work every time.
 #[test]
 fn option_that_needs_another_is_refused_without_it_beside_any_third() {
     let sandbox = Sandbox::new();

@@ -1,4 +1,4 @@
-//! Messages that tell a new user what to do next.
+//! Tests for the hints that tell a new user what to do next.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -8,7 +8,8 @@ use std::process::Stdio;
 
 use crate::support::{Sandbox, assert_code, stderr, stdout};
 
-/// Runs the words of `line`, and returns all that the command printed.
+/// Runs the CLI with the words of `line`, and checks that it exits with `code` and prints
+/// `expected`. Returns stdout followed by stderr.
 #[track_caller]
 fn says(sandbox: &Sandbox, line: &str, code: i32, expected: &str) -> String {
     let output = sandbox.output(&line.split(' ').collect::<Vec<_>>());

@@ -1,11 +1,11 @@
-//! `history`, `completions` and `man`.
+//! Tests for `history`, `completions` and `man`.
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout, unfolded};
 
-/// A lock that was released, then broken, and is held now.
+/// Sets up a lock with three holds: one released, one broken, and one that's still running.
 fn with_a_past() -> (Sandbox, Running) {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["run", "--owner", "first", "a", "--", "true"]), 0);
@@ -88,7 +88,7 @@ fn completions_and_manual_pages_know_every_command() {
     let output = sandbox.output(&["man", "status"]);
     assert_code(&output, 0);
     assert!(stdout(&output).contains("\\-\\-succeeded"), "{}", stdout(&output));
-    // What `-h` leaves out is in the manual.
+    // The man page includes what `-h` leaves out.
     let page = stdout(&sandbox.output(&["man", "run"]));
     for text in ["Exit with N instead of 75", "Fail if no store is set", ".SH \"EXIT CODES\""] {
         assert!(page.contains(text), "{text} is not in {page}");

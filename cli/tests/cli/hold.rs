@@ -1,4 +1,4 @@
-//! `leaselock hold`. The test is the program at the other end of its pipes.
+//! Tests for `leaselock hold`. Each test plays the program at the other end of its pipes.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -26,18 +26,18 @@ const ONCE: &[&str] = &["--once"];
 struct Hold {
     child: Child,
     input: Option<ChildStdin>,
-    /// A socket, for its timeout.
+    /// A socket rather than a pipe, because sockets support read timeouts.
     output: Option<BufReader<UnixStream>>,
 }
 
 impl Hold {
-    /// Asks for the lock `a`. Without `--ttl`, the lease outlasts the test.
+    /// Starts `hold` for the lock `a`. Unless `options` has `--ttl`, the lease outlasts the test.
     fn start(sandbox: &Sandbox, options: &[&str]) -> Self {
         Self::spawn(sandbox, sandbox.leaselock(&["hold", "a"]).args(options))
     }
 
-    /// Like `start`, but handles SIGINT and SIGQUIT even if the tests run as a background job,
-    /// which ignores both.
+    /// Like `start`, but `hold` handles SIGINT and SIGQUIT even if the tests run as a background
+    /// job, which ignores both.
     fn start_with_default_signals(sandbox: &Sandbox, options: &[&str]) -> Self {
         let mut command = under(sandbox, &["env", "--default-signal"], &["hold", "a"]);
         Self::spawn(sandbox, command.args(options))
@@ -62,7 +62,7 @@ impl Hold {
         self.input.as_ref().unwrap().write_all(text.as_ref()).unwrap();
     }
 
-    /// Skips events that depend on the speed of the host.
+    /// Returns the next event, which must be `name`. Skips events that depend on the host's speed.
     #[track_caller]
     fn expect(&mut self, name: &str) -> Value {
         loop {
@@ -78,8 +78,8 @@ impl Hold {
         }
     }
 
-    /// Calls `action` and confirms the lock, repeatedly, until a further signal would no longer
-    /// count as a duplicate of one sent at the start.
+    /// Repeatedly calls `action` and confirms the lock, until the debounce period is over. A new
+    /// signal then no longer counts as a duplicate of one sent at the start.
     fn confirm_past_the_debounce(&mut self, action: impl Fn()) {
         let start = boot();
         wait_until("the end of the debounce", || {
@@ -188,7 +188,7 @@ fn program_may_exit_right_after_release() {
 fn unread_output_does_not_prevent_the_release() {
     let sandbox = Sandbox::new();
     let mut hold = Hold::held(&sandbox, &[]);
-    // The answers are larger than the socket's buffer.
+    // Send enough lines for the responses to overflow the socket's buffer.
     let lines = getsockopt(hold.output.as_ref().unwrap().get_ref(), SndBuf).unwrap() / 50;
     hold.write("?\n".repeat(lines) + "release\n");
     assert_eq!(hold.code(), 0);
@@ -253,7 +253,7 @@ fn repeated_signal_frees_nothing() {
     assert_busy(&sandbox, &[]);
 }
 
-/// A JVM answers SIGQUIT with a thread dump, and keeps working.
+/// A JVM responds to SIGQUIT with a thread dump, and keeps running.
 #[test]
 fn repeated_sigquit_keeps_the_lock() {
     let sandbox = Sandbox::new();
@@ -262,7 +262,7 @@ fn repeated_sigquit_keeps_the_lock() {
     let pid = hold.pid();
     hold.confirm_past_the_debounce(|| kill(pid, Signal::SIGQUIT).unwrap());
 
-    // Nor does it cut the release short.
+    // SIGQUIT must not interrupt the release either.
     hold.write("release\n");
     wait_for("the exit", || {
         kill(pid, Signal::SIGQUIT).unwrap();
@@ -369,7 +369,7 @@ fn deleted_record_is_a_loss_even_after_a_waiter_was_reported() {
         let sandbox = Sandbox::new();
         let options = [kind, &["--ttl", SHORT_TTL_ARG]].concat();
         let mut hold = Hold::held(&sandbox, &options);
-        // Until then, `hold` reads the record anyway, to find waiters.
+        // Until it has reported a waiter, `hold` reads the record anyway, to look for one.
         let mut waiter = Hold::start(&sandbox, &options);
         hold.expect("wanted");
         waiter.input = None;
@@ -444,7 +444,7 @@ fn deadlines_move_with_each_renewal() {
     }
 }
 
-/// What the next caller of `hold --once` learns of a finished key.
+/// Runs `hold --once` on a finished key, and returns its `done` event.
 #[track_caller]
 fn done(sandbox: &Sandbox) -> Value {
     let mut next = Hold::start(sandbox, &["--once", "-n"]);
@@ -490,12 +490,12 @@ fn result_that_cannot_be_stored_still_records_the_success() {
         b"finish {\"amount\": NaN}\n".to_vec(),
         b"finish undefined\n".to_vec(),
         b"finish \"\xff\"\n".to_vec(),
-        // Readers of the record would refuse these.
+        // Readers of the record would reject these results.
         b"finish [1e400]\n".to_vec(),
         b"finish \"\\ud800\"\n".to_vec(),
         text(70_000),
         text(2_000_000),
-        // The program died in the middle of these lines.
+        // These lines are truncated, as if the program had died while writing them.
         b"finish {\"amo".to_vec(),
         b"finish 12".to_vec(),
     ];

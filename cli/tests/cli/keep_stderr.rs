@@ -1,4 +1,5 @@
-//! `--keep-stderr`: any host can see why a job has failed, and the job hardly notices.
+//! Tests for `--keep-stderr`, which lets any host see why a job failed, with almost no effect on
+//! the job.
 
 use std::fs::{self, File};
 use std::io::{self, PipeReader};
@@ -24,7 +25,10 @@ fn run(sandbox: &Sandbox, options: &[&str], script: &str) -> Output {
     sandbox.output(&arguments(options, script))
 }
 
-/// Starts a run whose output a shell redirects, as with `>/dev/null`. Its stdin is a pipe that nobody reads.
+/// Starts a run with a shell `redirection`, such as `>/dev/null`.
+///
+/// Its stdin is the write end of a pipe, so `2>&0` sends stderr there. The read end is returned,
+/// and is otherwise unread.
 fn start(
     sandbox: &Sandbox,
     redirection: &str,
@@ -66,7 +70,7 @@ fn each_store_of_a_quorum_has_the_output() {
     let members = [Sandbox::new(), Sandbox::new(), Sandbox::new()];
     let options: Vec<_> = members.iter().flat_map(|member| ["--store", &member.url]).collect();
     assert_code(&run(&members[0], &options, "echo why >&2; exit 3"), 3);
-    // The slowest store may not have taken part.
+    // The slowest store may not have been part of the quorum.
     let knowing = members.iter().filter(|member| kept(member, "a").as_deref() == Some("why"));
     assert!(knowing.count() >= 2);
 }
@@ -153,7 +157,7 @@ fn stalled_reader_delays_no_renewal_and_no_stop() {
 #[test]
 fn stalled_reader_delays_no_release_and_later_gets_everything() {
     let sandbox = Sandbox::new();
-    // That is more than the pipe to the reader takes, and less than the two pipes together.
+    // This overflows the pipe to the reader, but fits in that pipe and the capture pipe together.
     let script = "head -c 100000 /dev/zero >&2; echo why >&2; exit 3";
     let (run, mut reader) = start(&sandbox, "2>&0", &[], script);
     wait_until("the output", || kept(&sandbox, "a").is_some_and(|text| text.ends_with("why")));
@@ -168,7 +172,7 @@ fn process_that_keeps_the_pipe_open_delays_nothing() {
     let sandbox = Sandbox::new();
     let script = "echo $$ > pid; until [ -e go ]; do sleep 0.1; done; echo why >&2; exit 3";
     let run = Running::start(&mut sandbox.leaselock(&arguments(&[], script)));
-    // The watchdog would end a descendant, so this process takes its place.
+    // Hold the pipe open from the test itself, because the watchdog would terminate a descendant.
     let pipe = format!("/proc/{}/fd/2", pid_in(&sandbox.file("pid")));
     let _writer = File::options().write(true).open(pipe).unwrap();
     fs::write(sandbox.file("go"), "").unwrap();

@@ -1,4 +1,4 @@
-//! CMD never outlives the lease.
+//! Tests that CMD never outlives the lease.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,7 +11,7 @@ use crate::support::{
     pid_in, report, stderr, stdout, wait_until, watchdog_of,
 };
 
-/// Runs [`heart`] under the lock `a`. It ends with the lease, without a pause.
+/// Runs [`heart`] under the lock `a`. Pausing is disabled, so it's terminated when the lease ends.
 fn beating(sandbox: &Sandbox, options: &[&str], before: &str) -> Running {
     let script = format!("{before}\n{}", heart());
     let mut arguments = vec!["run", "--json", "--max-pause", "0s"];
@@ -22,7 +22,7 @@ fn beating(sandbox: &Sandbox, options: &[&str], before: &str) -> Running {
     running
 }
 
-/// The end of the lease on the boot clock, just after a renewal.
+/// Waits for a renewal, and returns the lease's new deadline on the boot clock.
 fn quiet_deadline(sandbox: &Sandbox) -> Duration {
     let current = || sandbox.show("a")["holders"][0].clone();
     let before = current()["renewals"].as_u64();
@@ -35,7 +35,7 @@ fn quiet_deadline(sandbox: &Sandbox) -> Duration {
     boot() + renewed_at.duration_since(UNIX_EPOCH).unwrap() + trusted_for - now
 }
 
-/// Acquires the lock after the last holder. Returns the time.
+/// Acquires the lock as the next holder, and returns when that happened on the boot clock.
 fn enter(sandbox: &Sandbox) -> Duration {
     let script = "cut -d' ' -f1 /proc/uptime > entered";
     let output = sandbox.output(&["run", "-q", "-w", "60s", "a", "--", "sh", "-c", script]);
@@ -93,7 +93,7 @@ fn child_that_ignores_term_is_killed_in_time() {
 #[test]
 fn cmd_of_a_frozen_wrapper_ends_within_the_lease() {
     let sandbox = Sandbox::new();
-    // The watchdog sends TERM 3 s before the end of this lease, which leaves room for a stall.
+    // With this TTL, SIGTERM is sent 3 s before the lease ends, which allows for a host stall.
     let run = beating(&sandbox, &["--ttl", "15s"], "");
     let child = pid_in(&sandbox.file("pid"));
     let end = quiet_deadline(&sandbox);
@@ -122,14 +122,15 @@ fn frozen_cmd_is_killed_before_it_continues() {
             wait_until("the stop", || pid == child || is_stopped(pid));
         }
         let entered = enter(&sandbox);
-        // Read after the next holder, because a last write may have been in flight.
+        // Read this only after the next holder has run, because a final write may have been in
+        // flight.
         let last = last_beat(&sandbox);
         assert!(entered > last);
         assert!(lives(child));
         kill(if wrapper_first { wrapper } else { watchdog }, Signal::SIGCONT).unwrap();
         wait_until("the child's end", || !lives(child));
         assert_eq!(last_beat(&sandbox), last, "CMD was killed before it continued");
-        // Continues the other process too.
+        // Resume whichever process is still stopped.
         let _ = kill(watchdog, Signal::SIGCONT);
         run.signal(Signal::SIGCONT);
         assert_code(&run.output(), 120);

@@ -1,4 +1,4 @@
-//! The filters of `ls`, and listings of many locks.
+//! Tests for the filters of `ls`, and for listing many locks.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
 use crate::support::{Sandbox, assert_code, stderr, stdout, unfolded};
 
-/// The sorted names in the output of `ls` with these options.
+/// Runs `ls` with `options`, and returns the listed names, sorted.
 fn listed(sandbox: &Sandbox, options: &[&str]) -> Vec<String> {
     let output = sandbox.output(&[&["ls", "--json"], options].concat());
     assert_code(&output, 0);
@@ -23,7 +23,7 @@ fn listed(sandbox: &Sandbox, options: &[&str]) -> Vec<String> {
     names
 }
 
-/// Creates `count` locks with a full history.
+/// Creates `count` locks in the folder `below`, each with a full history.
 fn many(sandbox: &Sandbox, below: &str, count: usize) {
     let model = sandbox.record("model");
     if !model.exists() {
@@ -40,7 +40,7 @@ fn many(sandbox: &Sandbox, below: &str, count: usize) {
     }
 }
 
-/// The peak memory of a running process, in bytes.
+/// Returns the peak memory use of a running process, in bytes.
 fn peak_memory(child: &Child) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
@@ -48,8 +48,9 @@ fn peak_memory(child: &Child) -> u64 {
     kilobytes * 1024
 }
 
-/// Reads `most` lines of a listing. Returns the peak memory by then, and the bytes read. The process still runs,
-/// because the rest of the listing does not fit into the pipe.
+/// Reads `most` lines of a listing, and returns the peak memory use so far and the number of bytes
+/// read. `ls` is still running at that point, because the rest of the listing doesn't fit in the
+/// pipe.
 fn memory_after(sandbox: &Sandbox, below: &str, most: usize) -> (u64, u64) {
     let mut command = sandbox.leaselock(&["ls", "--json", below]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -76,18 +77,18 @@ fn ls_does_not_keep_locks_in_memory() {
     assert!(ended < few + 8_000_000, "{few}, {ended} for {bytes} bytes");
 }
 
-/// The text on stderr, a terminal, during a slow listing.
+/// Runs a slow listing with stderr on a terminal, and returns what was written there.
 fn at_terminal(sandbox: &Sandbox, options: &[&str]) -> String {
     let pty = openpty(None, None).unwrap();
     let mut command = sandbox.leaselock(&["ls", "--json", "many/"]);
     command.args(options).env("TERM", "xterm").stdout(Stdio::piped());
     let mut child = command.stderr(Stdio::from(pty.slave)).spawn().unwrap();
-    // This closes the test's own end of the terminal.
+    // Close the test's own copy of the terminal's slave side.
     drop(command);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let reading = thread::spawn(move || {
         lines.next();
-        // The rest does not fit into the pipe.
+        // `ls` blocks while we sleep, because the rest doesn't fit in the pipe.
         thread::sleep(Duration::from_millis(600));
         lines.count()
     });
@@ -97,7 +98,7 @@ fn at_terminal(sandbox: &Sandbox, options: &[&str]) -> String {
     message
 }
 
-/// Reads until the other side is closed, which Linux reports as an error.
+/// Reads until the other side of the terminal is closed, which Linux reports as an error.
 fn read_all(master: OwnedFd) -> String {
     let mut text = Vec::new();
     let mut buffer = [0; 4096];
@@ -120,7 +121,8 @@ fn ls_shows_progress_only_at_a_terminal() {
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     assert_eq!(unfolded(&output).lines().count(), 10_001);
 
-    // The model is the one record too many. This is here because so many are slow to create.
+    // The `model` record takes the total over the threshold. We test this here because creating so
+    // many records is slow.
     let output = sandbox.output(&["ls"]);
     let advice = "leaselock: over 10000 records to read: --since 1d and --names are faster, and \
                   `leaselock prune` removes old records\n";
@@ -133,7 +135,7 @@ fn ls_shows_progress_only_at_a_terminal() {
 #[ignore = "slow"]
 fn long_table_is_printed_before_all_locks_are_read() {
     let sandbox = Sandbox::new();
-    // The rows of the first batch do not fit into a pipe, so the command has to wait for us.
+    // The first batch of rows doesn't fit in a pipe, so `ls` blocks until we read it.
     let folder = "f".repeat(200);
     many(&sandbox, &folder, 700);
     let mut command = sandbox.leaselock(&["ls", "--all", &folder]);
@@ -164,14 +166,14 @@ fn names_are_those_of_all_locks_and_keys() {
     let none = names(&["pay/2"]);
     assert_code(&none, 0);
     assert!(stderr(&none).contains("there are no locks with the prefix"), "{}", stderr(&none));
-    // This needs the state of each lock.
+    // `--once` needs each lock's state, so it can't be combined with `--names`.
     assert_code(&names(&["--once"]), 64);
 
     let _outage = sandbox.outage();
     assert_ne!(names(&[]).status.code(), Some(0));
 }
 
-/// Makes the record of `lock` look as if it had last been written in 2020.
+/// Makes the record of `lock` look as if it was last written in 2020.
 fn backdate(sandbox: &Sandbox, lock: &str) {
     let time = Timespec { tv_sec: 1_600_000_000, tv_nsec: 0 };
     let times = Timestamps { last_access: time, last_modification: time };

@@ -1,8 +1,9 @@
-//! The command with real processes, real signals and real time.
+//! End-to-end tests of the CLI, with real processes, real signals and real time.
 //!
-//! Tests wait for conditions, with generous timeouts.
+//! Tests wait for conditions, with generous timeouts. In these tests, the *wrapper* is the
+//! `leaselock` process that the user started, and a *stall* is a delay caused by a busy host.
 
-// Nearly all of them use `run` or a shell. `tests/interop/test_windows.py` tests the command for Windows.
+// Nearly all of these tests use `run` or a shell. `tests/interop/test_windows.py` covers Windows.
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

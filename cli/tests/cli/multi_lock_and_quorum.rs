@@ -1,4 +1,4 @@
-//! `run` with several LOCKs, and with several `--store`.
+//! Tests for `run` with several LOCKs, and with several `--store` options (a quorum).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,15 +15,15 @@ use crate::support::{
     wait_until,
 };
 
-/// No server listens there.
+/// Options for an endpoint where nothing is listening.
 const UNREACHABLE: &str = "?aws_endpoint=http://127.0.0.1:1&aws_allow_http=true&aws_region=x\
                            &aws_access_key_id=a&aws_secret_access_key=HUSH";
 
-/// Records its process number, and runs until the file `stay` is removed.
+/// A CMD that records its pid, and runs until the file `stay` is removed.
 const STAY: &str = "echo $$ > pid; touch stay
 while [ -e stay ]; do sleep 0.1; done";
 
-/// A store of any kind, and the directory of CMD.
+/// A store on any backend, and a working directory for CMD.
 struct Site {
     url: TestUrl,
     files: TempDir,
@@ -118,7 +118,7 @@ fn several_locks_have_their_own_tokens_sorted_by_name() {
     let script = "printf '%s\n' \"$LEASELOCK_NAME\" > names; printf '%s\n' \"$LEASELOCK_TOKENS\" > \
                   tokens; echo ${LEASELOCK_TOKEN-none} ${LEASELOCK_HOLDER-none} > one";
     let mut command = leaselock(site.url.as_str(), site.files.path());
-    // An outer `run` has set these.
+    // Set these as an outer `run` would.
     command.env("LEASELOCK_TOKEN", "7").env("LEASELOCK_HOLDER", "outer");
     let arguments = ["run", "--json", "etl/b", "etl/a", "etl/b", "--", "sh", "-c", script];
     let output = finish(command.args(arguments));
@@ -190,7 +190,7 @@ fn loss_of_one_lock_is_the_loss_of_all() {
 #[test]
 fn different_orders_of_locks_cause_no_deadlock() {
     let site = Site::at(Backend::File);
-    // Two at once would lose counts.
+    // This increment isn't atomic, so overlapping runs would lose counts.
     let script = "n=$(cat count 2>/dev/null || echo 0); sleep 0.05; echo $((n + 1)) > count";
     let orders = [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]];
     let all: Vec<_> = orders.iter().cycle().take(9).map(|locks| site.run(locks, script)).collect();
@@ -221,7 +221,7 @@ fn failed_start_leaves_all_locks_free() {
     assert!(!site.file("ran").exists());
 }
 
-/// Several stores in directories.
+/// Several directory stores, for use as a quorum.
 struct Sites {
     directories: Vec<TempDir>,
     files: TempDir,
@@ -272,7 +272,7 @@ impl Sites {
         self.files.path().join(name)
     }
 
-    /// Makes a store fail every request.
+    /// Makes every request to a store fail.
     fn destroy(&self, number: usize) {
         let directory = self.directories[number].path();
         fs::rename(directory, self.file(&format!("was-{number}"))).unwrap();
@@ -361,7 +361,7 @@ fn lease_survives_the_failure_of_one_store_but_not_of_two() {
     let worker = pid_in(&sites.file("pid"));
     sites.destroy(0);
     let renewals = || sites.show(1)["holders"][0]["renewals"].as_u64().unwrap_or_default();
-    // That many take longer than one lease.
+    // This many renewals take longer than one TTL.
     let enough = renewals() + 4;
     wait_until("renewals at the two that are left", || renewals() >= enough);
     assert!(lives(worker));
@@ -384,7 +384,7 @@ fn lease_survives_a_break_at_one_store_but_not_at_two() {
     let entered = |number: usize| sites.show(number)["state"] == "held";
     (0..3).for_each(|number| wait_until("every store", || entered(number)));
     assert_code(&put_out(1), 0);
-    // The holder has noticed it by its next renewals.
+    // Wait for further renewals, by which time the holder has noticed the break.
     let renewals = || sites.show(0)["holders"][0]["renewals"].as_u64();
     let before = renewals();
     wait_until("renewals", || renewals() >= before.map(|before| before + 2));

@@ -1,4 +1,4 @@
-//! `leaselock` inside the CMD of another `leaselock`.
+//! Tests for `leaselock` running inside the CMD of another `leaselock`.
 
 use std::process::Output;
 
@@ -12,7 +12,7 @@ use crate::support::{
 
 const LEASELOCK: &str = env!("CARGO_BIN_EXE_leaselock");
 
-/// Runs `inner` inside `outer`, each with its lock and options.
+/// Runs `leaselock inner` nested in `leaselock run outer`. Each includes its lock and options.
 fn below(sandbox: &Sandbox, outer: &str, inner: &str) -> Output {
     let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let mut arguments = words(&format!("run {outer} -- {LEASELOCK} {inner} --"));
@@ -53,7 +53,7 @@ fn inner_command_for_the_same_lock_is_64() {
     }
 }
 
-/// Runs `script` inside `outer`, with `leaselock` as `$0`.
+/// Runs `script` as the CMD of `outer`, with `leaselock` as `$0`.
 fn script_below(sandbox: &Sandbox, outer: &str, script: &str) -> Output {
     let mut arguments: Vec<_> = outer.split(' ').collect();
     arguments.extend(["--", "sh", "-c", script, LEASELOCK]);
@@ -64,7 +64,7 @@ fn script_below(sandbox: &Sandbox, outer: &str, script: &str) -> Output {
 fn every_command_refuses_a_name_that_is_held_around_it() {
     for (outer, script) in [
         ("run --once x", "$0 acquire --ttl 1m x"),
-        // `hold` gives up when its input ends, so it gets a pipe that stays open.
+        // `hold` gives up at EOF on stdin, so give it a FIFO that stays open.
         ("run --once x", "mkfifo lines; $0 hold x <> lines"),
         ("run --once x", "mkfifo lines; $0 hold --once x <> lines"),
         ("run x", "mkfifo lines; $0 hold --once x <> lines"),
@@ -99,7 +99,7 @@ fn refused_schedule_leaves_the_outer_name_a_lock() {
     assert_eq!(sandbox.show("x")["kind"], "lock");
 }
 
-/// A store in which another process holds `db`.
+/// Returns a store in which another process holds `db`.
 fn with_busy_lock() -> Sandbox {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["acquire", "--ttl", "1h", "db"]), 0);
@@ -121,9 +121,9 @@ fn skipped_inner_command_is_no_success_of_the_outer_key() {
         (once, &format!("$0 run middle -- {skip}")),
         (once, &format!("$0 elect middle -- {skip}")),
         (once, &format!("$0 run --once middle -- {skip}")),
-        // `sudo` removes the variable too.
+        // `sudo` would remove the variable like this.
         (once, &format!("env -u LEASELOCK_DONE_FILE {skip}; exit $?")),
-        // This is what the job gets if no directory is writable.
+        // The variable is empty if no directory is writable.
         (once, &format!("LEASELOCK_DONE_FILE= {skip}")),
     ] {
         let sandbox = with_busy_lock();
@@ -185,7 +185,7 @@ fn inner_command_gets_available_locks() {
         assert_code(&below(&sandbox, outer, inner), 0);
         assert!(sandbox.file("ran").exists(), "{outer} and {inner}");
     }
-    // Another store has a different lock of this name.
+    // The same name in another store is a different lock.
     let (sandbox, other) = (Sandbox::new(), Sandbox::new());
     assert_code(&below(&sandbox, "x", &format!("run --store {} x", other.url)), 0);
 }
@@ -202,7 +202,7 @@ fn deadlock_is_noticed_over_links_and_levels() {
     assert_code(&sandbox.output(&acquire), 64);
 }
 
-/// `sudo` and some tools clear the environment.
+/// `sudo` and some other tools clear the environment.
 #[test]
 fn deadlock_is_noticed_without_environment() {
     let sandbox = Sandbox::new();
@@ -256,7 +256,7 @@ fn reader_does_not_wait_behind_a_writer_that_waits_for_it() {
     assert!(!sandbox.file("ran").exists());
 }
 
-/// The outer lease ends first, although the inner one has an hour left.
+/// The outer lease ends while the inner one still has an hour left.
 #[test]
 fn inner_lease_ends_with_the_outer_one() {
     let sandbox = Sandbox::new();
@@ -271,7 +271,7 @@ fn inner_lease_ends_with_the_outer_one() {
     wait_until("the inner lock", || sandbox.state("inner") == "free");
 }
 
-/// Like `killall -9 leaselock`.
+/// Simulates `killall -9 leaselock`.
 #[test]
 fn inner_command_ends_with_the_outer_lease_after_all_wrappers_died() {
     let sandbox = Sandbox::new();

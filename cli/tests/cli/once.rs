@@ -1,4 +1,4 @@
-//! `run --once`.
+//! Tests for `run --once`.
 
 use std::fs;
 use std::process::Output;
@@ -14,7 +14,7 @@ use crate::support::{
     unfolded, wait_until, watchdog_of,
 };
 
-/// Adds a line each time it runs.
+/// A job that appends a line to the file `runs` each time it runs.
 const JOB: &str = "echo ran >> runs";
 
 fn once(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
@@ -53,13 +53,13 @@ fn successful_command_is_not_run_again() {
     assert_eq!(runs(&sandbox), 1);
     let record = sandbox.object("a.lock").text();
     assert!(record.contains("\"result\":{\"exit_code\":0}"), "{record}");
-    // The lock of the same name is independent.
+    // The success doesn't apply to a plain `run` of the same name.
     assert_eq!(stdout(&sandbox.output(&["ls", "--json"])), "");
     assert_code(&sandbox.output(&["run", "a", "--", "sh", "-c", JOB]), 0);
     assert_eq!(runs(&sandbox), 2);
 }
 
-/// How a job says that its work is complete.
+/// The command by which a job declares its work complete.
 const SAY_DONE: &str = r#"touch "$LEASELOCK_DONE_FILE""#;
 
 #[test]
@@ -88,13 +88,13 @@ fn background_process_does_not_undo_a_success_that_the_job_has_declared() {
     let script = format!("{JOB}; {SAY_DONE}; sleep 1000 >/dev/null 2>&1 &");
     let output = run_once(&sandbox, &["--kill-grace", "100ms"], &script);
     assert_ended(&output, "completed", 0);
-    // The process may still be `sh`.
+    // Match only the first letter: the process may still be `sh` rather than `sleep`.
     assert!(stderr(&output).contains("left in the background: s"), "{}", stderr(&output));
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
     assert_eq!(runs(&sandbox), 1);
 }
 
-/// A job that runs `handler` at a request to stop.
+/// Returns a job that runs `handler` when it's signalled to stop.
 fn job_that_handles_signals(handler: &str) -> String {
     format!("trap '{handler}' TERM INT HUP QUIT USR1 USR2; {JOB}; while :; do sleep 0.1; done")
 }
@@ -165,7 +165,7 @@ fn killed_command_records_nothing_even_if_the_job_said_it_is_done() {
     line_of(&sandbox.file("runs"));
     running.signal(Signal::SIGKILL);
 
-    // The watchdog keeps the pipes open until it has freed the key.
+    // This waits until the key is freed, because the watchdog keeps the pipes open until then.
     running.output();
     assert_ended(&run_once(&sandbox, &["-n"], JOB), "completed", 0);
 }
@@ -208,7 +208,8 @@ fn job_under_an_inner_lock_speaks_for_the_outer_key() {
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
 }
 
-/// Lets a job succeed during an outage of the store, and returns once the command has noticed that.
+/// Lets a job succeed during a store outage. Returns once the CLI has reported that the success
+/// isn't recorded yet.
 fn succeed_during_outage<'a>(sandbox: &'a Sandbox, options: &[&str]) -> (Running, Outage<'a>) {
     let script = format!("{JOB}; until [ -e go ]; do sleep 0.1; done");
     let words = [&["run", "--once"], options, &["a", "--", "sh", "-c", &script]].concat();
@@ -322,7 +323,7 @@ fn running_key_counts_as_busy() {
 #[test]
 fn lost_run_is_stopped_and_not_recorded() {
     let sandbox = Sandbox::new();
-    // Its exit code is 0 only because it was printed to end.
+    // The job exits with 0 only because it was told to stop.
     let script = format!("trap 'exit 0' TERM; {JOB}; while :; do sleep 0.1; done");
     let lost = run_once(&sandbox, &["--max-hold", BEYOND_STALL_ARG], &script);
     assert_ended(&lost, "lost", 120);
@@ -456,7 +457,8 @@ fn failed_keys_are_listed_with_totals() {
     assert!(plain.contains("2 --once keys, 1 failed key"), "{plain}");
 }
 
-/// Starts a job that succeeds when the file `go` appears, and waits until it runs. Its lease outlasts the test.
+/// Starts a job that succeeds once the file `go` exists, and waits until it's running. Its lease
+/// outlasts the test.
 fn hanging(sandbox: &Sandbox) -> Running {
     let script = format!("{JOB}; until [ -e go ]; do sleep 0.1; done");
     let words = ["run", "--once", "--json", "--ttl", "1h", "a", "--", "/bin/sh", "-c", &script];

@@ -1,4 +1,5 @@
-//! Several runs on one host: whom the record names after they have waited for each other.
+//! Tests that the record names the right holder after several runs on one host have waited for each
+//! other.
 
 use std::fs;
 
@@ -6,7 +7,8 @@ use serde_json::Value;
 
 use crate::support::{Running, Sandbox, assert_code, line_of, wait_until};
 
-/// Starts a run that writes its token into the file `name`, and works until the file `name.done` exists.
+/// Starts a run that writes its token to the file `name`, and runs until the file `name.done`
+/// exists.
 fn start(sandbox: &Sandbox, name: &str) -> Running {
     let work = "echo $LEASELOCK_TOKEN > $0; until [ -e $0.done ]; do sleep 0.1; done";
     let options = ["run", "--no-check", "--ttl", "1h", "--owner", "job"];
@@ -24,7 +26,7 @@ fn holder(sandbox: &Sandbox) -> Value {
     sandbox.show("x")["holders"][0].clone()
 }
 
-/// Lets three runs take turns, and returns the third one once it has the lock.
+/// Passes the lock through three runs in turn, and returns the third once it holds the lock.
 fn third_run(sandbox: &Sandbox) -> Running {
     let first = start(sandbox, "first");
     line_of(&sandbox.file("first"));

@@ -1,11 +1,13 @@
-//! One name is one job: what an operator does to a scheduled job with a plain `run` or `acquire`.
+//! Tests how a plain `run` or `acquire` affects a scheduled job of the same name. Keys and locks
+//! share a namespace.
 
 use std::process::Stdio;
 
 use crate::schema::Schema;
 use crate::support::{Sandbox, assert_code, stderr, stdout, unfolded, wait_until};
 
-/// The line of the crontab. Its period is ten years, so that it does not end during a test.
+/// Returns the job's arguments, as in a crontab. The period is ten years, so that it doesn't end
+/// during a test.
 fn scheduled<'a>(options: &[&'a str], program: &'a str) -> Vec<&'a str> {
     [&["run", "--once-per", "3650d", "--timezone", "UTC"], options, &["etl", "--", program]]
         .concat()

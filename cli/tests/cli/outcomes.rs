@@ -1,13 +1,14 @@
-//! A job that fails or is stopped: what the history says, and what the next job is told.
+//! Tests what the history records, and what the next job is told, after a job fails or is stopped.
 
 use nix::sys::signal::Signal;
 
 use crate::support::{KINDS, Running, Sandbox, assert_code, line_of, report, stdout, unfolded};
 
-/// A job that answers a request to stop with exit code 0.
+/// A job that exits with 0 when it's signalled to stop.
 const POLITE: &str = "trap 'exit 0' TERM HUP; echo $$ > pid; while :; do sleep 0.05; done";
 
-/// What the next job under the lock `a` finds in its environment.
+/// Runs another job under the lock `a`, and returns what its environment says about the previous
+/// hold.
 fn next_is_told(sandbox: &Sandbox, options: &[&str]) -> String {
     let script = r#"echo "$LEASELOCK_PREVIOUS: ${LEASELOCK_PREVIOUS_REASON-}""#;
     let output = sandbox.output(&[&["run"], options, &["a", "--", "sh", "-c", script]].concat());

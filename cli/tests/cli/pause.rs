@@ -1,4 +1,5 @@
-//! After a sleep or an outage, CMD is paused until the store says whether the lock is still its own.
+//! Tests that, after a suspend or an outage, CMD is paused until the store says whether the lock is
+//! still held.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,7 +12,8 @@ use crate::support::{
     require_root, stderr, wait_until, watchdog_of,
 };
 
-/// Waits for a line in the pipe `go`, without any child. A daemon belongs to it.
+/// Starts a daemon, then waits for a line on the FIFO `go` without spawning a child. Creates the
+/// file `ran` when it's resumed.
 const WORK: &str = "\
 mkfifo go; echo $LEASELOCK_TOKEN > token
 (setsid sleep 600 & echo $! > daemon); trap 'echo > ran' CONT
@@ -25,7 +27,7 @@ fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
     running
 }
 
-/// Waits until a lease that is no longer renewed has ended, and the whole tree is stopped.
+/// Waits until a lease that's no longer being renewed has ended, and the whole tree is stopped.
 fn wait_for_pause(sandbox: &Sandbox) {
     let latest_end = boot() + SHORT_TTL.mul_f64(0.9);
     wait_until("the lease's end", || boot() > latest_end);
@@ -77,7 +79,7 @@ fn job_continues_after_a_sleep_if_nobody_took_the_lock() {
     });
 }
 
-/// Only the wall clock counts the sleep, and nobody renews the lease afterwards.
+/// Simulates a suspend that only the wall clock counts, with no renewal afterwards.
 #[test]
 #[cfg_attr(not(feature = "test-clock"), ignore = "needs the feature test-clock")]
 fn job_does_not_continue_because_the_wall_clock_is_set_back() {
@@ -129,7 +131,7 @@ fn job_never_continues_after_a_break() {
     }
 }
 
-/// The network of a laptop comes back some time after its processes.
+/// When a laptop wakes, its processes resume some time before its network does.
 #[test]
 fn job_keeps_its_token_over_a_sleep_and_an_outage() {
     let sandbox = Sandbox::new();
@@ -165,7 +167,7 @@ fn pause_ends_at_its_limit_and_on_request() {
     }
 }
 
-/// A stopped client would leave its container at work.
+/// Pausing a client such as `docker run` would leave its container running.
 #[test]
 fn program_that_must_not_be_paused_gets_term_instead() {
     for program in ["./docker", "./script"] {
@@ -173,7 +175,7 @@ fn program_that_must_not_be_paused_gets_term_instead() {
         let client = "trap 'echo > asked; exit' TERM; echo > ready; sleep 600 & wait";
         fs::write(sandbox.file("run"), client).unwrap();
         symlink("/bin/sh", sandbox.file(program)).unwrap();
-        // The grace outlasts a stall, so that the trap runs before KILL.
+        // The grace period outlasts a host stall, so that the trap runs before SIGKILL.
         let run =
             ["run", "--ttl=12s", "--kill-grace=4s", "--max-pause=1h", "a", "--", program, "run"];
         let run = Running::start(&mut sandbox.leaselock(&run));
@@ -191,7 +193,7 @@ fn inner_job_continues_only_under_its_own_lease() {
         let inner = env!("CARGO_BIN_EXE_leaselock");
         let run = start(&sandbox, &["outer", "--", inner, "run", "--ttl", SHORT_TTL_ARG]);
         run.signal(Signal::SIGSTOP);
-        // The inner lease is renewed until the outer watchdog pauses its holder.
+        // The inner lease keeps being renewed until the outer watchdog pauses its holder.
         wait_until_stopped(&sandbox);
         wait_for_pause(&sandbox);
         if is_taken {
@@ -206,7 +208,8 @@ fn inner_job_continues_only_under_its_own_lease() {
     }
 }
 
-/// These programs stop themselves, or go on to their next step, if they see that their child has stopped.
+/// Some parent processes stop themselves, or move on to their next command, when they see their
+/// child stop.
 #[test]
 fn parents_that_watch_their_children_continue_too() {
     check_pause_below("bash -mc 'sh work; exit $?'");

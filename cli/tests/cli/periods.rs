@@ -1,4 +1,5 @@
-//! `run --once-per`. The library's tests have the early and late calls, in virtual time.
+//! Tests for `run --once-per`. Early and late calls are covered by the library's tests, in virtual
+//! time.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Output, Stdio};
@@ -17,7 +18,7 @@ use crate::support::{
 const DECADE: &str = "3650d";
 const IN_UTC: [&str; 3] = [DECADE, "--timezone", "UTC"];
 
-/// Prints what the job is told.
+/// A job that prints its period variables.
 const JOB: &str = "echo $LEASELOCK_PERIOD $LEASELOCK_PERIOD_END $LEASELOCK_MISSED_PERIODS";
 
 fn arguments<'a>(options: &[&'a str], script: &'a str) -> Vec<&'a str> {
@@ -55,7 +56,7 @@ fn job_is_told_its_period_and_runs_once_in_it() {
 
 #[test]
 fn call_that_is_skipped_for_another_schedule_says_so_whoever_began_the_period() {
-    // This has the same firing times.
+    // A different spelling with the same firing times.
     let other = ["87600h", "--timezone", "UTC"];
     for first in [IN_UTC, other] {
         let sandbox = Sandbox::new();
@@ -86,7 +87,7 @@ fn run_that_is_killed_in_the_next_period_gives_that_no_success() {
 
     running.signal(Signal::SIGKILL);
 
-    // The watchdog keeps the pipes open until it has freed the key.
+    // This waits until the key is freed, because the watchdog keeps the pipes open until then.
     running.output();
     assert_eq!(sandbox.state("a"), "failed");
 }
@@ -106,7 +107,8 @@ fn show_spells_a_period_as_the_job_has_got_it() {
 
 #[test]
 fn hosts_with_different_zone_rules_share_one_period_and_its_spelling() {
-    // These periods start in the winters of 2026, 2034 and 2041, an hour earlier by the new rules.
+    // These periods start in the winters of 2026, 2034 and 2041, when the newer zone rules put the
+    // start an hour earlier.
     let options = ["2600d", "--timezone", "America/Vancouver"];
     for (first, second, offset) in [("2026f", "2025b", "-07:00"), ("2025b", "2026f", "-08:00")] {
         let sandbox = Sandbox::new();
@@ -139,7 +141,8 @@ fn no_option_hides_a_period_that_other_zone_rules_would_skip() {
     let script = r#"date -u -d "$LEASELOCK_PERIOD - 1 second" +%FT%TZ; date -u +%FT%TZ"#;
     let times = stdout(&run(&sandbox, &IN_UTC, script));
     let (earlier_start, now) = times.trim().split_once('\n').unwrap();
-    // As if the period had begun earlier by the rules of its host, and had just ended.
+    // Pretend that another host's zone rules started the period earlier, and that it has just
+    // ended.
     let record = sandbox.object("a.lock");
     let mut json: Value = serde_json::from_str(&record.text()).unwrap();
     json["period"]["start"] = earlier_start.into();
@@ -160,7 +163,7 @@ fn no_option_hides_a_period_that_other_zone_rules_would_skip() {
 fn missed_periods_and_a_changed_schedule_are_reported_even_with_quiet() {
     let sandbox = Sandbox::new();
     assert_code(&run(&sandbox, &IN_UTC, "exit 3"), 3);
-    // As if the failure had been in another schedule's period, which ended in 1970.
+    // Pretend that the failure happened under another schedule, in a period that ended in 1970.
     let record = sandbox.object("a.lock");
     let mut json: Value = serde_json::from_str(&record.text()).unwrap();
     json["period"]["start"] = "1970-01-01T00:00:00Z".into();

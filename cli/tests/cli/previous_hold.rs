@@ -1,4 +1,4 @@
-//! What CMD learns of the hold before it.
+//! Tests what CMD's environment says about the previous hold.
 
 use leaselock_test_support::timing::SHORT_TTL_ARG;
 
@@ -17,7 +17,7 @@ fn environment_says_how_the_last_hold_ended() {
     let second = stdout(&run());
     let expected = format!("released {} me", report(&first)["token"]);
     assert!(second.starts_with(&expected), "{second} instead of {expected}");
-    // This run ends with its lease, not with a release.
+    // This run kills its watchdog, so its hold is recorded as expired rather than released.
     let script = "kill -9 $PPID; sleep 60";
     sandbox.output(&["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", script]);
     let after = sandbox.output(&["run", "--wait", "60s", "a", "--", "sh", "-c", PREVIOUS]);

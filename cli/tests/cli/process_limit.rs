@@ -1,4 +1,4 @@
-//! A CMD that uses all processes of its user.
+//! Tests that renewals continue while CMD exhausts its user's process limit.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -11,10 +11,10 @@ use nix::unistd::getuid;
 
 use crate::support::{Running, Sandbox, assert_code, leaselock, require, wait_until};
 
-/// Replaces root, to whom limits on processes do not apply.
+/// The user to run as instead of root, which is exempt from process limits.
 const NOBODY: u32 = 65_534;
 
-/// Like `ulimit -u`, which some shells lack.
+/// Runs a command with a process limit. Replaces `ulimit -u`, which some shells lack.
 const LIMITED: &str = r#"
 import os, resource, sys
 limit, *command = sys.argv[1:]
@@ -22,7 +22,7 @@ resource.setrlimit(resource.RLIMIT_NPROC, (int(limit), int(limit)))
 os.execv(command[0], command)
 "#;
 
-/// Starts processes up to the limit, until the file `renewed` exists.
+/// Keeps forking up to the limit until the file `renewed` exists.
 const USES_UP: &str = r#"
 import os, signal, time
 children = []
@@ -40,14 +40,15 @@ for child in children:
     os.waitpid(child, 0)
 "#;
 
-/// The renewal comes after ten seconds, when the idle threads of a runtime have ended.
+/// The renewal happens after more than ten seconds, by which time a runtime's idle threads have
+/// exited.
 #[test]
 #[ignore = "needs python3"]
 fn lease_is_renewed_while_cmd_uses_all_processes() {
     require("python3");
     let user = if getuid().is_root() { NOBODY } else { getuid().as_raw() };
     let sandbox = Sandbox::new();
-    // Other users may not be able to read the build directory.
+    // Copy the binary, because other users may not be able to read the build directory.
     let program = sandbox.file("leaselock");
     fs::copy(env!("CARGO_BIN_EXE_leaselock"), &program).unwrap();
     let store = sandbox.file("store");
@@ -81,7 +82,7 @@ fn lease_is_renewed_while_cmd_uses_all_processes() {
     assert_code(&run.output(), 0);
 }
 
-/// The limit counts threads.
+/// Returns the number of threads that `user` has, since the process limit counts threads.
 fn threads_of(user: u32) -> usize {
     let tasks = |process: &Path| Some(fs::read_dir(process.join("task")).ok()?.count());
     let processes = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());

@@ -1,10 +1,11 @@
-//! `status --prometheus`. `tests/interop/test_metrics.py` follows its output to the alerts.
+//! Tests for `status --prometheus`. `tests/interop/test_metrics.py` tests the alerts that are based
+//! on its output.
 
 use std::time::UNIX_EPOCH;
 
 use crate::support::{Sandbox, assert_code, stdout};
 
-/// The value of the series that begins with `leaselock_check_` and `series`.
+/// Returns the value of the first series that starts with `leaselock_check_` followed by `series`.
 #[track_caller]
 fn gauge(sandbox: &Sandbox, arguments: &[&str], series: &str) -> f64 {
     let output = sandbox.output(&[&["-q", "status", "--prometheus"], arguments].concat());

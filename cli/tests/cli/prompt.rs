@@ -1,4 +1,4 @@
-//! `run` at the prompt of a shell, in a real terminal from tmux.
+//! Tests for `run` at an interactive shell prompt, in a real terminal provided by tmux.
 
 use std::fs;
 
@@ -10,7 +10,8 @@ use crate::support::{Sandbox, assert_code, line_of, lives, pid_in, wait_until};
 
 const LEASELOCK: &str = env!("CARGO_BIN_EXE_leaselock");
 
-/// Types a command that runs `script` under the lock `a`, between `words`.
+/// Types a command that runs `script` under the lock `a`. `words` is the text to type before and
+/// after it.
 fn type_run(
     terminal: &Terminal<'_>,
     sandbox: &Sandbox,
@@ -31,18 +32,19 @@ fn open(sandbox: &Sandbox) -> Terminal<'_> {
     terminal
 }
 
-/// Checks the exit code of the last command.
+/// Checks the exit code of the shell's last command.
 fn assert_ended(terminal: &Terminal<'_>, sandbox: &Sandbox, code: i32) {
     terminal.type_in("echo $? > code");
     terminal.press("Enter");
     assert_eq!(line_of(&sandbox.file("code")), code.to_string());
 }
 
-/// Records INT and QUIT, and ends after QUIT.
+/// A CMD that logs SIGINT and SIGQUIT, and exits after SIGQUIT.
 const NOTES: &str = "trap 'echo int >> log' INT; trap 'echo quit >> log; exit 3' QUIT
     echo $$ > pid; echo > ready; while :; do sleep 0.1; done";
 
-/// The second line shows that the first signal came only once.
+/// Checks that ^C reaches CMD exactly once. A duplicate SIGINT would show in the log before the
+/// SIGQUIT that follows.
 fn is_told_once(words: [&str; 2], code: i32) {
     let sandbox = Sandbox::new();
     let terminal = open(&sandbox);
@@ -62,7 +64,8 @@ fn is_told_once(words: [&str; 2], code: i32) {
 #[test]
 fn control_c_reaches_cmd_once_and_the_lock_is_held_until_its_end() {
     is_told_once(["", ""], 3);
-    // The terminal stays with the shell's job, and `leaselock` passes the signal on.
+    // With stdin redirected, the shell's job keeps the terminal, and `leaselock` forwards the
+    // signal.
     is_told_once(["", " < /dev/null"], 3);
 }
 
@@ -109,7 +112,7 @@ fn control_c_ends_a_script() {
     for input in ["", " < /dev/null"] {
         let sandbox = Sandbox::new();
         let terminal = open(&sandbox);
-        // bash continues after a command that handles INT and exits.
+        // bash would carry on with the script if `leaselock` handled SIGINT and exited normally.
         let script = format!(
             "{LEASELOCK} run a -- sh -c 'echo > ready; exec sleep 1000'{input}; echo > went-on"
         );
@@ -123,7 +126,7 @@ fn control_c_ends_a_script() {
     }
 }
 
-/// Reads a line, and writes all the time.
+/// A CMD that reads one line, while continuously appending to the file `beats`.
 const READS: &str = "echo $$ > pid; (while :; do echo >> beats; sleep 0.02; done) &
     read line; echo $line > line; exit 3";
 
@@ -144,7 +147,7 @@ fn control_z_stops_both_and_fg_continues_both() {
         terminal.wait_to_see("Stopped");
         wait_until("the child's stop", || is_stopped(&sandbox));
         let beats = fs::metadata(sandbox.file("beats")).unwrap().len();
-        // The shell has its terminal again.
+        // The shell has the terminal back.
         terminal.type_in(&format!("clear; echo > prompt-{round}"));
         terminal.press("Enter");
         line_of(&sandbox.file(&format!("prompt-{round}")));
@@ -154,7 +157,7 @@ fn control_z_stops_both_and_fg_continues_both() {
         terminal.press("Enter");
         wait_until("a beat", || fs::metadata(sandbox.file("beats")).unwrap().len() > beats);
     }
-    // CMD has the terminal.
+    // CMD has the terminal again.
     terminal.type_in("typed");
     terminal.press("Enter");
     assert_eq!(line_of(&sandbox.file("line")), "typed");
@@ -172,7 +175,7 @@ fn cmd_stopped_for_too_long_does_not_continue_after_the_next_holder() {
     terminal.press("C-z");
     terminal.wait_to_see("Stopped");
     assert!(terminal.screen().contains("is not renewed while stopped"));
-    // The next holder would see a change between two writes.
+    // The next holder fails if `beats` grows while it holds the lock.
     let script = "beats=$(wc -c < beats); sleep 0.2; [ $(wc -c < beats) = $beats ]";
     assert_code(&sandbox.output(&["run", "-q", "-w", "60s", "a", "--", "sh", "-c", script]), 0);
     let beats = std::fs::read(sandbox.file("beats")).unwrap();
@@ -217,7 +220,7 @@ fn closed_terminal_ends_cmd_and_releases_the_lock() {
         let child = pid_in(&sandbox.file("pid"));
         wait_until("the child's end", || !lives(child));
         wait_until("the release", || sandbox.state("a") == "free");
-        // The child may see the end of its input, and exit with 3, before the HUP reaches it.
+        // The child may see EOF on stdin, and exit with 3, before SIGHUP reaches it.
         let ended = &sandbox.show("a")["history"][0]["ended"];
         assert!(ended == "interrupted" || ended == "failed", "{ended}, stopped: {stopped}");
     }

@@ -1,8 +1,8 @@
-//! `prune`: its options, its report and its exit codes. The library's tests cover what may be
+//! Tests for the options, report and exit codes of `prune`. The library's tests cover what may be
 //! deleted, and the races.
 //!
-//! Only what is older than an hour can be pruned. So `prune` runs with a clock that is 40 days
-//! ahead, behind a proxy that moves the dates of the store's responses just as far.
+//! The minimum age for pruning is one hour. So these tests run `prune` with its clock 40 days
+//! ahead, behind a proxy that moves the dates in the store's responses forward by the same amount.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -21,7 +21,7 @@ use crate::support::{
 
 const AHEAD: Duration = Duration::from_secs(40 * 24 * 60 * 60);
 
-/// A store on an emulator, in which `prune` finds everything 40 days old.
+/// A store on an emulator, in which everything looks 40 days old to `prune`.
 struct OldStore {
     url: TestUrl,
     proxy: FaultProxy,
@@ -30,7 +30,7 @@ struct OldStore {
 }
 
 impl OldStore {
-    /// A store in which these locks have been used.
+    /// Creates a store in which each of `locks` has been used.
     fn with_locks(backend: Backend, locks: &[&str]) -> Self {
         let url = backend.fresh_url();
         let (proxy, proxied_url) = url.proxied();
@@ -42,7 +42,7 @@ impl OldStore {
         store
     }
 
-    /// Gives the requests of `prune` the faults that `plan` returns.
+    /// Injects the faults that `plan` returns into the requests of `prune`.
     #[allow(clippy::disallowed_methods, reason = "the proxy stands in for the store's clock")]
     fn inject(&self, plan: impl Fn(&RequestView) -> Option<Fault> + Send + Sync + 'static) {
         self.proxy.plan(move |request| {
@@ -59,7 +59,7 @@ impl OldStore {
         });
     }
 
-    /// Runs a command at the real time, and returns what it has printed.
+    /// Runs a command with the real clock, checks that it succeeds, and returns its stdout.
     #[track_caller]
     fn succeed(&self, arguments: &[&str]) -> String {
         let mut command = leaselock(self.url.as_str(), self.sandbox.files());
@@ -75,7 +75,7 @@ impl OldStore {
         command
     }
 
-    /// The names of the locks that have a record.
+    /// Returns the names of the locks that have a record.
     fn locks(&self) -> Vec<String> {
         let name = |line| {
             let lock: Value = serde_json::from_str(line).unwrap();
@@ -88,7 +88,7 @@ impl OldStore {
     }
 }
 
-/// The output of `--json`, which must be as the reference describes it.
+/// Parses the output of `--json`, and checks it against the reference page.
 #[track_caller]
 fn report(output: &Output) -> Value {
     let report = serde_json::from_str(&stdout(output)).unwrap();
@@ -141,7 +141,7 @@ fn report_says_what_was_deleted_and_why_the_rest_was_kept() {
 #[ignore = "needs an emulator and the feature test-clock"]
 fn also_deletes_only_the_kinds_that_it_names() {
     let store = OldStore::with_locks(Backend::Ministack, &[]);
-    // The command cannot set a payload.
+    // Use the library, because the CLI can't set a payload.
     leaselock::block_on(async {
         let opened = Store::builder(store.url.as_str()).check_preconditions(false).open().await;
         let lock = opened.unwrap().lock("a/payload").payload(Payload::from_json_str("1").unwrap());

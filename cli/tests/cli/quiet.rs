@@ -1,4 +1,5 @@
-//! With `-q`, a job that was stopped or that lost its lock still prints one line, because cron mails only output.
+//! Tests that a job that is stopped or loses its lock prints one line even with `-q`, because cron
+//! sends mail only if there is output.
 
 use std::fs;
 use std::process::Output;
@@ -13,7 +14,7 @@ use crate::support::{
 
 const FOREVER: &str = "exec sleep 1000";
 
-/// Starts `script` under the lock `a`, and waits until it runs.
+/// Starts `script` under the lock `a`, and waits until it's running.
 fn start(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
     let script = format!("echo $$ > pid; {script}");
     let words = [&["-q", "run"], options, &["a", "--", "sh", "-c", &script]];
@@ -31,8 +32,8 @@ fn assert_one_line(output: &Output, cause: &str) {
 
 #[test]
 fn max_hold_is_named_in_the_line_and_in_the_history() {
-    // The reason is recorded only if the release comes between TERM and the end of the hold. The
-    // grace sets that time, so it has to outlast a stall.
+    // The reason is recorded only if the release happens between SIGTERM and the end of the hold.
+    // The grace period sets the length of that window, so it must outlast a host stall.
     let (limit, grace) = ("12s", "--kill-grace=4s");
     let check = |kind: &[&str]| {
         let sandbox = Sandbox::new();

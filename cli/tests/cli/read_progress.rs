@@ -1,4 +1,4 @@
-//! The spinner of the commands that read many records before they print anything.
+//! Tests the spinner shown by subcommands that read many records before printing anything.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
@@ -37,7 +37,8 @@ fn terminal_shows_a_count_that_is_erased_at_the_end() {
             .unwrap();
         let mut terminal = BufReader::new(File::from(pty.master));
 
-        // Without a spinner, the command gives the slow read up in the end, and that closes the terminal.
+        // This can't hang if the spinner is missing: the CLI eventually gives up on the slow read
+        // and exits, which closes the terminal.
         let mut frames = terminal.by_ref().split(b'\r').map_while(Result::ok);
         let has_count = frames.any(|frame| {
             let frame = String::from_utf8_lossy(&frame);
@@ -46,7 +47,7 @@ fn terminal_shows_a_count_that_is_erased_at_the_end() {
         proxy.pass();
         proxy.release_responses();
 
-        // Linux reports the closed terminal as an error.
+        // Ignore the error, which is how Linux reports a closed terminal.
         let mut rest = Vec::new();
         let _ = terminal.read_to_end(&mut rest);
         assert!(child.wait().unwrap().success() && has_count, "{line}");

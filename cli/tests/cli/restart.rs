@@ -1,5 +1,5 @@
-//! After a crash of `run`, the next process gets the lock as soon as the work is over. The TTL is an hour, so no
-//! lease expires.
+//! Tests that after `run` crashes, the next process gets the lock as soon as the work has ended.
+//! The TTL is one hour, so no lease expires during a test.
 
 use std::fs;
 use std::process::Command;
@@ -24,7 +24,7 @@ fn start(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
     running
 }
 
-/// Kills the wrapper, and waits for the end of its watchdog.
+/// Kills the `leaselock` process, and waits for its watchdog to exit.
 fn crash(running: Running) {
     let watchdog = watchdog_of(running.pid());
     drop(running);
@@ -53,7 +53,7 @@ fn crash_frees_a_quorum() {
     assert_code(&finish(&mut run(&members[0], &[&stores[..], &["-w", "20s"]].concat(), "")), 0);
 }
 
-/// The third run has waited, so it may hold the lock under its ticket.
+/// The third run had to wait, so its lease may be that of its queue ticket.
 #[test]
 fn crash_after_a_wait_frees_the_lock() {
     let sandbox = Sandbox::new();
@@ -86,7 +86,7 @@ fn daemon_that_inherits_nothing_ends_before_the_next_run() {
     check_daemon_of("prlimit --rttime=unlimited env -i sh");
 }
 
-/// `su` and `runuser` reset limits and variables.
+/// `su` and `runuser` reset resource limits and environment variables.
 #[test]
 #[ignore = "needs root"]
 fn daemon_of_another_user_ends_before_the_next_run() {
@@ -95,7 +95,8 @@ fn daemon_of_another_user_ends_before_the_next_run() {
     check_daemon_of("/usr/sbin/runuser -u nobody -- sh");
 }
 
-/// The crash comes at once, so no search can have seen the daemon that `shell` starts.
+/// Checks that a daemon started by `shell` is gone before the next run. The crash happens
+/// immediately, so no earlier scan of the tree can have seen the daemon.
 fn check_daemon_of(shell: &str) {
     for victim in ["$PPID", "$(ps -o ppid= -p $PPID)"] {
         let sandbox = Sandbox::new();

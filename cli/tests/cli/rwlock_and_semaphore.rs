@@ -1,4 +1,4 @@
-//! `run --shared`, `--exclusive`, `--limit` and `--fair`.
+//! Tests for `run --shared`, `--exclusive`, `--limit` and `--fair`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,12 +16,13 @@ use crate::support::{
     stdout, unfolded, wait_for, wait_until,
 };
 
-/// Records the current holders, enters, and stays until it may leave.
+/// A CMD that records which contenders are already inside the lock, marks itself as inside, and
+/// waits until it's told to leave.
 const STAY: &str = "echo $$ > pid.$1; ls in.* > seen.$1 2>/dev/null
 echo $LEASELOCK_TOKEN ${LEASELOCK_PERMITS-none} > new.$1; mv new.$1 in.$1
 while ! [ -e go.$1 ]; do sleep 0.1; done; rm in.$1";
 
-/// A store, and the common directory of all contenders.
+/// A store, and a working directory that all contenders share.
 struct Hall {
     url: TestUrl,
     files: TempDir,
@@ -46,7 +47,7 @@ impl Hall {
         finish(&mut self.command(arguments))
     }
 
-    /// Starts a contender for `a`.
+    /// Starts a contender for the lock `a`.
     fn start(&self, name: &str, options: &[&str]) -> Running {
         let mut command = leaselock(self.url.as_str(), self.files.path());
         command.args(["run", "--no-check", "--json", "--owner", name]).args(options);
@@ -54,7 +55,7 @@ impl Hall {
         Running::start(&mut command)
     }
 
-    /// Starts a contender, and waits until it is number `place` in the queue.
+    /// Starts a contender, and waits until it's at position `place` in the queue, counting from 1.
     #[track_caller]
     fn line_up(&self, name: &str, options: &[&str], place: usize) -> Running {
         let waiting = self.start(name, options);
@@ -76,19 +77,19 @@ impl Hall {
         labels(&self.show()["waiters"])
     }
 
-    /// Starts all `names` at once.
+    /// Starts a contender for each of `names`, all at once.
     fn start_all<'n>(&self, names: &[&'n str], options: &[&str]) -> Vec<(&'n str, Running)> {
         names.iter().map(|name| (*name, self.start(name, options))).collect()
     }
 
-    /// The labels of the holders, in alphabetical order.
+    /// Returns the holders' labels, sorted.
     fn holders(&self) -> Vec<String> {
         let mut holders = labels(&self.show()["holders"]);
         holders.sort();
         holders
     }
 
-    /// How the hold with `token` has ended, if the history has it.
+    /// Returns how the hold with `token` ended, or `None` if it isn't in the history.
     fn end_of(&self, token: u64) -> Option<String> {
         let shown = self.show();
         let past =
@@ -104,7 +105,7 @@ impl Hall {
         self.file(&format!("in.{name}")).exists()
     }
 
-    /// Waits until the contender is inside. Returns its token and its permits.
+    /// Waits until the contender's CMD is running, and returns its token and permits.
     #[track_caller]
     fn enters(&self, name: &str) -> (u64, String) {
         let line = line_of(&self.file(&format!("in.{name}")));
@@ -112,7 +113,7 @@ impl Hall {
         (token.parse().unwrap(), permits.to_owned())
     }
 
-    /// The holders that were inside when it entered.
+    /// Returns the holders that were already inside when `name` entered.
     fn seen_by(&self, name: &str) -> String {
         fs::read_to_string(self.file(&format!("seen.{name}"))).unwrap()
     }
@@ -125,7 +126,7 @@ impl Hall {
         assert_eq!(report(&output)["outcome"], "completed");
     }
 
-    /// All objects of a store in a directory.
+    /// Returns the keys of all objects. Works only for a directory store.
     fn stored(&self) -> Vec<String> {
         objects(Path::new(self.url.as_str().strip_prefix("file://").unwrap()))
     }
@@ -223,7 +224,7 @@ fn watchdog_of_a_killed_waiter_removes_its_ticket() {
     let holder = hall.start("holder", &["--exclusive", "--ttl", "1h"]);
     hall.enters("holder");
     let killed = hall.line_up("killed", &["--shared", "--ttl", "1h"], 1);
-    // The supervisor tells its watchdog of a new ticket within a second. This wait takes longer.
+    // Let time pass: the supervisor takes up to a second to tell its watchdog about a new ticket.
     assert_code(&hall.output(&["run", "--shared", "-w", "1500ms", "a", "--", "true"]), 75);
 
     killed.signal(Signal::SIGKILL);
@@ -233,7 +234,7 @@ fn watchdog_of_a_killed_waiter_removes_its_ticket() {
     assert_code(&hall.output(&["run", "--exclusive", "-n", "a", "--", "true"]), 0);
 }
 
-/// A free lock, whose queue has a reader that has died together with its watchdog.
+/// Sets up a free lock whose queue holds a reader that was killed together with its watchdog.
 fn hall_with_dead_waiter() -> Hall {
     let hall = Hall::new();
     let holder = hall.start("holder", &["--exclusive", "--ttl", "1h"]);
@@ -275,7 +276,8 @@ fn crowd_of_readers_enters_together_and_leaves_by_its_tickets(backend: Backend) 
     assert_eq!(tokens.len(), names.len(), "each has a token of its own");
     assert_eq!(hall.holders(), names);
 
-    // The reader with the highest token has certainly joined a crowd.
+    // The reader with the highest token is certain to have joined a crowd (more than four holders),
+    // whose members release by deleting their tickets.
     readers.sort_by_key(|(name, _)| hall.enters(name).0);
     let (last, running) = readers.pop().unwrap();
     let (token, _) = hall.enters(last);
@@ -323,15 +325,15 @@ fn permits_of_killed_and_broken_holders_in_a_crowd_become_free() {
         staying.push((name, hall.line_up(name, &limit, place)));
     }
 
-    // The watchdog frees this permit.
+    // The killed holder's watchdog frees its permit.
     let worker = pid_in(&hall.file("pid.killed"));
     killed.signal(Signal::SIGKILL);
     hall.enters("w1");
     assert!(!lives(worker), "the watchdog has ended the worker before");
     assert_eq!(hall.queue(), ["w2", "w3"]);
 
-    // Nobody frees the first of these, so its ticket has to expire. The holder of the second learns
-    // of the break from its ticket.
+    // Nothing frees the permit of `vanished`, so its ticket has to expire. `broken` learns of the
+    // break from its ticket.
     vanished.kill_with_watchdog();
     assert_code(&hall.output(&["break", "a", "--expect-token", &tokens[2].to_string()]), 0);
     assert_code(&broken.output(), 120);
@@ -363,7 +365,7 @@ fn refusal_in_spite_of_room_points_to_the_queue() {
     hall.leaves("reader", reader);
 }
 
-/// A waiter for a plain lock takes a ticket as soon as it sees that another waiter has one.
+/// Even for a plain lock, a waiter takes a ticket as soon as it sees that another waiter has one.
 #[test]
 fn waiter_for_a_plain_lock_deletes_its_ticket_before_it_exits() {
     let hall = Hall::new();
@@ -381,7 +383,7 @@ fn waiter_for_a_plain_lock_deletes_its_ticket_before_it_exits() {
         assert_code(&interrupted.output(), 143);
         assert_eq!(hall.queue(), ["first"], "{command} after a signal");
 
-        // After a stall, the wait may be over before we have seen its ticket. We then try again.
+        // Retry if a host stall makes the wait time out before we have seen its ticket.
         wait_until("a wait that has timed out with a ticket", || {
             let impatient = start(&["--wait", "1s"]);
             let mut has_queued = false;
@@ -495,8 +497,8 @@ fn wait_shows_the_place_in_the_queue() {
     let hall = Hall::new();
     let one = hall.start("one", &["--limit", "3", "--permits", "2"]);
     hall.enters("one");
-    // The first message comes after half a second. On a clock at a tenth of the speed, the waiter
-    // has joined the queue by then, despite a stall.
+    // The first message is printed after half a second. Run the clock at a tenth of its speed, so
+    // that the waiter has joined the queue by then even if the host stalls.
     let slow_clock = "0 -900000";
     let waiters = [("2", 1), ("1", 2)].map(|(permits, place)| {
         let log = hall.file(&format!("log.{place}"));

@@ -1,4 +1,4 @@
-//! Compares the output of `--json` with the section "Objects" of `docs/reference/json.md`.
+//! Checks the output of `--json` against the "Objects" section of `docs/reference/json.md`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::{Running, Sandbox, assert_code, report, stdout, wait_until};
 
-/// The tables of the document: the fields of each object.
+/// The documented fields of each object, parsed from the page's tables.
 pub(crate) struct Schema(BTreeMap<&'static str, BTreeMap<&'static str, Field>>);
 
 #[derive(Clone, Copy)]
@@ -25,7 +25,7 @@ impl Schema {
         for section in json.split("\n### ").skip(1) {
             let (object, table) = section.split_once('\n').unwrap();
             let rows = table.lines().filter(|line| line.starts_with("| `"));
-            // A row has one field, or several of the same type.
+            // A row describes one field, or several fields of the same type.
             let fields = rows.flat_map(|line| {
                 let cells: Vec<_> = line.split(" | ").collect();
                 let optional = cells.get(2).is_some_and(|text| text.starts_with("optional"));
@@ -37,7 +37,8 @@ impl Schema {
         Self(objects)
     }
 
-    /// Checks that all fields are documented with their types, and that none is missing.
+    /// Checks that every field of `value` is documented with the right type, and that no required
+    /// field is missing.
     #[track_caller]
     pub(crate) fn check(&self, object: &str, value: &Value) {
         let fields = self.0.get(object).unwrap_or_else(|| panic!("{object} is not on the page"));
@@ -82,7 +83,7 @@ impl Schema {
         }
     }
 
-    /// Runs a command and checks its output.
+    /// Runs a command, checks that it prints a valid `object`, and returns the parsed output.
     #[track_caller]
     fn prints(&self, object: &str, sandbox: &Sandbox, arguments: &[&str]) -> Value {
         let output = sandbox.output(arguments);

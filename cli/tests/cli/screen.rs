@@ -1,4 +1,5 @@
-//! A shell in a real terminal from tmux, which can print its screen.
+//! Runs a shell in a real terminal provided by tmux, so that tests can type into it and read its
+//! screen.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -9,10 +10,10 @@ use crate::support::{
     PATIENCE, Running, Sandbox, assert_code, boot, finish, line_of, require, stdout,
 };
 
-/// The time between two prints of the screen. Each needs a process.
+/// The delay between screen captures, each of which spawns a process.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// A shell in a terminal of 80 by 24 cells.
+/// A shell in a terminal of 80 columns by 24 rows.
 pub(crate) struct Terminal<'a> {
     sandbox: &'a Sandbox,
 }
@@ -40,7 +41,7 @@ impl<'a> Terminal<'a> {
     }
 
     pub(crate) fn tmux(&self, arguments: &[&str]) -> Output {
-        // The shell inherits this environment.
+        // Copy the sandbox's environment to tmux, so that the shell inherits it.
         let mut command = self.sandbox.leaselock(&[]);
         let mut tmux = Command::new("tmux");
         for (name, value) in command.get_envs() {
@@ -54,10 +55,10 @@ impl<'a> Terminal<'a> {
         finish(command.arg("-u").arg("-S").arg(self.sandbox.file("tmux")).args(arguments))
     }
 
-    /// Runs a command and prints its exit code.
+    /// Runs `command` in the shell, which then prints its exit code.
     pub(crate) fn run(&self, command: &str) {
         let line = command.replace("leaselock", env!("CARGO_BIN_EXE_leaselock"));
-        // The shell reads its terminal settings between two lines, so all commands are on one.
+        // Type everything on one line, because the shell reads its terminal settings between lines.
         fs::write(self.sandbox.file("script"), format!("{line}\n")).unwrap();
         self.type_in("stty -a > before; . ./script; echo code $?; stty -a > after; echo > ended");
         self.press("Enter");
@@ -89,7 +90,8 @@ impl<'a> Terminal<'a> {
         panic!("waited in vain for {text:?} in\n{last}");
     }
 
-    /// Checks the terminal after the command has ended.
+    /// Waits for the command to exit with `code`, and checks that it restored the terminal. Returns
+    /// the screen.
     #[track_caller]
     pub(crate) fn assert_as_before(&self, code: i32) -> String {
         line_of(&self.sandbox.file("ended"));
@@ -109,7 +111,7 @@ impl Drop for Terminal<'_> {
     }
 }
 
-/// Holds `lock` until it is dropped.
+/// Starts a run that holds `lock` until the returned value is dropped.
 pub(crate) fn hold(sandbox: &Sandbox, lock: &str, options: &[&str]) -> Running {
     let ready = format!("ready-{}", lock.replace('/', "-"));
     let mut command = sandbox.leaselock(&["run"]);

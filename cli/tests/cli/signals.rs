@@ -1,4 +1,4 @@
-//! Signals to `leaselock run`.
+//! Tests how `leaselock run` handles signals.
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -10,11 +10,12 @@ use crate::support::{
     stdout, under, wait_until, watchdog_of,
 };
 
-/// Starts a run whose CMD executes `script` and writes `ready`.
+/// Starts a run whose CMD executes `script` and then loops. Returns once CMD has written `ready`.
 fn running(sandbox: &Sandbox, script: &str) -> Running {
     let script = format!("{script}\necho > ready; while :; do sleep 0.1; done");
-    // Background jobs and `nohup` ignore some signals, and the command would keep that. At a terminal, INT would
-    // count as typed.
+    // Reset the signal handlers, because background jobs and `nohup` ignore some signals and the
+    // CLI would inherit that. Also detach from the terminal, where SIGINT would count as a typed
+    // ^C.
     let mut command = Command::new("setsid");
     let direct = sandbox.leaselock(&["run", "--json", "a", "--", "sh", "-c", &script]);
     command.args(["env", "--default-signal"]).arg(direct.get_program()).args(direct.get_args());
@@ -69,7 +70,7 @@ fn term_reaches_the_child_of_a_shell_that_waits() {
     assert!(sandbox.file("grandchild").exists());
 }
 
-/// Runs one step through a shell, and says how that has ended. TERM does not interrupt it.
+/// Runs one step through a shell, and prints its exit code. SIGTERM doesn't interrupt the step.
 const FINISHES_ITS_STEP: &str = "import signal, subprocess
 signal.signal(signal.SIGTERM, lambda *_: print(file=open('term', 'w'), flush=True))
 signal.signal(signal.SIGUSR1, lambda *_: print(file=open('usr1', 'w'), flush=True))
@@ -90,7 +91,7 @@ fn program_keeps_its_helpers_after_term_from_outside() {
 
         run.signal(Signal::SIGTERM);
         line_of(&sandbox.file("term"));
-        // Without a grace period, the watchdog sends the delayed TERM before it passes this on.
+        // With no grace period, the watchdog sends any delayed SIGTERM before it forwards SIGUSR1.
         run.signal(Signal::SIGUSR1);
         line_of(&sandbox.file("usr1"));
         std::fs::remove_file(sandbox.file("ready")).unwrap();
@@ -161,8 +162,9 @@ fn signals_end_a_wait_and_the_lock_stays_available() {
     }
 }
 
-/// Tokio installs the kernel's handler a moment before it can pass the signal on. A TERM in between
-/// would vanish, and the command would go on waiting. strace sends one at exactly that moment.
+/// Tokio installs the OS signal handler slightly before it can deliver the signal. A SIGTERM in
+/// that window would be lost, and the CLI would keep waiting. strace injects one at exactly that
+/// moment.
 #[test]
 #[ignore = "needs strace"]
 fn term_ends_a_wait_even_if_it_arrives_while_its_handler_is_installed() {
@@ -173,27 +175,30 @@ fn term_ends_a_wait_even_if_it_arrives_while_its_handler_is_installed() {
     for line in ["run a -- true", "elect a -- true", "hold a", "acquire --ttl=1h a"] {
         let arguments: Vec<_> = line.split(' ').collect();
 
-        // A first run shows which call installs the handler. Its store is invalid, so that it ends.
+        // Trace a first run to find which call installs the handler. An invalid store makes it
+        // exit.
         let tracing = ["strace", "-o", "calls", "-e", "trace=rt_sigaction"];
         finish(under(&sandbox, &tracing, &arguments).env("LEASELOCK_STORE", "invalid://"));
         let number = calls_before_term_handler(&sandbox).len() + 1;
 
         let inject = format!("inject=rt_sigaction:signal=TERM:when={number}");
-        // With `-D`, the command is our own child, so that a failing test can kill it.
+        // `-D` keeps the CLI our direct child, so that a failing test can kill it.
         let injecting = ["strace", "-D", "-o", "calls", "-e", &inject];
-        // `hold` would give up if its input were closed.
+        // Keep stdin open, because `hold` gives up at EOF.
         let (input, _kept_open) = std::io::pipe().unwrap();
         let output = finish(under(&sandbox, &injecting, &arguments).stdin(input));
         assert_eq!(output.status.code(), Some(143), "{line}: {output:?}");
 
-        // strace signals the main thread, but a signal from `kill` could vanish in any other.
+        // strace signals the main thread, but a signal from `kill` could go to any other thread and
+        // be lost there. So no other thread may exist yet.
         let calls = calls_before_term_handler(&sandbox);
         let has_started_a_thread = calls.iter().any(|call| call.contains("CLONE_THREAD"));
         assert!(!has_started_a_thread, "{line} starts a thread before it handles signals");
     }
 }
 
-/// The system calls in strace's file `calls`, up to the one that installs the handler of TERM.
+/// Returns the system calls in the strace log `calls`, up to the one that installs the SIGTERM
+/// handler.
 #[track_caller]
 fn calls_before_term_handler(sandbox: &Sandbox) -> Vec<String> {
     let trace = std::fs::read_to_string(sandbox.file("calls")).unwrap();
@@ -203,7 +208,7 @@ fn calls_before_term_handler(sandbox: &Sandbox) -> Vec<String> {
     before.lines().map(str::to_owned).collect()
 }
 
-/// Counts each TERM, and notes whether its child was still there.
+/// Prints a line for each SIGTERM, and then whether its own child is still running.
 const COUNTS: &str = "
 import signal, subprocess
 child = subprocess.Popen(['sleep', '600'])
@@ -215,7 +220,8 @@ while signal.sigtimedwait([signal.SIGTERM], patience):
     patience = 1
 print('child', child.poll())";
 
-/// Terraform takes a second TERM as "at once". Litestream fails if its child has ended before.
+/// Terraform treats a second SIGTERM as an order to exit immediately. Litestream fails if its child
+/// exits first.
 #[test]
 #[ignore = "needs python3"]
 fn cmd_gets_one_term_before_its_child() {
@@ -249,7 +255,8 @@ fn signals_for_a_service_reach_cmd_alone() {
     assert!(lives(pid_in(&sandbox.file("worker"))));
 }
 
-/// gunicorn, Puma and Sidekiq take them as orders. A CMD without a handler would stop, and keep the lock.
+/// gunicorn, Puma and Sidekiq treat these signals as commands. A CMD without a handler would stop,
+/// and keep the lock.
 #[test]
 fn signals_of_job_control_reach_only_a_handler_without_a_terminal() {
     use Signal::{SIGIO, SIGTSTP, SIGTTIN, SIGTTOU, SIGUSR1, SIGXCPU};
@@ -269,7 +276,7 @@ fn signals_of_job_control_reach_only_a_handler_without_a_terminal() {
     line_of(&sandbox.file("got"));
 }
 
-/// Programs with readline or curses catch TSTP, and then stop themselves.
+/// Programs that use readline or curses catch SIGTSTP, and then stop themselves.
 #[test]
 fn cont_reaches_a_cmd_that_has_stopped_itself_without_a_terminal() {
     let sandbox = Sandbox::new();

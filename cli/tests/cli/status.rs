@@ -1,4 +1,4 @@
-//! `status`, `history --since`, and what `ls` says about waiters.
+//! Tests for `status`, `history --since`, and how `ls` shows waiters.
 
 use std::fs;
 
@@ -15,7 +15,8 @@ fn run(sandbox: &Sandbox, what: &[&str], code: i32) {
     assert_code(&sandbox.output(&[&["run"], what, &["--", "sh", "-c", &script]].concat()), code);
 }
 
-/// The JSON that a command prints, which has to be an `object` as the reference describes it.
+/// Runs a command with `--json`, checks its output against `object` on the reference page, and
+/// returns it.
 #[track_caller]
 fn json(sandbox: &Sandbox, object: &str, arguments: &[&str]) -> Value {
     let output = sandbox.output(&[arguments, &["--json"]].concat());
@@ -62,7 +63,7 @@ fn status_that_cannot_tell_has_another_code_than_a_late_job() {
     assert!(stderr(&without_age).contains("--succeeded-within"), "{}", stderr(&without_age));
 }
 
-/// Runs the job `name`, whose period does not end during the test.
+/// Runs the scheduled job `name`, with a period that doesn't end during the test.
 fn run_scheduled(sandbox: &Sandbox, name: &str, code: i32) {
     run(sandbox, &["--once-per", "3650d", "--timezone", "UTC", name], code);
 }
@@ -198,7 +199,7 @@ fn ls_shows_who_waits_for_whom() {
 
     let waiter = start("ben", "etl/wanted");
     sandbox.wait_for_waiters("etl/wanted", 1);
-    // The output is a single object, so the lock without waiters is left out.
+    // The output parses as a single object only if the lock without waiters is left out.
     let lock = json(&sandbox, "lock", &["ls", "--waiters", "etl/"]);
     assert_eq!(lock["name"], "etl/wanted");
     assert_eq!(lock["waiters"][0]["owner"]["pid"], waiter.pid().as_raw());

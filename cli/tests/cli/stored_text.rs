@@ -1,5 +1,5 @@
-//! Any client of the store can write a record. None may make the command panic, or print a control
-//! character.
+//! Tests that no record can make the CLI panic or print a control character. Records are untrusted,
+//! because any client of the store can write them.
 
 use std::fs;
 use std::path::Path;
@@ -8,17 +8,19 @@ use serde_json::Value;
 
 use crate::support::{Sandbox, stderr, stdout};
 
-/// Prints the variables that come from the record, or fails if they cannot be passed on.
+/// A CMD that prints the variables derived from the record. It fails if they can't be passed to it.
 const CHILD: &str = "env | grep -A1 ^LEASELOCK_PREVIOUS";
 
-/// A store with each record of the fuzzer's corpus under the name of its file, and those names.
+/// Creates a store with a record for each file in the fuzzer's corpus, named after the file. Also
+/// returns the names.
 fn store_with_corpus() -> (Sandbox, Vec<String>) {
     let sandbox = Sandbox::new();
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../verify/fuzz/corpus/record_decode");
     let mut names = Vec::new();
     for file in fs::read_dir(corpus).unwrap() {
         let file = file.unwrap();
-        // Other bytes are no JSON, like many of the texts.
+        // Skip files that aren't UTF-8. They aren't JSON, and many of the text files cover that
+        // case.
         let Ok(text) = fs::read_to_string(file.path()) else { continue };
         let name = file.file_name().into_string().unwrap();
         sandbox.record(&name).write(text);
@@ -27,7 +29,8 @@ fn store_with_corpus() -> (Sandbox, Vec<String>) {
     (sandbox, names)
 }
 
-/// Runs the command, which may refuse the record in any orderly way, and returns what it has printed.
+/// Runs the CLI, checks that it neither crashes nor prints control characters, and returns its
+/// output. It may reject the record with any ordinary error.
 #[track_caller]
 fn printed_safely(sandbox: &Sandbox, arguments: &[&str]) -> String {
     let output = sandbox.output(arguments);
@@ -36,7 +39,7 @@ fn printed_safely(sandbox: &Sandbox, arguments: &[&str]) -> String {
     assert!(!has_crashed && !printed.contains("panicked"), "{arguments:?}: {output:?}");
 
     let has_control = printed.contains(|it: char| it.is_control() && it != '\n');
-    // The corpus has this word after its line breaks.
+    // In the corpus, injected line breaks are followed by "forged".
     assert!(!has_control && !printed.contains("\nforged"), "{arguments:?}: {printed:?}");
     printed
 }

@@ -1,4 +1,4 @@
-//! Runs the command, and reads the state of its processes.
+//! Helpers for running the CLI and inspecting its processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,14 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The timeout for conditions, long enough for a busy host.
+/// The timeout when waiting for a condition. Long enough for a busy host.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The options for each kind of lock on one store. With `b`, a run holds two locks.
+/// The options for each kind of lock on a single store. `b` makes a run hold two locks.
 pub(crate) const KINDS: [&[&str]; 6] =
     [&[], &["--fair"], &["--exclusive"], &["--limit", "1"], &["--once"], &["b"]];
 
-/// The store fails until this is dropped.
+/// Makes requests to the store fail until it's dropped.
 pub(crate) struct Outage<'a>(&'a Sandbox);
 
 impl Drop for Outage<'_> {
@@ -30,13 +30,13 @@ impl Drop for Outage<'_> {
     }
 }
 
-/// Exchanges the store's directory with the file `away`.
+/// Atomically swaps the store's directory with the file `away`.
 fn exchange(sandbox: &Sandbox) {
     let flags = RenameFlags::EXCHANGE;
     renameat_with(CWD, sandbox.directory(), CWD, sandbox.file("away"), flags).unwrap();
 }
 
-/// A `file://` store, and a directory for the files of a test.
+/// A temporary `file://` store, and a directory for the test's own files.
 pub(crate) struct Sandbox {
     pub(crate) url: String,
     store: TempDir,
@@ -56,7 +56,7 @@ impl Sandbox {
         command
     }
 
-    /// Runs the command to its end.
+    /// Runs the CLI to completion.
     pub(crate) fn output(&self, arguments: &[&str]) -> Output {
         finish(&mut self.leaselock(arguments))
     }
@@ -87,19 +87,19 @@ impl Sandbox {
         Outage(self)
     }
 
-    /// All objects of the store.
+    /// Returns the keys of all objects in the store.
     pub(crate) fn stored(&self) -> Vec<String> {
         objects(self.store.path())
     }
 
-    /// The output of `leaselock show --json`.
+    /// Returns the parsed output of `leaselock show --json`.
     pub(crate) fn show(&self, lock: &str) -> Value {
         let output = self.output(&["show", lock, "--json"]);
         assert_code(&output, 0);
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// Waits until the queue of the lock `name` has this number of waiters.
+    /// Waits until exactly `count` waiters are queued for the lock `name`.
     #[track_caller]
     pub(crate) fn wait_for_waiters(&self, name: &str, count: usize) {
         wait_until("tickets", || {
@@ -112,7 +112,7 @@ impl Sandbox {
     }
 }
 
-/// The keys of all objects of the store in `root`.
+/// Returns the keys of all objects in the directory store at `root`.
 pub(crate) fn objects(root: &Path) -> Vec<String> {
     let mut found = Vec::new();
     let mut directories = vec![root.to_owned()];
@@ -128,7 +128,7 @@ pub(crate) fn objects(root: &Path) -> Vec<String> {
     found
 }
 
-/// `leaselock` with any store. CMD runs in `directory`.
+/// Returns a `leaselock` command for the store at `url`. CMD runs in `directory`.
 pub(crate) fn leaselock(url: &str, directory: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_leaselock"));
     without_configuration(&mut command);
@@ -137,7 +137,7 @@ pub(crate) fn leaselock(url: &str, directory: &Path) -> Command {
     command
 }
 
-/// Removes the settings of the user who runs the tests.
+/// Hides the leaselock settings of the user who runs the tests from `command`.
 pub(crate) fn without_configuration(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("LEASELOCK_") {
@@ -147,7 +147,7 @@ pub(crate) fn without_configuration(command: &mut Command) {
     command.env("LEASELOCK_CONFIG", "");
 }
 
-/// `leaselock` with this store, started by the words of `starter`.
+/// Returns a `leaselock` command for the sandbox's store, prefixed with `starter`, such as `nohup`.
 pub(crate) fn under(sandbox: &Sandbox, starter: &[&str], arguments: &[&str]) -> Command {
     let direct = sandbox.leaselock(arguments);
     let mut command = Command::new(starter[0]);
@@ -162,7 +162,7 @@ pub(crate) fn under(sandbox: &Sandbox, starter: &[&str], arguments: &[&str]) -> 
     command
 }
 
-/// Fails with a clear message if a program is missing.
+/// Fails the test with a clear message if `program` isn't installed.
 #[track_caller]
 pub(crate) fn require(program: &str) {
     let found = Command::new("sh")
@@ -182,7 +182,7 @@ pub(crate) fn finish(command: &mut Command) -> Output {
     Running::start(command).output()
 }
 
-/// A running command, which ends with the test.
+/// A running process, which is killed on drop.
 pub(crate) struct Running(Option<Child>);
 
 impl Running {
@@ -191,7 +191,7 @@ impl Running {
         Self(Some(command.spawn().unwrap()))
     }
 
-    /// Like [`start`](Self::start), with standard error in a file.
+    /// Like [`start`](Self::start), but redirects stderr to the file `log`.
     pub(crate) fn logging_to(command: &mut Command, log: &Path) -> Self {
         command.stdout(Stdio::piped()).stderr(fs::File::create(log).unwrap());
         Self(Some(command.spawn().unwrap()))
@@ -205,7 +205,8 @@ impl Running {
         kill(self.pid(), signal).unwrap();
     }
 
-    /// Like a power failure: no process frees the lease.
+    /// Kills the process and its watchdog, as a power failure would, so that nothing frees the
+    /// lease.
     pub(crate) fn kill_with_watchdog(&self) {
         self.signal(Signal::SIGSTOP);
         wait_until("the stop", || is_stopped(self.pid()));
@@ -215,7 +216,7 @@ impl Running {
         }
     }
 
-    /// Waits until the process handles signals.
+    /// Waits until the process has installed its signal handlers.
     pub(crate) fn listens(&self) {
         let caught = || {
             let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).ok()?;
@@ -226,7 +227,7 @@ impl Running {
         wait_until("its handlers", || caught().is_some_and(|mask| mask & term != 0));
     }
 
-    /// Waits for the end, up to a timeout.
+    /// Waits for the process to exit, and returns its output. On timeout, kills it and panics.
     pub(crate) fn output(mut self) -> Output {
         let pid = self.pid();
         let child = self.0.take().unwrap();
@@ -247,7 +248,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         if let Some(mut child) = self.0.take() {
-            // The watchdog ends CMD.
+            // The watchdog then terminates CMD.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -263,8 +264,10 @@ pub(crate) fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// [`stderr`] without the notices that a step takes long, which a busy host can cause in any run.
-/// Use it to compare all messages, unless the test is about these notices or about `--quiet`.
+/// Like [`stderr`], but omits the notices about slow steps, which a busy host can trigger in any
+/// run.
+///
+/// Use this when comparing all of stderr, unless the test is about those notices or `--quiet`.
 pub(crate) fn stderr_without_progress(output: &Output) -> String {
     let is_progress = |line: &str| {
         line.starts_with("leaselock: waiting: ")
@@ -278,7 +281,7 @@ pub(crate) fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// The last line of `run --json`.
+/// Parses the report of `run --json`, which is the last line of stderr.
 #[track_caller]
 pub(crate) fn report(output: &Output) -> Value {
     let text = stderr(output);
@@ -296,18 +299,19 @@ pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T 
         }
         assert!(boot() < end, "waited in vain: {what}");
         thread::sleep(pause);
-        // A look may start a process. Without longer pauses, waiting for a lease would occupy a core.
+        // Back off: `look` may spawn a process, so waiting out a lease would otherwise occupy a
+        // core.
         pause = (pause + pause / 4).min(Duration::from_millis(100));
     }
 }
 
-/// Like [`wait_for`], for a condition without a result.
+/// Like [`wait_for`], but for a boolean condition.
 #[track_caller]
 pub(crate) fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
     wait_for(what, || if is_true() { Some(()) } else { None });
 }
 
-/// Waits for a whole line in the file.
+/// Waits until the file ends with a newline, and returns its contents without that newline.
 #[track_caller]
 pub(crate) fn line_of(path: &Path) -> String {
     wait_for(&format!("{} to be written", path.display()), || {
@@ -324,7 +328,7 @@ pub(crate) fn boot() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap().into()
 }
 
-/// Whether a process exists and is no zombie.
+/// Whether a process exists and isn't a zombie.
 pub(crate) fn lives(pid: Pid) -> bool {
     stat(pid).is_some_and(|(state, _)| state != 'Z')
 }
@@ -345,7 +349,7 @@ pub(crate) fn watchdog_of(wrapper: Pid) -> Pid {
     })
 }
 
-/// The children of a process with their states, including zombies.
+/// Returns a process's children and their states, including zombies.
 pub(crate) fn children_of(parent: Pid) -> Vec<(Pid, char)> {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -353,7 +357,7 @@ pub(crate) fn children_of(parent: Pid) -> Vec<(Pid, char)> {
     numbers.map(Pid::from_raw).filter_map(of).collect()
 }
 
-/// State and parent.
+/// Returns a process's state and parent pid.
 fn stat(pid: Pid) -> Option<(char, Pid)> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(") ")?.1.split(' ');
@@ -361,24 +365,26 @@ fn stat(pid: Pid) -> Option<(char, Pid)> {
     Some((state, Pid::from_raw(fields.next()?.parse().ok()?)))
 }
 
-/// Writes the boot clock to `beat` all the time.
+/// A script that continuously writes the boot clock to the file `beat`.
 ///
-/// The pause is no shorter because each `sleep` and `mv` is a new process. For the same reason, the
-/// scripts of the tests usually poll only ten times a second.
+/// The interval isn't shorter because each `sleep` and `mv` spawns a process. For the same reason,
+/// test scripts usually poll only ten times a second.
 pub(crate) const BEATS: &str = "\
 while :; do read now _ < /proc/uptime; echo $now > beat.new; mv beat.new beat; sleep 0.05; done";
 
-/// A script that notes its pid, and then runs [`BEATS`].
+/// Returns a script that records its pid, and then runs [`BEATS`].
 pub(crate) fn heart() -> String {
     format!("echo $$ > pid\n{BEATS}")
 }
 
-/// The last time that [`BEATS`] wrote. `/proc/uptime` includes suspend, and has hundredths of a second.
+/// Returns the last time that [`BEATS`] wrote. It comes from `/proc/uptime`, which counts suspend
+/// and has a resolution of a hundredth of a second.
 pub(crate) fn last_beat(sandbox: &Sandbox) -> Duration {
     Duration::from_secs_f64(line_of(&sandbox.file("beat")).parse().unwrap())
 }
 
-/// The table on stdout with each row on one line. Where a row breaks depends on the name of this host.
+/// Returns the table on stdout with wrapped rows rejoined. Where a row wraps depends on the host
+/// name.
 pub(crate) fn unfolded(output: &Output) -> String {
     let mut text = String::new();
     for line in stdout(output).lines() {

@@ -1,17 +1,17 @@
-//! What all tables have in common: their width, and their words.
+//! Tests for what all tables have in common: their width and their wording.
 
 use serde_json::{Value, json};
 
 use crate::support::{Running, Sandbox, assert_code, stderr, stdout, unfolded};
 
-/// It fits into a line, but not beside anything else.
+/// A name that fits on a line by itself, but not beside another column.
 const NAME: &str = "reports/monthly/europe/north/2026-11/customers-with-overdue-invoices/summary";
 const HOST: &str = "ip-10-120-33-201.eu-central-1.compute.internal.example.com";
 const OWNER: &str = "the nightly reconciliation of the billing team, started by the scheduler";
 const REASON: &str = "the export stopped because no space was left on the device that has the \
                       temporary files, as on the three nights before";
 
-/// Changes the record of `name` as no command can.
+/// Edits the record of `name` directly, to make changes that no subcommand can.
 fn edit(sandbox: &Sandbox, name: &str, change: impl FnOnce(&mut Value)) {
     let record = sandbox.record(name);
     let mut json: Value = serde_json::from_str(&record.text()).unwrap();
@@ -19,7 +19,7 @@ fn edit(sandbox: &Sandbox, name: &str, change: impl FnOnce(&mut Value)) {
     record.write(json.to_string());
 }
 
-/// Runs the command, checks the width of what it prints, and that all of `parts` are there.
+/// Runs the CLI, and checks that its output fits 80 columns and contains all of `parts`.
 #[track_caller]
 fn assert_fits(sandbox: &Sandbox, arguments: &[&str], parts: &[&str]) {
     let output = sandbox.output(arguments);

@@ -1,4 +1,4 @@
-//! `run` and `break` at a terminal.
+//! Tests for `run`, `break` and `forget` at a terminal.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -11,10 +11,10 @@ use nix::sys::signal::Signal;
 
 use crate::support::{Running, Sandbox, assert_code, line_of, stderr, without_configuration};
 
-/// Runs the command at a new terminal. Returns the other side of the terminal.
+/// Runs the CLI in a new pseudo-terminal. Also returns the terminal's master side.
 pub(crate) fn at_terminal(sandbox: &Sandbox, arguments: &[&str]) -> (Running, File) {
     let pty = openpty(None, None).unwrap();
-    // stdout is a file, because a pipe would count as another program of the same job.
+    // Send stdout to a file. With a pipe, the CLI would assume that another program shares its job.
     let start = "exec setsid --ctty --wait \"$@\" > out 2>&0";
     let mut command = Command::new("sh");
     command.args(["-c", start, "sh", env!("CARGO_BIN_EXE_leaselock")]).args(arguments);
@@ -36,14 +36,14 @@ fn cmd_gets_the_terminal_and_its_keys() {
     keyboard.write_all(b"typed\n").unwrap();
     line_of(&sandbox.file("ready"));
     assert_eq!(line_of(&sandbox.file("line")), "typed");
-    // ^C
+    // Type ^C.
     keyboard.write_all(b"\x03").unwrap();
-    // CMD died of INT, so the command does too. A shell shows 130, and ends its loop.
+    // CMD died of SIGINT, so the CLI does too. A shell would report 130, and break out of its loop.
     assert_eq!(run.output().status.signal(), Some(2));
     assert_eq!(sandbox.state("a"), "free");
 }
 
-/// Reads the terminal up to `end`.
+/// Reads from the terminal until `end` appears, and returns everything read.
 fn shown(terminal: &mut File, end: &str) -> String {
     let mut text = Vec::new();
     while !String::from_utf8_lossy(&text).contains(end) {
@@ -94,7 +94,7 @@ fn forget_describes_a_past_crash_as_status_does() {
     let running = Running::start(&mut sandbox.leaselock(&job));
     line_of(&sandbox.file("ready"));
     running.signal(nix::sys::signal::Signal::SIGKILL);
-    // The watchdog keeps the pipes open until it has freed the key.
+    // This waits until the key is freed, because the watchdog keeps the pipes open until then.
     running.output();
 
     let (_asking, mut terminal) = at_terminal(&sandbox, &["forget", "a"]);
@@ -108,7 +108,8 @@ fn forget_asks_at_a_terminal_and_break_does_not_offer_it() {
     let sandbox = Sandbox::new();
     assert_code(&sandbox.output(&["run", "--once", "--owner", "payroll", "a", "--", "true"]), 0);
     let (refusing, mut terminal) = at_terminal(&sandbox, &["break", "a"]);
-    // If it asks, the answer erases the success and ends the output, so the test fails instead of hanging.
+    // `break` shouldn't prompt. If it does, this answer erases the success and ends the output, so
+    // that the test fails instead of hanging.
     terminal.write_all(b"y\n").unwrap();
     shown(&mut terminal, "`leaselock forget");
     assert_eq!(refusing.output().status.code(), Some(1));

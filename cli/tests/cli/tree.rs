@@ -1,4 +1,5 @@
-//! No process of CMD writes after the end of the lease, in any process group or session.
+//! Tests that none of CMD's processes writes after the lease ends, whatever its process group or
+//! session.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -15,27 +16,27 @@ use crate::support::{
     pid_in, require_root, stderr, stderr_without_progress, under, wait_until,
 };
 
-/// The end of a lease while a worker writes.
+/// How the lease ends while a worker is writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     KilledWrapper,
     FrozenWrapper,
     Break,
     LostRecord,
-    /// CMD ends, and leaves the worker behind.
+    /// CMD exits, and leaves the worker behind.
     Itself,
 }
 
-/// The workers ignore TERM, so the default grace would only make the tests slower.
+/// The workers ignore SIGTERM, so the default grace period would only slow the tests down.
 const SHORT_GRACE: &str = "--kill-grace=300ms";
 
-/// Comes before [`BEATS`] in a worker that only KILL can end.
+/// Runs before [`BEATS`], to make a worker that only SIGKILL can terminate.
 const WORKER_SETUP: &str = "\
 exec >/dev/null 2>&1
 trap '' TERM INT HUP
 echo $$ > worker.pid";
 
-/// Combines each way to start the worker with each end of the lease.
+/// Generates a test for each combination of how the worker starts and how the lease ends.
 macro_rules! with_every_end {
     ($($(#[$attribute:meta])* $way:ident: $start:expr;)*) => {
         $(mod $way {
@@ -59,7 +60,7 @@ with_every_end! {
     below_timeout: "timeout 1h sh worker &";
     below_another_run: "\"$LEASELOCK\" run -q --ttl 1m inner -- sh worker &";
     below_setsid: "setsid sh worker &";
-    // Like ninja, which starts each job in its own group.
+    // Like ninja, which starts each job in its own process group.
     in_a_job_of_its_own: "bash -c 'set -m; sh worker & wait' &";
     #[ignore = "needs python3"]
     in_a_session_of_python: "python3 -c 'import subprocess
@@ -68,7 +69,7 @@ subprocess.run([\"sh\", \"worker\"], start_new_session=True)' &";
     as_a_daemon_without_environment: "(env -i setsid sh worker &)";
 }
 
-/// Ends the worker if `leaselock` has failed to do so.
+/// Kills the worker on drop, in case `leaselock` failed to.
 struct Worker<'a>(&'a Path);
 
 impl Drop for Worker<'_> {
@@ -115,7 +116,7 @@ fn ends(start: &str, end: End) {
             entered
         }
         End::Break | End::LostRecord => {
-            // One more renewal may come first.
+            // Allow for one more renewal before the holder notices.
             let latest = boot() + SHORT_TTL.mul_f64(1.9);
             match end {
                 End::Break => assert_code(&sandbox.output(&["break", "a", "--force"]), 0),
@@ -130,13 +131,13 @@ fn ends(start: &str, end: End) {
             boot()
         }
     };
-    // Enough time for several writes.
+    // Give a surviving worker time for several writes.
     std::thread::sleep(Duration::from_millis(500));
     let last = last_beat(&sandbox);
     assert!(last <= over, "{:?} after the lease's end", last - over);
 }
 
-/// Acquires the lock as the next holder. Returns the time.
+/// Acquires the lock as the next holder, and returns when that happened on the boot clock.
 fn enter(sandbox: &Sandbox) -> Duration {
     let wait = format!("{}s", PATIENCE.as_secs());
     let script = "cut -d' ' -f1 /proc/uptime > entered";
@@ -145,7 +146,7 @@ fn enter(sandbox: &Sandbox) -> Duration {
     Duration::from_secs_f64(line_of(&sandbox.file("entered")).parse().unwrap())
 }
 
-/// Each process starts the next one in a new session, and ends.
+/// Each process starts the next one in a new session, and then exits.
 #[test]
 fn chain_of_short_processes_is_stopped() {
     for end in [End::KilledWrapper, End::Itself] {
@@ -166,7 +167,7 @@ fn chain_of_short_processes_is_stopped() {
         };
         std::thread::sleep(Duration::from_millis(200));
         let last = last_beat(&sandbox);
-        // Ends the chain if `leaselock` has failed to do so.
+        // Break the chain, in case `leaselock` failed to.
         fs::remove_file(sandbox.file("hydra")).unwrap();
         assert!(last <= over, "{end:?}: {:?} after the lease's end", last - over);
     }
@@ -215,7 +216,7 @@ fn unstoppable_processes_cause_a_warning() {
 fn process_of_another_user_causes_a_warning() {
     require_root();
     let sandbox = Sandbox::new();
-    // Root without the right to signal other users.
+    // Run as root, but without the capability to signal other users' processes.
     let starter = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"];
     let other =
         "setpriv --reuid=65534 --clear-groups sh -c 'while ! [ -e done ]; do sleep 0.1; done'";
@@ -223,7 +224,7 @@ fn process_of_another_user_causes_a_warning() {
     assert_warning(&sandbox, &starter, other, "runs as another user");
 }
 
-/// Runs `script` until `text` is on stderr.
+/// Runs `script` until `text` appears on stderr, and then lets it finish.
 fn assert_warning(sandbox: &Sandbox, starter: &[&str], script: &str, text: &str) {
     let start = [starter, &["sh", "-c", "exec \"$@\" 2> message", "sh"]].concat();
     let run = ["run", "a", "--", "sh", "-c", script];
@@ -236,7 +237,7 @@ fn assert_warning(sandbox: &Sandbox, starter: &[&str], script: &str, text: &str)
     fs::remove_file(sandbox.file("done")).unwrap();
 }
 
-/// The shell ends before the last part of its pipeline.
+/// The shell exits before the last stage of its pipeline does.
 #[test]
 fn pipeline_may_end_after_its_shell() {
     let sandbox = Sandbox::new();
@@ -247,7 +248,7 @@ fn pipeline_may_end_after_its_shell() {
     assert_eq!(stderr_without_progress(&output), "");
 }
 
-/// A shell starts a process, and then executes `leaselock`, which adopts the orphans of that process.
+/// A shell starts a process and then execs `leaselock`, which adopts that process's orphans.
 #[test]
 fn orphans_of_other_processes_survive() {
     let sandbox = Sandbox::new();
@@ -264,7 +265,7 @@ fn orphans_of_other_processes_survive() {
     assert!(lives(pid_in(&sandbox.file("worker.pid"))));
 }
 
-/// The numbers in the old `/proc` belong to other processes.
+/// If `/proc` isn't remounted in the new namespace, its pids refer to other processes.
 #[test]
 #[ignore = "needs a PID namespace"]
 fn old_proc_in_a_namespace_harms_no_other_process() {
@@ -288,7 +289,7 @@ fn each_process_gets_one_term() {
         fs::write(sandbox.file("polite"), polite).unwrap();
         let script = "sh polite near & setsid sh polite far &
             while ! [ -e done ]; do sleep 0.1; done; exit 5";
-        // The grace outlasts a stall, and so does the time between a renewal and TERM.
+        // Both the grace period and the time between a renewal and SIGTERM outlast a host stall.
         let options = ["run", "--ttl=18s", "--kill-grace", BEYOND_STALL_ARG, "--max-pause=0s"];
         let arguments = [&options[..], &["a", "--", "sh", "-c", script]].concat();
         let run = Running::start(&mut sandbox.leaselock(&arguments));

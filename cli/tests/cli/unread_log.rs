@@ -1,4 +1,4 @@
-//! Nobody reads stderr. A message may be lost, never the work.
+//! Tests for when nothing reads stderr. Messages may be lost, but the work must not be affected.
 
 use std::fs;
 use std::io::Write;
@@ -11,7 +11,7 @@ use crate::screen::{Terminal, hold};
 use crate::support::{Running, Sandbox, assert_code, line_of, under, wait_until};
 use crate::terminal::at_terminal;
 
-/// Ends after two renewals of the lock `a`.
+/// A script that exits once the lock `a` has been renewed twice.
 pub(crate) const RENEWED: &str = concat!(
     "until '",
     env!("CARGO_BIN_EXE_leaselock"),
@@ -41,13 +41,14 @@ fn control_s_during_the_wait_does_not_keep_the_lock() {
     let (run, mut keyboard) =
         at_terminal(&sandbox, &["run", "--ttl", SHORT_TTL_ARG, "a", "--", "true"]);
     keyboard.write_all(b"\x13").unwrap();
-    // A waiter sets the waiter hint after its first message.
+    // A waiter sets `wanted_since` after its first message, so this shows that it got past the
+    // write.
     wait_until("a long wait", || sandbox.record("a").text().contains("wanted_since"));
     holder.signal(Signal::SIGTERM);
     assert_code(&run.output(), 0);
 }
 
-/// CMD has the terminal, so `leaselock` writes from the background: its warning of `docker run`.
+/// CMD has the terminal, so `leaselock` writes its warning about `docker run` from the background.
 #[test]
 #[ignore = "needs tmux"]
 fn tostop_does_not_stop_the_renewals() {

@@ -1,4 +1,4 @@
-//! Messages during the wait for a lock.
+//! Tests for the messages shown while waiting for a lock.
 
 use std::fs::File;
 use std::io::Read;
@@ -38,7 +38,7 @@ fn spinner_disappears_after_the_wait() {
         let first = line();
         wait_until("another line", || line() != first);
         wait_until("what is left", || line().contains("left unless renewed"));
-        // There is no colour in any case.
+        // There is no colour, with or without `NO_COLOR`.
         let screen = stdout(&terminal.tmux(&["capture-pane", "-p", "-e"]));
         assert!(!screen.contains("\u{1b}[3"), "{screen:?}");
         end(holder);
@@ -74,7 +74,7 @@ fn control_c_clears_the_spinner() {
     terminal.press("C-c");
     let waiting = pid_in(&sandbox.file("pid"));
     wait_until("its end", || !lives(waiting));
-    // The shell has dropped the rest of the line.
+    // ^C made the shell drop the rest of the command line, so type it again.
     terminal.type_in("echo code $?; stty -a > after; echo > ended");
     terminal.press("Enter");
     let screen = terminal.assert_as_before(130);
@@ -122,7 +122,7 @@ fn closed_terminal_ends_the_wait() {
     let waiting = pid_in(&sandbox.file("pid"));
     wait_until("its end", || !lives(waiting));
     end(holder);
-    // Otherwise its ticket would block the lock for three times as long.
+    // If the waiter had left its ticket, that would block the lock for three times this timeout.
     assert_code(&sandbox.output(&["run", "-w", "10s", "--fair", "a", "--", "true"]), 0);
 }
 
@@ -136,7 +136,8 @@ fn quiet_wait_prints_nothing() {
     sandbox.wait_for_waiters("a", 1);
     let quiet_here = Running::start(&mut sandbox.leaselock(&quiet));
     sandbox.wait_for_waiters("a", 2);
-    // It waits last, so the others had time for a message too.
+    // This waiter starts last, so once it has printed a message, the quiet ones have had time to do
+    // so too.
     let messages = File::create(sandbox.file("messages")).unwrap();
     let mut command = sandbox.leaselock(&loud);
     let mut loud_here = command.stderr(Stdio::from(messages)).spawn().unwrap();
@@ -150,7 +151,7 @@ fn quiet_wait_prints_nothing() {
     assert_eq!(stderr(&output), "");
     assert!(loud_here.wait().unwrap().success());
     let mut text = Vec::new();
-    // The read ends with an error, because the other side is closed.
+    // Ignore the error that ends the read once the terminal's other side is closed.
     let _ = shown.read_to_end(&mut text);
     assert_eq!(String::from_utf8_lossy(&text), "");
 }
@@ -162,8 +163,8 @@ fn wait_without_a_terminal_prints_a_line_a_minute() {
     let holder = hold(&sandbox, "a", &["--owner", "crew", "--ttl", "1h"]);
     let begun = crate::support::boot();
     let messages = File::create(sandbox.file("messages")).unwrap();
-    // Its clock shows a minute after each second. With a short TTL, a stall of the machine would
-    // therefore look like a long outage.
+    // The waiter's clock advances a minute every second, so with a short TTL a host stall would
+    // look like a long outage.
     let mut command = sandbox.leaselock(&["run", "--ttl", "1h", "a", "--", "true"]);
     command.env("LEASELOCK_TEST_CLOCK", "0 59000000").stderr(Stdio::from(messages));
     let mut waiting = command.spawn().unwrap();

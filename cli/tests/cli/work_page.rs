@@ -1,4 +1,4 @@
-//! The pattern for the shell in `docs/concepts/work.md`.
+//! Tests the shell pattern that `docs/concepts/work.md` recommends.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -12,18 +12,18 @@ const PAGE: &str = include_str!("../../../docs/concepts/work.md");
 
 const FAILS: &str = "echo half; exit 3";
 const SUCCEEDS: &str = "echo rows";
-/// Works until the sandbox is removed.
+/// Keeps running until the sandbox is removed.
 const WORKS_ON: &str = "echo $$ >pid; while [ -e pid ]; do sleep 0.05; done";
 
 fn pattern() -> &'static str {
     PAGE.lines().find(|line| line.starts_with("leaselock run")).expect("the page has it")
 }
 
-/// A shell that runs `line`, in which the program `./dump` has this script.
+/// Returns a shell command that runs `line`, after installing the script `dump` as `./dump`.
 fn shell(sandbox: &Sandbox, line: &str, dump: &str) -> Command {
     fs::write(sandbox.file("dump"), format!("#!/bin/sh\n{dump}\n")).unwrap();
     fs::set_permissions(sandbox.file("dump"), Permissions::from_mode(0o755)).unwrap();
-    // `under` passes the path of the command, which becomes `$0`.
+    // `under` appends the path of the `leaselock` binary, which becomes `$0`.
     under(sandbox, &["bash", "-c", &format!("PATH=${{0%/*}}:$PATH; exec {line}")], &[])
 }
 

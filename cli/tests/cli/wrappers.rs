@@ -1,5 +1,5 @@
-//! `leaselock run` under `timeout`, `nohup`, `xargs`, `make`, cron and a service manager, and in unusual
-//! environments.
+//! Tests for `leaselock run` under `timeout`, `nohup`, `xargs`, `make`, cron and a service manager,
+//! and in unusual environments.
 
 use std::fs;
 use std::process::Output;
@@ -12,11 +12,13 @@ use crate::support::{
     wait_until, watchdog_of,
 };
 
-/// A trap runs only after the current `sleep`, and some tests need it within the second in which a signal is a
-/// duplicate. So the pauses are shorter than elsewhere.
+/// A CMD that loops forever, with shorter sleeps than in other tests. A trap runs only after the
+/// current `sleep`, and some tests need it to run within the one second in which a repeated signal
+/// counts as a duplicate.
 const ENDLESS: &str = "echo > ready; while :; do sleep 0.02; done";
 
-/// Restores the usual signals: a test may run with ignored ones, or at a terminal.
+/// Restores default signal handling and detaches from the terminal. The tests may have been started
+/// with signals ignored, or at a terminal.
 const USUAL: [&str; 3] = ["setsid", "env", "--default-signal=INT,QUIT,HUP,TERM"];
 
 #[test]
@@ -37,7 +39,8 @@ fn timeout_ends_cmd_and_the_lock_is_free() {
     }
 }
 
-/// `timeout` signals its command and then its whole group. A service manager or a terminal may do the same.
+/// `timeout` signals its command and then its whole process group, so the signal arrives twice. A
+/// service manager or a terminal may do the same.
 #[test]
 fn two_quick_requests_to_end_count_as_one() {
     let sandbox = Sandbox::new();
@@ -71,16 +74,16 @@ fn two_quick_signals_end_a_wait_and_delete_its_ticket() {
     waiting.signal(Signal::SIGINT);
     waiting.signal(Signal::SIGTERM);
     waiting.signal(Signal::SIGCONT);
-    // The exit code is that of the first signal.
+    // The exit code comes from whichever signal is handled first.
     let output = waiting.output();
     assert!(matches!(output.status.code(), Some(130 | 143)), "{}", stderr(&output));
     holder.signal(Signal::SIGTERM);
     holder.output();
-    // Otherwise its ticket would block the lock for three times as long.
+    // If the waiter had left its ticket, that would block the lock for three times this timeout.
     assert_code(&sandbox.output(&["run", "-w", "10s", "--fair", "a", "--", "true"]), 0);
 }
 
-/// The default of systemd when it stops a service.
+/// By default, systemd stops a service by sending SIGTERM to all its processes.
 #[test]
 fn cmd_cleans_up_under_the_lock_after_term_to_all_processes() {
     let sandbox = Sandbox::new();
@@ -94,7 +97,7 @@ fn cmd_cleans_up_under_the_lock_after_term_to_all_processes() {
     let [child, grandchild] = ["pid", "grandchild"].map(|name| pid_in(&sandbox.file(name)));
     let watchdog = watchdog_of(run.pid());
     for pid in [run.pid(), watchdog, child, grandchild] {
-        // One of them may have ended after the signal to another.
+        // A process may already have exited because of the signal to another.
         let _ = kill(pid, Signal::SIGTERM);
     }
     line_of(&sandbox.file("printed"));
@@ -113,14 +116,14 @@ fn nohup_survives_the_terminal() {
     let run = Running::start(&mut under(&sandbox, &["nohup"], &run));
     line_of(&sandbox.file("ready"));
     run.signal(Signal::SIGHUP);
-    // If HUP reached CMD, it would die of HUP.
+    // If SIGHUP had reached CMD, CMD would die of that instead of SIGUSR1.
     run.signal(Signal::SIGUSR1);
     let output = run.output();
     assert_code(&output, 128 + Signal::SIGUSR1 as i32);
     assert_eq!(sandbox.state("a"), "free");
 }
 
-/// Runs `script` with `leaselock run OPTIONS a` for each of eight words, in parallel.
+/// Uses `xargs` to run `script` under `leaselock run OPTIONS a` eight times in parallel.
 fn by_xargs(sandbox: &Sandbox, options: &[&str], script: &str) -> Output {
     let mut arguments = vec!["run", "-q"];
     arguments.extend(options);
@@ -146,7 +149,7 @@ fn busy_lock_does_not_stop_xargs() {
     let sandbox = Sandbox::new();
     let holder = Running::start(&mut sandbox.leaselock(&["run", "a", "--", "sh", "-c", ENDLESS]));
     line_of(&sandbox.file("ready"));
-    // 123 means that all were tried, and some failed.
+    // `xargs` exits with 123 if it ran every command and some of them failed.
     assert_code(&by_xargs(&sandbox, &["-n"], "true"), 123);
     holder.signal(Signal::SIGTERM);
     holder.output();

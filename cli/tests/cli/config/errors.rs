@@ -1,4 +1,4 @@
-//! Errors in files and variables.
+//! Tests for errors in config files and environment variables.
 
 use super::{Home, setting};
 use crate::support::{assert_code, finish, stderr};
@@ -92,7 +92,7 @@ fn unknown_profile_is_78_and_the_hint_lists_all_profiles() {
     assert!(printed.contains("choose one of ci, laptop; for an AWS profile"), "{printed}");
     let printed = unknown(&["--profile", "ci", "--config", "", "ls"]);
     assert!(printed.contains("no config file is in use"), "{printed}");
-    // The option wins over the variable.
+    // The option overrides the environment variable.
     let mut command = home.leaselock(&["--profile", "laptop"]);
     assert_eq!(setting(command.env("LEASELOCK_PROFILE", "x"), "ttl")[0], "7s");
 }

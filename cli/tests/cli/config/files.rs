@@ -1,4 +1,4 @@
-//! The choice of the configuration file, and the refusal of untrusted ones.
+//! Tests which config file is read, and that untrusted files are refused.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, lchown, symlink};
@@ -9,13 +9,13 @@ use nix::unistd::geteuid;
 use super::{Home, setting, write};
 use crate::support::{assert_code, finish, require_root, stderr, without_configuration};
 
-/// The TTL, which is different in each file.
+/// Returns the configured TTL. Each file sets a different one, so this shows which was read.
 fn ttl(command: &mut Command) -> String {
     let [value, _] = setting(command, "ttl");
     value
 }
 
-/// A cloned repository must not choose a server for the user's credentials.
+/// Otherwise a cloned repository could choose which server gets the user's credentials.
 #[test]
 fn file_in_the_current_directory_counts_only_if_it_is_named() {
     let home = Home::new();
@@ -78,7 +78,7 @@ fn unreadable_file_is_78() {
     refused_to(&mut as_anybody(&home, "exec \"$0\" \"$@\""), "Permission denied");
 }
 
-/// Runs `script` as an ordinary user who owns the home. `$0` is leaselock.
+/// Returns a command that runs `script` as a non-root user who owns `home`. `$0` is leaselock.
 fn as_anybody(home: &Home, script: &str) -> Command {
     let program = home.path().join("program");
     fs::copy(env!("CARGO_BIN_EXE_leaselock"), &program).unwrap();
@@ -96,7 +96,7 @@ fn as_anybody(home: &Home, script: &str) -> Command {
     command
 }
 
-/// Ignoring a hidden file could mean to lock in another store.
+/// Silently ignoring an inaccessible config file could make us take the lock in the wrong store.
 #[test]
 fn unreadable_directory_is_78() {
     for hidden in [".config/leaselock", ".config"] {
@@ -117,10 +117,10 @@ fn unreadable_directory_is_78() {
 #[test]
 fn impossible_directories_have_no_file() {
     let home = Home::new();
-    // Services often have this.
+    // Services often run with a `HOME` like these.
     assert_eq!(ttl(home.leaselock(&[]).env("HOME", "/dev/null")), "30s");
     assert_eq!(ttl(home.leaselock(&[]).env("HOME", "/nonexistent")), "30s");
-    // A relative home would turn a file of the project into the user's own.
+    // With a relative `HOME`, a file in the project could pass for the user's own config.
     write(&home.project().join(".config/leaselock/leaselock.toml"), "ttl = '11s'");
     assert_eq!(ttl(home.leaselock(&[]).env("HOME", ".")), "30s");
 }

@@ -1,4 +1,4 @@
-//! The keys of a `leaselock` that runs under another. It has those of the outer one, or it fails.
+//! Tests that a nested `leaselock` either uses the outer one's credentials or fails.
 
 use std::process::{Command, Output, Stdio};
 
@@ -16,13 +16,13 @@ on_every_emulator!(
 
 const INNER: &str = env!("CARGO_BIN_EXE_leaselock");
 
-/// A store on an emulator, and the ways of writing its options.
+/// A store on an emulator, with its options in the various forms that the CLI accepts.
 struct Bucket {
     url: String,
     place: String,
-    /// `NAME=VALUE`
+    /// Each option as `NAME=VALUE`.
     options: Vec<String>,
-    /// The name and the value of the option that is a secret.
+    /// The name and value of the secret option.
     secret: (String, String),
 }
 
@@ -42,37 +42,38 @@ impl Bucket {
         self.options.iter().flat_map(|option| ["--store-option", option]).collect()
     }
 
-    /// The options as a table of the configuration file.
+    /// Formats the options as a config file table.
     fn table(&self, title: &str) -> String {
         let pairs = self.options.iter().map(|option| option.split_once('=').unwrap());
         let lines: String = pairs.map(|(name, value)| format!("{name} = {value:?}\n")).collect();
         format!("[{title}]\n{lines}")
     }
 
-    /// `leaselock` for this store without its options, on a host that has an identity of its own.
+    /// Returns a `leaselock` command for this store, without the store's options. The environment
+    /// has different credentials, standing in for the host's own.
     fn outer(&self, home: &Home) -> Command {
         let mut command = home.leaselock(&[]);
         command.env("LEASELOCK_STORE", &self.place).env("LEASELOCK_NO_CHECK", "true");
         command.env("AWS_ACCESS_KEY_ID", "host").env("AWS_SECRET_ACCESS_KEY", "host");
         command.env("AZURE_STORAGE_TOKEN", "").env("AZURE_STORAGE_ACCOUNT_KEY", "aG9zdA==");
-        // A command that loses the emulator's address must not reach the real cloud.
+        // If a command loses the emulator's address, it must not reach the real cloud.
         command.env("HTTPS_PROXY", "http://127.0.0.1:1");
         command
     }
 }
 
-/// Runs `inner` under `subcommand`, after printing the URL that it gets.
+/// Runs `inner` nested under `subcommand`, after printing the store URL that it inherits.
 fn nest(outer: &mut Command, subcommand: &str, inner: &[&str]) -> Output {
     let script = "echo \"$LEASELOCK_STORE\"; exec \"$@\"";
     outer.args([subcommand, "outer", "--", "sh", "-c", script, "sh", INNER]).args(inner);
-    // `hold` gives up when its input ends.
+    // Keep stdin open, because `hold` gives up at EOF.
     let (input, _open) = std::io::pipe().unwrap();
     finish(outer.stdin(Stdio::from(input)))
 }
 
 fn inner_command_has_the_keys_of_variables_and_of_the_users_file(backend: Backend) {
     let bucket = Bucket::new(backend);
-    // It only sees the outer lock as held if it reaches the same store, two levels down.
+    // This `show`, nested two levels down, sees `outer` as held only if it reaches the same store.
     let inner = ["run", "middle", "--", INNER, "show", "--json", "outer"];
     let check = |outer: &mut Command, subcommand| {
         let output = nest(outer, subcommand, &inner);
@@ -96,7 +97,8 @@ fn inner_command_has_the_keys_of_variables_and_of_the_users_file(backend: Backen
     let passed = check(&mut bucket.outer(&home), "run");
     assert!(passed.contains(&format!("withheld.{name}=")), "{passed}");
 
-    // The inner commands must not go by the top of the usual file, which now leads nowhere.
+    // The default file's top-level options now have a wrong key, so the inner commands must not use
+    // them.
     let wrong = format!("[store-options]\n{name} = \"d3Jvbmc=\"\n");
     home.write(&(wrong + &bucket.table("profile.p.store-options")));
     check(bucket.outer(&home).args(["--profile", "p"]), "run");
@@ -120,7 +122,7 @@ fn inner_command_says_which_secret_it_lacks(backend: Backend) {
     let bucket = Bucket::new(backend);
     let home = Home::new();
     let (name, secret) = &bucket.secret;
-    // The inner command finds these keys, but nothing says that they are those of the outer one.
+    // The inner command can find these credentials, but can't tell whether they're the outer one's.
     home.write(&bucket.table("store-options"));
     let file = write(&home.path().join("other.toml"), &bucket.table("store-options"));
     let url_file = write(&home.path().join("url.toml"), &format!("store = {:?}", bucket.url));
@@ -149,7 +151,7 @@ fn inner_command_says_which_secret_it_lacks(backend: Backend) {
         assert!(!shown.contains(secret) && !shown.contains(&encoded), "{shown}");
     }
 
-    // The hint says to pass the options again.
+    // Following the hint, which says to pass the options again, must work.
     let inner = [&bucket.flags()[..], &run].concat();
     assert_code(&nest(bucket.outer(&home).args(["--store", &bucket.url]), "run", &inner), 0);
 }

@@ -1,4 +1,4 @@
-//! Commands without a store.
+//! Tests for running the CLI with no store configured.
 
 use std::process::Command;
 
@@ -34,7 +34,7 @@ fn user_without_a_usable_home_has_no_default_store() {
     }
 }
 
-/// Two hosts would use different locks without notice.
+/// Without the message, two hosts could silently use different locks.
 #[test]
 #[cfg_attr(not(feature = "test-clock"), ignore = "would write into the real home")]
 fn missing_store_causes_one_message() {
@@ -46,9 +46,9 @@ fn missing_store_causes_one_message() {
     assert_code(&output, 0);
     assert_eq!(stdout(&output), "done\n");
     assert_eq!(stderr(&output).matches(LOCAL).count(), 1, "{}", stderr(&output));
-    // The report remains the last line.
+    // The JSON report must still be the last line.
     assert_eq!(report(&output)["outcome"], "completed");
-    // cron is where the variable gets lost, and where `-q` is usual.
+    // Warn even with `-q`: it's common under cron, which is also where the variable gets lost.
     assert!(stderr(&finish(&mut without(&["-q", "run", "a", "--", "true"]))).contains(LOCAL));
     assert!(!stderr(&sandbox.output(&["run", "a", "--", "true"])).contains(LOCAL));
 
@@ -56,7 +56,7 @@ fn missing_store_causes_one_message() {
     assert!(printed.contains("default: local to this user on this machine"), "{printed}");
 }
 
-/// Only a program reads the output of `hold`, so nobody would see a warning.
+/// The output of `hold` is read only by a program, so a warning would go unnoticed.
 #[test]
 fn hold_refuses_the_default_store() {
     let sandbox = Sandbox::new();

@@ -1,4 +1,4 @@
-//! No output contains a secret.
+//! Tests that secrets never appear in any output.
 
 use std::process::{Command, Output};
 use std::thread;
@@ -8,7 +8,7 @@ use leaselock_test_support::emulators::Backend;
 use super::Home;
 use crate::support::{assert_code, finish, stderr, stdout};
 
-/// The quote splits the secret: messages about a URL are often cut there.
+/// Contains a quote, because messages about a URL are often cut there. We search for both halves.
 const SECRET: &str = "hunter2'Xyzzy";
 
 #[track_caller]
@@ -18,7 +18,7 @@ fn assert_kept(way: &str, text: &str) {
     }
 }
 
-/// No server listens there.
+/// Options for an endpoint where nothing is listening.
 const NOWHERE: &str = "aws_endpoint=http://127.0.0.1:9&aws_allow_http=true&aws_region=r";
 const OPTIONS: [&str; 4] = [
     "aws_endpoint=http://127.0.0.1:9",
@@ -33,7 +33,7 @@ fn toml(options: &[String]) -> String {
     format!("store = 's3://b'\n[store-options]\n{}", lines.collect::<String>())
 }
 
-/// A source of a secret.
+/// One way of passing a secret to the CLI.
 #[derive(Clone, Default)]
 struct Way {
     name: &'static str,
@@ -71,7 +71,7 @@ impl Way {
     }
 }
 
-/// Each URL with a secret: as an option, as a variable and in a file.
+/// Returns URLs that contain a secret, each passed as an option, as a variable and in a file.
 fn in_a_url() -> Vec<Way> {
     let query = format!("s3://b?{NOWHERE}&aws_access_key_id=a&aws_secret_access_key={SECRET}");
     let endpoint = format!("http://u:{SECRET}@");
@@ -159,16 +159,17 @@ fn no_command_shows_a_secret() {
         &["show", "etl"],
         &["run", "-n", "--json", "etl", "--", "true"],
     ];
-    // In parallel, because most of the time is spent on timeouts.
+    // Run the commands in parallel, because they spend most of their time waiting for timeouts.
     let hidden: usize = thread::scope(|scope| {
         let tried = commands.map(|arguments| scope.spawn(|| hidden_by(arguments)));
         tried.into_iter().map(|trial| trial.join().unwrap()).sum()
     });
-    // Each URL and each option.
+    // `config` should have hidden the secret in each URL and each option.
     assert!(hidden >= 48, "it came to where it could be shown only {hidden} times");
 }
 
-/// Returns how often a command hid a secret.
+/// Runs a command with each `Way`, and checks that no secret is printed. Returns how many times
+/// `config` showed a value as hidden.
 fn hidden_by(arguments: &[&str]) -> usize {
     let mut hidden = 0;
     for way in [in_a_url(), in_options(), in_wrong_files()].concat() {
@@ -176,10 +177,10 @@ fn hidden_by(arguments: &[&str]) -> usize {
         let home = Home::new();
         let mut command = way.leaselock(&home);
         if matches!(arguments[0], "ls" | "show") {
-            // These try for half a minute, so their clock runs a hundred times as fast.
+            // These retry for half a minute, so run their clock a hundred times as fast.
             command.env("LEASELOCK_TEST_CLOCK", "0 99000000");
         }
-        // More than -vv logs.
+        // `-vvv` logs even more than `-vv`.
         let output = finish(command.arg("-vvv").args(arguments));
         let message = everything(&output);
         assert_kept(&format!("{name}, {arguments:?}"), &message);
@@ -209,11 +210,13 @@ fn setting_in_the_wrong_argument_shows_no_secret() {
     }
 }
 
-/// Each secret has these capitals in its middle. A host is shown in lower case, so we search for both.
+/// Appears in the middle of every secret. Hosts are printed in lower case, so we search for both
+/// cases.
 const MARK: &str = "MARK";
-/// The parts of keys that matter to the parsers of URLs: slashes, plus signs and padding.
+/// Secrets with the characters that matter to URL parsers: slashes, plus signs and padding.
 const SECRETS: [&str; 5] = ["xMARKx", "ab/MARK+x", "/MARKx", "12/xMARK/y", "x+MARKx=="];
-/// The ways in which people write a store with its secret `{}`, rightly or as other tools would have it.
+/// Ways that people specify a store, either correctly or in another tool's syntax. `{}` stands for
+/// the secret.
 const FORMS: [&str; 14] = [
     "s3://b/p?aws_secret_access_key={}&aws_access_key_id=id&aws_region=r",
     "s3://b?aws_region=r&aws_access_key_id=id&aws_secret_access_key={}",
@@ -231,7 +234,8 @@ const FORMS: [&str; 14] = [
     r#"{"type":"service_account","private_key":"{}"}"#,
 ];
 
-/// One of the [`FORMS`], in which a sign is missing, replaced or doubled. It may also be quoted or escaped.
+/// Returns one of the [`FORMS`] with a punctuation character removed, replaced or doubled. The
+/// result may also be quoted or escaped.
 fn damaged_store(random: &mut fastrand::Rng) -> String {
     let form = random.choice(FORMS).unwrap();
     let mut store = form.replace("{}", random.choice(SECRETS).unwrap());
@@ -274,7 +278,7 @@ fn damaged_store_shows_no_secret_in_the_library() {
         }
     }
     assert!(leaks.is_empty(), "{}", leaks.join("\n"));
-    // About 50 of these URLs are still valid.
+    // About 50 of the damaged URLs should still be valid.
     assert!((10..950).contains(&opened), "{opened} stores were opened");
 }
 
@@ -288,7 +292,7 @@ fn damaged_store_shows_no_secret_in_the_command() {
         let as_store = ["--store", &store];
         let as_option = ["--store", "s3://b", "--store-option", options];
         for setting in [&as_store[..], &as_option] {
-            // The unknown option ends `ls` before it sends a request.
+            // The unknown option makes `ls` exit before it sends a request.
             for command in [&["config"][..], &["ls", "--store-option", "zzz=1"]] {
                 let shown = everything(&home.output(&[command, setting].concat()));
                 assert!(!has_mark(&shown), "{setting:?} is shown as {shown}");
@@ -297,7 +301,7 @@ fn damaged_store_shows_no_secret_in_the_command() {
     }
 }
 
-/// Prints the whole environment of CMD.
+/// Prints the variables that leaselock sets for CMD.
 const PRINT: &str = "\
 echo $LEASELOCK_STORE; env | grep ^LEASELOCK_ | grep -v ^LEASELOCK_STORE_OPTIONS";
 
@@ -329,7 +333,7 @@ fn cmd_gets_the_address_of_a_bucket_without_credentials() {
     let (place, query) = url.split_once('?').unwrap();
     let mut options: Vec<_> = query.split('&').collect();
     options.retain(|option| !option.starts_with("aws_secret_access_key="));
-    // The emulator accepts any key.
+    // The emulator accepts any secret key.
     let query = format!("{}&aws_secret_access_key={SECRET}", options.join("&"));
     let url = format!("{}?{query}", place.replacen("s3://", &format!("s3://{SECRET}@"), 1));
     let home = Home::new();
