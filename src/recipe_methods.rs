@@ -1,7 +1,8 @@
-//! The methods by which users reach the [recipes](crate::recipes), such as [`Store::election`].
+//! The entry points to the [recipes](crate::recipes), such as [`Store::election`].
 //!
-//! They are not in that folder, because it must also compile outside the library, where nobody can add
-//! a method to `Store`. And they are not beside their types, so that the core knows of no recipe.
+//! These methods can't be in the `recipes` directory, because that must also compile outside this
+//! crate, where it can't add methods to `Store`. They aren't next to their types either, so that
+//! the core doesn't depend on any recipe.
 
 use std::sync::Arc;
 
@@ -21,23 +22,29 @@ use crate::recipes::status::{self, StatusQuery};
 use crate::store::Store;
 
 impl Store {
-    /// The leader election called `name`. It is the lock with that name, and the lock's holder
-    /// leads. The first use checks the name.
+    /// Returns a handle for the leader election called `name`.
+    ///
+    /// The election is the lock with the same name, and that lock's holder is the leader. The name
+    /// is validated on first use.
     pub fn election(&self, name: impl Into<String>) -> Election {
         Election::new(self.clone(), name.into())
     }
 
-    /// Work on a list of items that any number of workers share. Each item runs [once](Self::once),
-    /// under a key below `prefix`. The first use checks the prefix.
+    /// Returns a handle for sharing a list of items among any number of workers.
+    ///
+    /// Each item runs [once](Self::once), under its own key below `prefix`. The prefix is validated
+    /// on first use.
     pub fn each(&self, prefix: impl Into<String>) -> Each {
         Each::new(self.clone(), prefix.into())
     }
 
-    /// Creates a query for the status of jobs. It covers all work that runs [once in each
-    /// period](Self::once_per), or the jobs that you name. It also notices a job that nobody
-    /// starts, which no error of a job would tell you.
+    /// Creates a query for the status of jobs.
     ///
-    /// This method needs the feature `schedule`.
+    /// The query covers all jobs that run [once per period](Self::once_per), or just the jobs that
+    /// you name. It also detects a job that isn't being started at all, and so reports no errors of
+    /// its own.
+    ///
+    /// Requires the `schedule` feature.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -56,26 +63,28 @@ impl Store {
         StatusQuery::new(self.clone())
     }
 
-    /// Takes a scheduled job off the list of [`status`](Self::status), until it runs again.
-    /// Its results and its history stay.
+    /// Removes a scheduled job from [`status`](Self::status) until it runs again. Its results and
+    /// history are kept.
     ///
-    /// This method needs the feature `schedule`.
+    /// Requires the `schedule` feature.
     ///
     /// # Errors
-    /// [`NotHeld`](crate::ErrorKind::NotHeld) if there is no such job on the list, or a storage
-    /// error.
+    /// [`NotHeld`](crate::ErrorKind::NotHeld) if no such job is listed, or a storage error.
     ///
     /// # Cancel safety
-    /// If it is dropped, the job may or may not have been retired.
+    /// If the future is dropped, the job may or may not have been retired.
     #[cfg(feature = "schedule")]
     pub async fn retire(&self, name: &str) -> Result<()> {
         status::retire(self, name).await
     }
 
-    /// The stored output that explains why an attempt under the lock or key `name` failed, such as its error
-    /// message. `leaselock show` prints it below the last failure, on any host.
+    /// Returns a handle for the stored output of the lock or key `name`.
     ///
-    /// Nothing is kept unless you ask for it, because everybody who can read the store can read the text.
+    /// The output is text that explains why an attempt failed, such as an error message.
+    /// `leaselock show` prints it below the last failure, on any host.
+    ///
+    /// Nothing is stored unless you ask for it, because anyone who can read the store can read the
+    /// text.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -104,24 +113,27 @@ impl Store {
 }
 
 impl Once {
-    /// Erases the result, so that **the next caller runs the work again**, and returns what was
-    /// erased. Of a key that has failed, it resets the count of [attempts](Self::max_attempts).
+    /// Erases the key's result, so that **the next caller runs the work again**, and returns what
+    /// was erased.
     ///
-    /// The history gets a line `forgotten` or `reset` with the operator and the reason. The token
-    /// counter stays, and so does a plain holder. A run that is in progress is never touched:
-    /// [`break_lease`](Self::break_lease) stops one. Work with a schedule also loses its period, and
-    /// its count of missed periods.
+    /// If the key has failed, this resets its count of [attempts](Self::max_attempts). For
+    /// scheduled work, it also erases the current period and the count of missed periods. A
+    /// `forgotten` or `reset` entry is added to the history, with the operator and the reason.
+    ///
+    /// The token counter and any plain lock holder are unaffected. So is a run in progress: use
+    /// [`break_lease`](Self::break_lease) to stop one.
     ///
     /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): the record still has a run, even one that has crashed, or
-    ///   it has no result, failed attempts or period.
-    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure is another run's.
+    /// - [`NotHeld`](ErrorKind::NotHeld): the record still shows a run, even a crashed one. Or
+    ///   there is nothing to erase: no result, failed attempts or period.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure belongs to a
+    ///   different run from the one you specified.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
     ///   replaces it.
-    /// - [`InvalidName`](ErrorKind::InvalidName): it is a [batch](Store::each)'s own record.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the key is a [batch](Store::each)'s own record.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
+    /// Dropping the future doesn't stop a write that has already started.
     ///
     /// # Examples
     /// ```
@@ -150,7 +162,7 @@ impl Once {
 
     async fn forget_unless_batch(&self, order: Forget) -> Result<Forgotten> {
         let key = self.key();
-        // Whoever asks for this expects the items to run again, which they would not.
+        // The caller would expect the batch's items to run again, but they wouldn't.
         if let Some((prefix, Part::Batch)) = Part::of(key) {
             let message = format!("{key:?} cannot be forgotten: the batch {prefix:?} needs it");
             return Err(Error::new(ErrorKind::InvalidName, message).with_hint(NEW_PREFIX_HINT));
@@ -170,16 +182,18 @@ impl Once {
 }
 
 impl Listing {
-    /// Reads each record, and merges their histories: what ran and what failed within the time that
-    /// was given to [`since`](Self::since). The result is kept in memory. A [batch](Store::each)
-    /// has one entry for all its successes.
+    /// Reads each listed record and merges their histories, to show what ran and what failed in the
+    /// time range set by [`since`](Self::since).
     ///
-    /// A record remembers 16 holds, among them its last failure and its last success.
-    /// [`History::incomplete`] names the records for which that is not enough. A record that was
-    /// [pruned](crate::Store::prune) has lost its history, and is not named.
+    /// The whole result is collected in memory. All successes of a [batch](Store::each) are
+    /// combined into one entry.
+    ///
+    /// A record keeps 16 past holds, including its last failure and its last success.
+    /// [`History::incomplete`] lists the records whose history doesn't cover the whole range. A
+    /// [pruned](crate::Store::prune) record has lost its history, and isn't listed there.
     ///
     /// # Errors
-    /// The first error of [`records`](Self::records).
+    /// Returns the first error from [`records`](Self::records).
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -193,7 +207,8 @@ impl Listing {
     }
 }
 
-/// A handle through which a recipe only reads, so that it needs no unrecorded successes of the caller's.
+/// Wraps `client` in a `Store` for a recipe that only reads, and so doesn't need the caller's
+/// unrecorded `once` successes.
 fn store_for_reading(client: Arc<Client>) -> Store {
     Store { client, unrecorded: Arc::default() }
 }

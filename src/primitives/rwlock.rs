@@ -1,7 +1,7 @@
 //! [`RwLock`]: one writer, or several readers.
 //!
-//! A writer is an exclusive entry in the lock's record, and a reader is a shared one. The rules for
-//! who is admitted are in `protocol::admission`, so this file only chooses the mode.
+//! A writer is an exclusive entry in the lock's record, and a reader is a shared entry.
+//! `protocol::admission` decides who may hold the lock, so this module only selects the mode.
 
 use std::fmt;
 
@@ -14,22 +14,25 @@ use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::primitives::lock::Lock;
 
-/// A distributed read-write lock, held by one writer or by up to 1,024 readers. Cheap to clone.
-/// Nothing is sent before the first acquisition.
+/// A distributed read-write lock, held by one writer or by up to 1,024 readers.
 ///
-/// Each side is a [`Lock`]: see [`reader`](Self::reader) and [`writer`](Self::writer). Either of
-/// them can [inspect](Lock::inspect) the whole lock, or [break](Lock::break_lease) any of its leases.
+/// The handle is cheap to clone, and sends no requests until the first acquisition.
+///
+/// [`reader`](Self::reader) and [`writer`](Self::writer) each return a [`Lock`] to acquire. You can
+/// use either to [inspect](Lock::inspect) the whole lock or to [break](Lock::break_lease) any of
+/// its leases.
 ///
 /// Waiters queue in order of arrival. A reader that arrives after a waiting writer waits behind it,
-/// so neither starves. A writer's token exceeds all earlier tokens.
+/// so neither side starves. A writer's fencing token is greater than all earlier tokens. As with a
+/// [fair lock](crate::Lock::fair), waiting requires list and delete permissions.
 ///
-/// Up to four holders renew their own entries in the lock's record. In a larger crowd, each process
-/// instead renews the small object that was its place in the queue, and releases by deleting it.
-/// One write of the record admits all readers at the front of the queue. Waiting needs list and
-/// delete permissions, as for a [fair lock](crate::Lock::fair).
+/// With up to four holders, each renews its own entry in the lock's record. With more, each process
+/// instead renews its *ticket*, the small object that held its place in the queue, and releases by
+/// deleting it. A single write to the record admits all readers at the front of the queue.
 ///
-/// A reader cannot upgrade to a writer: two that tried would deadlock. Release it, and acquire the
-/// writer. A writer can become a reader: see [`downgrade`](crate::LockGuard::downgrade).
+/// A reader can't upgrade to a writer, because two readers that tried would deadlock. Release the
+/// read lock and then acquire the write lock. A writer can
+/// [`downgrade`](crate::LockGuard::downgrade) to a reader.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -64,23 +67,23 @@ impl fmt::Debug for RwLock {
 
 impl RwLock {
     pub(crate) fn new(mut target: LockTarget) -> Self {
-        // Without the queue, readers that overlap would keep a writer out for ever.
+        // Without the queue, overlapping readers could starve a writer.
         target.access.queue = true;
         Self { target, options: LockOptions::default() }
     }
 
     option_methods!(r#"let table = store.rwlock("tables/orders")"#);
 
-    /// The shared (read) lock, with the options of this handle. It waits behind writers that came
-    /// before.
+    /// Returns the shared (read) lock, with this handle's options. A reader waits behind any
+    /// writers that arrived before it.
     pub fn reader(&self) -> Lock {
         let access = Access { mode: Mode::Shared, ..self.target.access };
         let target = LockTarget { access, primitive: Primitive::Reader, ..self.target.clone() };
         Lock::new(target).options(self.options.clone())
     }
 
-    /// The exclusive (write) lock, with the options of this handle. Readers and writers that come
-    /// later wait behind it.
+    /// Returns the exclusive (write) lock, with this handle's options. Readers and writers that
+    /// arrive later wait behind this writer.
     pub fn writer(&self) -> Lock {
         Lock::new(self.target.clone()).options(self.options.clone())
     }

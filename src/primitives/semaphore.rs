@@ -1,7 +1,8 @@
 //! [`Semaphore`]: a limited number of permits.
 //!
-//! Each holder is a shared entry in the record with a number of permits, and the record stores
-//! their total, the *limit*. The rules for who is admitted are in `protocol::admission`.
+//! Each holder is a shared entry in the record, with its number of permits. The record also stores
+//! the total number of permits, called the *limit*. `protocol::admission` decides who may hold
+//! them.
 
 use std::fmt;
 
@@ -18,22 +19,26 @@ use crate::lease::options::LockOptions;
 use crate::lease::setters::option_methods;
 use crate::primitives::lock::Lock;
 
-/// A distributed counting semaphore. Up to 1,024 holders have one or more permits each. Cheap to
-/// clone. Nothing is sent before the first acquisition.
+/// A distributed counting semaphore for up to 1,024 holders, each with one or more permits.
 ///
-/// [`permits`](Self::permits) gives the [`Lock`] to acquire, which can also [inspect](Lock::inspect)
-/// the whole semaphore, or [break](Lock::break_lease) any of its leases.
+/// The handle is cheap to clone, and sends no requests until the first acquisition.
 ///
-/// The first acquisition records the number of permits. A handle with a different number gets an
-/// error, unless the semaphore had that number before a [`resize`](Self::resize). Waiters queue in
-/// order of arrival, so small requests do not overtake one for many permits.
+/// [`permits`](Self::permits) returns a [`Lock`] to acquire. You can also use that lock to
+/// [inspect](Lock::inspect) the whole semaphore or to [break](Lock::break_lease) any of its leases.
 ///
-/// Each guard has its own fencing token. If a process dies, its permits return when their leases
-/// expire.
+/// The first acquisition stores the total number of permits, called the limit. Acquiring through a
+/// handle with a different limit fails, unless the semaphore had that limit before a
+/// [`resize`](Self::resize).
 ///
-/// Up to four holders renew their own entries in the semaphore's record. In a larger crowd, each
-/// process instead renews the small object that was its place in the queue, and releases by
-/// deleting it. Waiting needs list and delete permissions, as for a [fair lock](crate::Lock::fair).
+/// Waiters queue in order of arrival, so small requests don't overtake a request for many permits.
+/// As with a [fair lock](crate::Lock::fair), waiting requires list and delete permissions.
+///
+/// Each guard has its own fencing token. If a process dies, its permits become available again when
+/// their leases expire.
+///
+/// With up to four holders, each renews its own entry in the semaphore's record. With more, each
+/// process instead renews its *ticket*, the small object that held its place in the queue, and
+/// releases by deleting it.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -70,43 +75,46 @@ impl fmt::Debug for Semaphore {
 
 impl Semaphore {
     pub(crate) fn new(target: LockTarget, limit: u32) -> Self {
-        // Without the queue, small requests would keep one for many permits out for ever.
+        // Without the queue, small requests could starve a request for many permits.
         let access = Access { mode: Mode::Shared, limit, queue: true, ..Access::EXCLUSIVE };
         Self { target: LockTarget { access, ..target }, options: LockOptions::default() }
     }
 
-    /// The number of permits that this handle was opened with.
+    /// Returns the total number of permits that this handle was opened with.
     pub fn limit(&self) -> u32 {
         self.target.access.limit
     }
 
     option_methods!(r#"let licences = store.semaphore("licences/solver", 4)"#);
 
-    /// The lock that stands for this many permits, with the options of this handle. It gets all of
-    /// them or none, under one guard, and waits behind those that came before.
+    /// Returns a lock that acquires this many permits, with this handle's options.
     ///
-    /// Its acquisition fails with [`InvalidOptions`](ErrorKind::InvalidOptions) for zero permits,
-    /// for more than there are, and for a limit that is not 1 to 65,536.
+    /// The permits are acquired all at once under one guard, after any earlier waiters.
+    ///
+    /// Acquiring the lock fails with [`InvalidOptions`](ErrorKind::InvalidOptions) if `permits` is
+    /// zero or exceeds the limit, or if the limit isn't between 1 and 65,536.
     pub fn permits(&self, permits: u32) -> Lock {
         let access = Access { permits, ..self.target.access };
         Lock::new(LockTarget { access, ..self.target.clone() }).options(self.options.clone())
     }
 
-    /// Changes the number of permits in the record, 1 to 65,536, and returns a handle with the new
-    /// number.
+    /// Changes the semaphore's stored limit, and returns a handle with the new limit.
     ///
-    /// It revokes no permits: if too many are in use, new holders wait. Handles with one of the last
-    /// eight numbers keep working under the new limit, and log a warning. So resize first, and then
-    /// roll out the new number. Only a request for more permits than the new limit gets
-    /// [`LimitMismatch`](ErrorKind::LimitMismatch).
+    /// The limit must be between 1 and 65,536. No permits are revoked: if too many are in use, new
+    /// acquisitions wait.
+    ///
+    /// Resize first, and then roll out the new limit to your processes. Handles opened with one of
+    /// the last eight limits keep working under the new one, and log a warning. They get
+    /// [`LimitMismatch`](ErrorKind::LimitMismatch) only if they request more permits than the new
+    /// limit.
     ///
     /// # Errors
-    /// As [`Lock::acquire`]. [`LimitMismatch`](ErrorKind::LimitMismatch) means that
-    /// another process has changed the number, and [`NotHeld`](ErrorKind::NotHeld) that there is no
-    /// record yet.
+    /// - [`LimitMismatch`](ErrorKind::LimitMismatch): another process has changed the limit.
+    /// - [`NotHeld`](ErrorKind::NotHeld): the semaphore has no record yet.
+    /// - Otherwise the same as [`Lock::acquire`].
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
+    /// Dropping the future doesn't stop a write that has already started.
     pub async fn resize(&self, limit: u32) -> Result<Self> {
         self.boxed_write_limit(limit).await
     }
@@ -128,12 +136,12 @@ impl Semaphore {
             if current.kind != Kind::Semaphore {
                 return Err(wrong_kind(&name, Kind::Semaphore, current.kind));
             }
-            // An earlier attempt of ours, or another process, has made the same change. This comes
-            // before the next check so that a retry succeeds.
+            // Our earlier attempt or another process already made this change. Check this before
+            // the old limit, so that a retry succeeds.
             if current.limit == limit {
                 return Ok(None);
             }
-            // Another process has chosen a different limit, which we must not silently undo.
+            // Another process set a different limit. Don't silently overwrite it.
             if current.limit != old_limit {
                 return Err(limit_mismatch(&name, old_limit, current.limit));
             }

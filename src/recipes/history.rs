@@ -1,4 +1,4 @@
-//! What ran and what failed across many locks: the result of
+//! The combined history of many locks and keys, as returned by
 //! [`Listing::history`](crate::Listing::history).
 
 use std::collections::{BTreeMap, HashSet};
@@ -13,26 +13,26 @@ use crate::recipes::each::{Each, Part};
 use crate::recipes::internal::is_internal_name;
 use crate::recipes::json::rfc3339_or_null;
 
-/// With more keys than this in one folder, we ask whether it is a batch. One that is still running may
-/// have written its own record before the time that we list.
+/// If a folder has more keys than this, we check whether it's a batch. The listing can miss a
+/// running batch's own record, which may have been written before the requested time range.
 const FEW_KEYS: usize = 16;
 
 /// The histories of many locks and keys, merged into one.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct History {
-    /// The start of the requested time range. `None` means all that the records remember.
+    /// The start of the requested time range, or `None` for all the history that the records keep.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub since: Option<SystemTime>,
-    /// The holds that have ended in that time, in the order in which they began.
+    /// The holds that ended in the time range, sorted by start time.
     pub ended: Vec<EndedHold>,
-    /// The holds that have not ended, in the same order. That includes those of holders that have
-    /// crashed, until somebody takes over.
+    /// The holds that haven't ended, sorted by start time. A crashed holder is included until
+    /// another process takes over.
     pub current: Vec<CurrentHold>,
-    /// The records that may lack holds of that time, sorted by name.
+    /// The records that may be missing holds from the time range, sorted by name.
     pub incomplete: Vec<Gap>,
-    /// The batches of [`each`](crate::each), sorted by prefix. The other lists have neither the successes
-    /// of their items nor their own records.
+    /// The [`each`](crate::each) batches, sorted by prefix. The other lists omit a batch's own
+    /// record and its items' successes.
     pub batches: Vec<BatchHistory>,
 }
 
@@ -42,13 +42,13 @@ pub struct History {
 pub struct BatchHistory {
     /// The name of the batch. [`Each::inspect`] returns its current status.
     pub prefix: String,
-    /// The start of its first hold in that time.
+    /// When the batch's first hold in the time range started.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub from: SystemTime,
-    /// The end of its last one.
+    /// When the batch's last hold in the time range ended.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
-    /// How many of its items have succeeded in that time.
+    /// The number of items that succeeded in the time range.
     pub succeeded: usize,
 }
 
@@ -56,13 +56,13 @@ pub struct BatchHistory {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct EndedHold {
-    /// The lock's name, or the work's key.
+    /// The name of the lock or key.
     pub name: String,
     /// The kind of the record.
     pub kind: Kind,
-    /// Who held it, and how that ended.
+    /// The holder, and how its hold ended.
     pub hold: PastHolder,
-    /// If the key is that of an item of a batch: the item, as it was in the list.
+    /// The item as it appeared in the list, if the key belongs to a batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item: Option<String>,
 }
@@ -71,34 +71,34 @@ pub struct EndedHold {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct CurrentHold {
-    /// The lock's name, or the work's key.
+    /// The name of the lock or key.
     pub name: String,
     /// The kind of the record.
     pub kind: Kind,
     /// [`Held`](LockState::Held), or [`Expired`](LockState::Expired) after a crash.
     pub state: LockState,
-    /// Who holds it.
+    /// The current holder.
     pub holder: HolderInfo,
-    /// If the key is that of an item of a batch: the item, as it was in the list.
+    /// The item as it appeared in the list, if the key belongs to a batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item: Option<String>,
 }
 
-/// A record whose history does not reach back far enough, or that is unreadable.
+/// A record that is unreadable, or whose history doesn't cover the whole time range.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Gap {
-    /// The lock's name, or the work's key.
+    /// The name of the lock or key.
     pub name: String,
-    /// From this time on, no hold is missing. Of the earlier ones, the record only keeps its last
-    /// failure and its last success. `None` if it is unreadable.
+    /// The time from which the history is complete. Of the holds before then, the record keeps only
+    /// its last failure and last success. `None` if the record is unreadable.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub complete_since: Option<SystemTime>,
     /// Why the record is unreadable.
     pub problem: Option<String>,
 }
 
-/// Merges what the `records` say about the time from `since` on.
+/// Merges the histories of `records`, starting at `since`.
 pub(crate) async fn collect(
     store: Store,
     mut records: impl Stream<Item = Result<LockInfo>> + Unpin,
@@ -112,7 +112,7 @@ pub(crate) async fn collect(
             Some((prefix, Part::Batch)) => {
                 batch_prefixes.insert(prefix.to_owned());
             }
-            // The markers of scheduled jobs would look like the items of a batch.
+            // Skip scheduled jobs' markers, which would otherwise look like the items of a batch.
             _ if is_internal_name(&info.name) => {}
             Some((prefix, Part::Item(_))) if info.kind == Some(Kind::Once) => {
                 *keys_in.entry(prefix.to_owned()).or_default() += 1;
@@ -123,7 +123,7 @@ pub(crate) async fn collect(
     }
 
     for (prefix, keys) in keys_in {
-        // If we may not read the plan, the keys are shown as they are.
+        // If we can't read the plan, show the keys individually.
         if keys > FEW_KEYS
             && !batch_prefixes.contains(&prefix)
             && let Ok(Some(_)) = Each::new(store.clone(), prefix.clone()).plan().await
@@ -166,7 +166,7 @@ impl History {
         }
     }
 
-    /// Replaces the successes of each batch, and the holds of its own record, by one entry.
+    /// Folds each batch's successes, and the holds of its own record, into a single entry.
     fn fold_batches(&mut self, prefixes: &HashSet<String>) {
         let mut batches = BTreeMap::new();
         let ended = self.ended.iter().map(|it| (folder_of(&it.name, it.kind), it.hold.from));
@@ -194,7 +194,8 @@ impl History {
                     batch.succeeded += 1;
                     is_folded = true;
                 }
-                // A worker that takes over from a crash often leaves the attempt to another.
+                // Hide abandoned holds. A worker that takes over after a crash often leaves the
+                // next attempt to another worker.
                 is_folded |= ended.hold.ended == EndReason::Abandoned;
             }
             if !is_folded {
@@ -216,7 +217,7 @@ impl History {
     }
 }
 
-/// The prefix that a batch would have if this record were one of its keys, or else an empty text.
+/// Returns the prefix of the batch that this record could belong to, or an empty string.
 fn folder_of(name: &str, kind: Kind) -> &str {
     match name.rsplit_once('/') {
         Some((folder, _)) if kind == Kind::Once => folder,

@@ -1,16 +1,19 @@
-//! Tells the records that the recipes keep for themselves from those of the user.
+//! Distinguishes the recipes' internal records from the user's records.
 
 use leaselock::once::JOBS_FOLDER;
 
 use crate::recipes::each::Part;
 use crate::recipes::output;
 
-/// Whether `name` is a record that a tool of this library keeps for itself, so that a list for people
-/// should leave it out.
+/// Returns whether `name` is one of this library's internal records, which lists shown to people
+/// should omit.
 ///
-/// Its last part is then `=batch` for a [batch](crate::each), or is `=output`
-/// for [kept output](crate::output). Or it is the marker of a scheduled job, in the folder
-/// [`=jobs/`](JOBS_FOLDER). No [escaped](crate::escape) text looks like that.
+/// A name is internal if:
+/// - its last part is `=batch`, the record of a [batch](crate::each);
+/// - its last part is `=output`, the [stored output](crate::output) of a job; or
+/// - it's in the folder [`=jobs/`](JOBS_FOLDER), which contains the markers of scheduled jobs.
+///
+/// [Escaped](crate::escape) text never has any of these forms.
 ///
 /// ```
 /// assert!(leaselock::is_internal_name("etl/nightly/=output"));
@@ -19,7 +22,7 @@ use crate::recipes::output;
 #[doc(hidden)]
 pub fn is_internal_name(name: &str) -> bool {
     let is_of_batch = matches!(Part::of(name), Some((_, Part::Batch)));
-    // A store that lies inside this one has such a folder too.
+    // Match at any depth, because a store nested inside this one has its own jobs folder.
     let is_marker = name.split_inclusive('/').any(|part| part == JOBS_FOLDER);
     is_of_batch || is_marker || name.ends_with(output::SUFFIX)
 }

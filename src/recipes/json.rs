@@ -1,4 +1,4 @@
-//! Writes times and durations in the forms that all results of the library have.
+//! Serialises times and durations in the same formats as the rest of the library's results.
 
 #[cfg(feature = "schedule")]
 use std::time::Duration;

@@ -1,14 +1,18 @@
-//! Tools that are built on the library's public API, as a user could build them.
+//! Higher-level tools that use only the library's public API, so a user could have written them.
 //!
-//! - [`election`] is a lock whose holder leads.
-//! - [`each`] shares a list of keys of `once` among workers.
-//! - [`output`] keeps the text that says why an attempt has failed.
-//! - `status` judges jobs by their records, and [`history`] merges the histories of many.
+//! - [`election`] elects the holder of a lock as the leader.
+//! - [`each`] shares a list of `once` keys among workers.
+//! - [`output`] stores text that explains why an attempt failed.
+//! - `status` evaluates the health of jobs from their records.
+//! - [`history`] merges the histories of many records.
 //!
-//! **Invariant.** These files say `use leaselock::…` for all that is outside this folder, and use
-//! only what the command could use too. `tests/recipes_wall.rs` compiles them again outside the library
-//! to enforce that. If a recipe lacks something, first try to change the recipe. Methods such as `Store::election` are in `recipe_methods.rs`, because only the
-//! library can add methods to its types.
+//! **Invariant.** These files import everything outside this directory with `use leaselock::…`, and
+//! use only what the CLI could use too. `tests/recipes_wall.rs` enforces this by compiling them
+//! again outside the library. If a recipe needs something that isn't public, try changing the
+//! recipe first.
+//!
+//! Methods such as `Store::election` are in `recipe_methods.rs`, because only the library can add
+//! methods to its own types.
 
 pub mod each;
 pub mod election;

@@ -1,8 +1,9 @@
-//! The stored output of a failed attempt: see [`Store::output`](crate::Store::output).
+//! Stores the output of a failed attempt. See [`Store::output`](crate::Store::output).
 //!
-//! The text is the payload of a lock of its own, `NAME/=output`. It cannot be in the record of the job,
-//! because a holder that has lost its lease never writes there, and because that payload is the user's.
-//! Beside the text is the fencing token of the attempt, which ties it to one entry of the job's history.
+//! The text is stored as the payload of a separate lock, `NAME/=output`. It can't go in the job's
+//! own record, because a holder that has lost its lease never writes there, and because that
+//! record's payload belongs to the user. The attempt's fencing token is stored with the text, to
+//! link it to an entry in the job's history.
 
 use std::fmt;
 use std::pin::pin;
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::recipes::readable::inspect_readable;
 
-/// What is added to the name of a job.
+/// Appended to a job's name to form the name of its output record.
 pub(super) const SUFFIX: &str = "/=output";
 
 /// The stored output of one job. Create one with [`Store::output`](crate::Store::output).
@@ -33,7 +34,7 @@ impl fmt::Debug for Output {
     }
 }
 
-/// The payload.
+/// The payload of the output record.
 #[derive(Serialize, Deserialize)]
 struct Kept {
     token: FencingToken,
@@ -41,26 +42,28 @@ struct Kept {
 }
 
 impl Output {
-    /// How much of the end of a text is kept: 4 KiB.
+    /// The maximum size of the stored text: 4 KiB. Only the end of a longer text is kept.
     pub const MAX_BYTES: usize = 4096;
-    /// How long a change is retried: 10 s. It takes three writes, and Google Cloud Storage allows one
-    /// per second.
+    /// The timeout for storing or erasing a text, including retries: 10 s. Each change takes three
+    /// writes, and Google Cloud Storage allows one write per second.
     pub const TIME_LIMIT: Duration = Duration::from_secs(10);
 
     pub(crate) fn new(store: Store, name: String) -> Self {
         Self { store, name }
     }
 
-    /// Stores the end of `text` for the attempt with this `token`, in place of the text of an earlier
-    /// one. It needs no lease, so it also works after a release or a loss.
+    /// Stores the end of `text` for the attempt with this `token`, replacing any earlier attempt's
+    /// text.
     ///
-    /// It takes one read and three writes. Nothing is stored if `text` is blank, or if a later attempt has
-    /// stored its text already.
+    /// This doesn't need the job's lease, so it also works after the lease is released or lost. It
+    /// costs one read and three writes. Nothing is stored if `text` is blank, or if a later attempt
+    /// has already stored its text.
     ///
     /// # Errors
-    /// They should not hide the failure that you want to explain, so only log them.
-    /// - [`InvalidName`](ErrorKind::InvalidName): the name leaves no room for `/=output`, or ends in `.lock`.
-    /// - [`Unavailable`](ErrorKind::Unavailable) after the [time limit](Self::TIME_LIMIT), or another
+    /// Just log these errors, so that they don't hide the failure that you want to explain.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the name is too long to append `/=output`, or
+    ///   ends in `.lock`.
+    /// - [`Unavailable`](ErrorKind::Unavailable) after the [timeout](Self::TIME_LIMIT), or another
     ///   storage error.
     ///
     /// # Cancel safety
@@ -73,14 +76,14 @@ impl Output {
         self.replace(Payload::from_serialize(&Kept { token, text })?, token).await
     }
 
-    /// [Abandons](Run::abandon) a run of this job, and then [keeps](Self::keep) `text` for it. If the text
-    /// cannot be stored, that is only logged.
+    /// [Abandons](Run::abandon) a run of this job, and then [stores](Self::keep) `text` for it. A
+    /// failure to store the text is only logged.
     ///
     /// # Errors
-    /// As [`Run::abandon`].
+    /// The same as [`Run::abandon`].
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the release, but may lose the text.
+    /// Dropping the future doesn't stop the release, but may lose the text.
     pub async fn abandon_and_keep(&self, run: Run, text: &str) -> Result<ReleaseOutcome> {
         let token = run.guard().token();
         let released = run.abandon().await;
@@ -90,11 +93,15 @@ impl Output {
         released
     }
 
-    /// Reads the text of the attempt with this `token`, such as the [last failure](LockInfo::last_failure).
-    /// `None` if that attempt has kept none, or a later one has replaced it. It takes one read.
+    /// Reads the text of the attempt with this `token`, such as the [last
+    /// failure](LockInfo::last_failure).
     ///
-    /// The text is safe to print, whoever has stored it. It has at most [`MAX_BYTES`](Self::MAX_BYTES), and
-    /// no control characters but newlines and tabs.
+    /// Returns `None` if that attempt stored no text, or if a later attempt has replaced it. Costs
+    /// one read.
+    ///
+    /// The text is safe to print, no matter who stored it. It's at most
+    /// [`MAX_BYTES`](Self::MAX_BYTES) long, and contains no control characters except newlines and
+    /// tabs.
     ///
     /// # Errors
     /// [`UnreadableRecord`](ErrorKind::UnreadableRecord), or a storage error.
@@ -106,12 +113,13 @@ impl Output {
         Ok(kept.map(|kept| readable_end(&kept.text)))
     }
 
-    /// Erases the text, for example because it shows a secret, and returns whether there was one. If there
-    /// is none, it only reads.
+    /// Erases the stored text, for example because it contains a secret.
+    ///
+    /// Returns whether there was any text. If there wasn't, nothing is written.
     ///
     /// # Errors
-    /// As [`read`](Self::read), and [`Unavailable`](ErrorKind::Unavailable) after the
-    /// [time limit](Self::TIME_LIMIT).
+    /// The same as [`read`](Self::read), plus [`Unavailable`](ErrorKind::Unavailable) after the
+    /// [timeout](Self::TIME_LIMIT).
     ///
     /// # Cancel safety
     /// Cancel safe. The text may or may not be erased.
@@ -122,8 +130,9 @@ impl Output {
     }
 
     fn lock(&self) -> Lock {
-        // A writer that has died must be taken over within the time limit. Waiters only poll, so that they
-        // need no rights beyond those of the job. After a hand-off, we might not have seen the last payload.
+        // - The TTL is short so that we can take over from a dead writer within `TIME_LIMIT`.
+        // - There's no queue, so waiters need no more permissions than the job does.
+        // - There are no hand-offs, because after one we might not have seen the latest payload.
         let lock = self.store.lock(format!("{}{SUFFIX}", self.name));
         lock.ttl(Self::TIME_LIMIT / 2).queue(false).local_handoff(false)
     }
@@ -131,13 +140,13 @@ impl Output {
     async fn load(&self) -> Result<Option<Kept>> {
         match inspect_readable(&self.lock()).await {
             Ok(info) => Ok(kept_in(&info)),
-            // Nothing can have been kept under such a name.
+            // No text can have been stored under an invalid name.
             Err(error) if error.kind() == ErrorKind::InvalidName => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Sets the payload, unless the record has the text of a later attempt than `token`.
+    /// Sets the payload, unless the record has text from an attempt later than `token`.
     fn replace(&self, payload: Payload, token: FencingToken) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let write = async {
@@ -146,7 +155,8 @@ impl Output {
                 if kept_in(&seen).is_none_or(|kept| kept.token <= token) {
                     guard.set_payload(payload).await?;
                 }
-                // If the release fails, the lease expires, and the text can be read meanwhile.
+                // Ignore a failed release: the lease will expire, and the text stays readable
+                // meanwhile.
                 let _ = guard.release().await;
                 Ok(())
             };
@@ -169,19 +179,19 @@ fn kept_in(info: &LockInfo) -> Option<Kept> {
     info.payload.as_ref()?.deserialize().ok()
 }
 
-/// The end of `text`, without anything that could control a terminal.
+/// Returns the end of `text`, stripped of anything that could control a terminal.
 fn readable_end(text: &str) -> String {
     let mut readable = String::new();
     let mut rest = last_bytes(text.trim_end()).chars().peekable();
     while let Some(character) = rest.next() {
         match character {
-            // Colours are common in logs, so we leave such a sequence out as a whole (ECMA-48, 5.4).
+            // Colour codes are common in logs, so drop the whole control sequence (ECMA-48, 5.4).
             '\u{1b}' if rest.peek() == Some(&'[') => {
                 rest.next_if_eq(&'[');
                 while rest.next_if(|it| (' '..='?').contains(it)).is_some() {}
                 rest.next_if(|it| ('@'..='~').contains(it));
             }
-            // A progress bar returns to the start of its line, and Windows does so before a newline.
+            // Convert both a lone CR (from a progress bar) and CRLF (from Windows) to a newline.
             '\r' => {
                 rest.next_if_eq(&'\n');
                 readable.push('\n');
@@ -193,12 +203,11 @@ fn readable_end(text: &str) -> String {
             _ => readable.push(character),
         }
     }
-    // A replacement can have more bytes than what it replaces.
+    // Truncate again, because a replacement character can be longer than the one it replaced.
     last_bytes(readable.trim_end()).to_owned()
 }
 
-/// Whether this is one of Unicode's controls of the direction of writing (UAX #9), or its separator of
-/// lines or of paragraphs.
+/// Whether this is a Unicode bidirectional control (UAX #9), line separator or paragraph separator.
 fn changes_layout(character: char) -> bool {
     matches!(
         character,
@@ -206,7 +215,7 @@ fn changes_layout(character: char) -> bool {
     )
 }
 
-/// As many whole characters from the end of `text` as are kept.
+/// Returns the longest suffix of `text` that fits in `MAX_BYTES` without splitting a character.
 fn last_bytes(text: &str) -> &str {
     let mut start = text.len().saturating_sub(Output::MAX_BYTES);
     while !text.is_char_boundary(start) {

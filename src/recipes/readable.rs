@@ -1,10 +1,10 @@
-//! Reads a record for a recipe that draws a conclusion from it.
+//! A strict record read, for recipes that must not mistake an unreadable record for an empty one.
 
 use leaselock::inspect::LockInfo;
 use leaselock::{Error, ErrorKind, Lock, Result};
 
-/// As [`Lock::inspect`], but an unreadable record is an error. It would otherwise look like one that
-/// has no holder and no history.
+/// Like [`Lock::inspect`], but fails if the record is unreadable. Such a record would otherwise
+/// appear to have no holder and no history.
 pub(super) async fn inspect_readable(lock: &Lock) -> Result<LockInfo> {
     let info = lock.inspect().await?;
     if let (Some(problem), Some(hint)) = (&info.problem, info.problem_hint) {

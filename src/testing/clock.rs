@@ -1,7 +1,7 @@
-//! A clock that follows tokio's, and that a test can also set forward.
+//! A clock that follows tokio's clock, and that a test can also move forward.
 //!
-//! Following tokio is what makes `tokio::time::pause` work. It also means that no test hangs
-//! because it has forgotten to move time: unless tokio is paused, a wait just takes its real time.
+//! Following tokio makes `tokio::time::pause` work. It also means that a test can't hang by
+//! forgetting to advance time: unless tokio is paused, a wait simply takes real time.
 
 #![allow(clippy::disallowed_methods, reason = "this is a `Clock`, and tokio is its source")]
 
@@ -18,16 +18,16 @@ use tokio::time::Instant;
 use crate::runtime::clock::{BootTime, Clock, ClockReading, SystemClock};
 use crate::runtime::mutex::Mutex;
 
-/// The longest timer that we set. A longer sleep sets another one then, so that a deadline of
-/// "never" cannot overflow tokio's clock.
+/// The longest tokio timer that we set, so that a deadline of "never" can't overflow tokio's clock.
+/// A longer sleep sets a new timer when this one fires.
 const MAX_TIMER: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Clones share the time.
+/// Clones share the same time.
 #[derive(Clone, Debug)]
 pub(super) struct FakeClock {
-    /// The runtime whose clock we follow. Each runtime is paused on its own.
+    /// The runtime whose clock we follow. Each runtime's clock is paused independently.
     runtime: Handle,
-    /// The system's clocks when this one was made.
+    /// The system clocks' reading when this clock was created.
     start: ClockReading,
     /// tokio's clock at that moment.
     tokio_start: Instant,
@@ -38,7 +38,7 @@ pub(super) struct FakeClock {
 struct State {
     /// How far we are ahead of tokio's clock.
     skipped: Duration,
-    /// The sleeps that wait, by their end and a number that keeps equal ends apart.
+    /// The pending sleeps, keyed by deadline and a sequence number that breaks ties.
     sleepers: BTreeMap<(BootTime, u64), Waker>,
     next_number: u64,
 }
@@ -49,12 +49,12 @@ impl FakeClock {
         Self { runtime, start: SystemClock.now(), tokio_start, state: Arc::default() }
     }
 
-    /// When the first of the current sleeps ends.
+    /// Returns the earliest deadline among the pending sleeps.
     pub(super) fn next_wakeup(&self) -> Option<BootTime> {
         self.state.lock().sleepers.keys().next().map(|(until, _)| *until)
     }
 
-    /// Sets the clock forward to `time`, unless it is there already.
+    /// Moves the clock forward to `time`. If that time has already passed, the clock is unchanged.
     pub(super) fn skip_to(&self, time: BootTime) {
         let mut state = self.state.lock();
         let gap = time.since(self.reading(&state).boot);
@@ -62,7 +62,7 @@ impl FakeClock {
         let sleepers = std::mem::take(&mut state.sleepers);
         drop(state);
 
-        // Those that are not due yet are woken too, because they have to shorten their timers.
+        // Also wake the sleeps that aren't due yet, because they have to shorten their timers.
         for waker in sleepers.into_values() {
             waker.wake();
         }
@@ -75,7 +75,8 @@ impl FakeClock {
     }
 }
 
-/// The time of `runtime`. From a thread outside of it, tokio would tell us the real time.
+/// Returns the time in `runtime`. We must enter it first, because tokio returns the real time on
+/// other threads.
 fn tokio_now(runtime: &Handle) -> Instant {
     let _entered = runtime.enter();
     Instant::now()
@@ -93,7 +94,7 @@ impl Clock for FakeClock {
     }
 }
 
-/// Ends when enough time has passed by tokio's clock, or has been skipped.
+/// Completes once enough time has passed on tokio's clock or been skipped.
 struct Sleep {
     clock: FakeClock,
     until: BootTime,
@@ -105,7 +106,7 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        // We read the time and register under one lock, so that a skip cannot fall in between.
+        // Read the time and register the waker under one lock, so that we can't miss a skip.
         let mut state = self.clock.state.lock();
         let left = self.until.since(self.clock.reading(&state).boot);
         if left.is_zero() {
@@ -127,8 +128,8 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        // The waker is dropped after the lock, because it may be all that keeps a task alive, and
-        // that task may have sleeps too.
+        // Drop the waker after unlocking. It may be the last reference to a task, and dropping that
+        // task's own sleeps would take the lock again.
         let _waker = self.clock.state.lock().sleepers.remove(&(self.until, self.number));
     }
 }

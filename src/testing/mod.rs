@@ -1,9 +1,10 @@
-//! A store for testing your own code: make a lock busy, lose a lease, cause an outage, move time.
+//! A fake store for testing your own code: make a lock busy, lose a lease, cause an outage or
+//! advance time.
 //!
-//! Code that takes a lock has paths that hardly ever run: the lock is busy, the lease is lost in
-//! the middle of the work, the store is down. A [`FakeStore`] lets a test cause each of them. It
+//! Code that takes a lock has paths that rarely run: the lock is busy, the lease is lost in the
+//! middle of the work, or the store is down. A [`FakeStore`] lets a test trigger each of them. It
 //! keeps its locks in memory, and only the storage and the clock are fake. Your code gets an
-//! ordinary [`Store`], with the library's real logic behind it.
+//! ordinary [`Store`] that runs the library's real logic.
 //!
 //! ```
 //! use leaselock::testing::FakeStore;
@@ -22,14 +23,14 @@
 //!
 //! # Time
 //!
-//! The store's clock follows that of the tokio runtime in which you make it. So in a test with
-//! `#[tokio::test(start_paused = true)]`, timeouts and retries take no real time, and
-//! `tokio::time::sleep` lets time pass for your code and for its leases alike.
-//! `tokio::time::advance` jumps instead, so no renewal happens on the way, as if the process had
-//! been frozen.
+//! The store's clock follows the clock of the tokio runtime in which you create it. In a test with
+//! `#[tokio::test(start_paused = true)]`, timeouts and retries therefore take no real time, and
+//! `tokio::time::sleep` advances time for both your code and its leases. By contrast,
+//! `tokio::time::advance` jumps ahead without any renewals in between, as if the process had been
+//! frozen.
 //!
-//! Without paused time, the clock runs at its normal speed. [`FakeStore::advance`] sets it forward,
-//! and [`FakeStore::skip_waits`] keeps timeouts from taking real time.
+//! If time isn't paused, the clock runs at normal speed. Use [`FakeStore::advance`] to move it
+//! forward, and [`FakeStore::skip_waits`] to keep timeouts from taking real time.
 
 mod clock;
 mod objects;
@@ -58,44 +59,51 @@ use crate::store::Store;
 use crate::testing::clock::FakeClock;
 use crate::testing::objects::Connection;
 
-/// A store in memory, with the controls that a test needs. See the [module](self) for an example.
+/// An in-memory store with controls for tests. See the [module documentation](self) for an example.
 ///
-/// Each one is new and empty, so tests do not affect each other. It plays two processes: yours,
-/// which uses [`store`](Self::store), and [another one](Self::other_process) that competes with it.
-/// As in production, the tasks of one process share a place in the queue of a lock, so
-/// [`LockInfo::waiters`](crate::inspect::LockInfo::waiters) usually shows one waiter for each of the two.
+/// Each `FakeStore` starts empty, so tests don't affect each other. It simulates two processes:
+/// yours, which uses [`store`](Self::store), and [another one](Self::other_process) that competes
+/// with it.
+///
+/// As in production, a process's tasks share one place in a lock's queue, so
+/// [`LockInfo::waiters`](crate::inspect::LockInfo::waiters) usually shows one waiter for each of
+/// the two processes.
 pub struct FakeStore {
     world: Arc<World>,
     runtime: Handle,
-    /// The task of [`skip_waits`](Self::skip_waits).
+    /// The background task started by [`skip_waits`](Self::skip_waits).
     skipper: Option<AbortHandle>,
 }
 
-/// What the controls act on. Their tasks share it.
+/// The simulated state, shared between the `FakeStore` and the tasks that it spawns.
 struct World {
     store: Store,
     other_process: Store,
-    /// The connection of `store`.
+    /// The connection that `store` uses. An outage cuts it.
     connection: Connection,
     clock: FakeClock,
-    /// The tasks of both processes.
+    /// Tracks the background tasks of both processes.
     activity: Activity,
 }
 
 impl FakeStore {
-    /// Creates an empty store. Its tasks run in the current tokio runtime, which needs timers, or
-    /// on the library's own thread if there is no runtime.
+    /// Creates an empty store.
+    ///
+    /// Its tasks run in the current tokio runtime, which must have timers enabled. If there is no
+    /// runtime, they run on the library's own thread.
     ///
     /// # Panics
-    /// There is no runtime, and the system refuses to start a thread.
+    /// Panics if there is no runtime and the system refuses to start a thread.
     pub fn new() -> Self {
         let has_runtime = Handle::try_current().is_ok();
         let runtime = if has_runtime { TaskRuntime::Current } else { TaskRuntime::Dedicated };
         Self::with_runtime(runtime).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Creates an empty store whose tasks run in `runtime`. With [`TaskRuntime::Dedicated`], leases
-    /// are renewed even while your test blocks its thread, but they ignore `tokio::time::pause`.
+    /// Creates an empty store whose tasks run in `runtime`.
+    ///
+    /// With [`TaskRuntime::Dedicated`], leases are renewed even while your test blocks its thread,
+    /// but `tokio::time::pause` has no effect on them.
     ///
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions) for [`TaskRuntime::Current`] outside a tokio
@@ -127,14 +135,17 @@ impl FakeStore {
         Ok(Self { world: Arc::new(world), runtime, skipper: None })
     }
 
-    /// Lets time jump ahead whenever your code waits for something that the test has ruled out. Use
-    /// it in tests that do not pause tokio's time, which has much the same effect.
+    /// Makes time jump ahead whenever your code waits for something that the test has made
+    /// impossible.
     ///
-    /// There are two such waits: one with a timeout for a lock that the
-    /// [other process](Self::other_process) holds, and an acquisition, renewal, release or
-    /// success of `once` that is retried during an [outage](Self::start_outage). They end as they
-    /// would in real time, but without the delay. The skipped time passes for all leases of this
-    /// store.
+    /// Use this in tests that don't pause tokio's time, since pausing has much the same effect. It
+    /// applies to two kinds of wait:
+    /// - waiting, with a timeout, for a lock that the [other process](Self::other_process) holds;
+    /// - retrying an acquisition, a renewal, a release or the recording of a `once` success during
+    ///   an [outage](Self::start_outage).
+    ///
+    /// These waits end as they would in real time, but without the delay. The skipped time passes
+    /// for every lease in this store.
     #[must_use]
     pub fn skip_waits(mut self) -> Self {
         if self.skipper.is_none() {
@@ -145,46 +156,50 @@ impl FakeStore {
         self
     }
 
-    /// The store to give to the code under test. Clone it as you need.
+    /// Returns the store to pass to the code under test. You can clone it freely.
     pub fn store(&self) -> &Store {
         &self.world.store
     }
 
-    /// The same locks as another process sees them. An outage does not affect it.
+    /// Returns the same store as seen by another process, which outages don't affect.
     ///
-    /// Use it to hold any kind of lock against your code, to take a lock over after your code has
-    /// lost it, or to inspect a lock during an outage.
+    /// Use it to hold any kind of lock that your code wants, to take over a lock that your code has
+    /// lost, or to inspect a lock during an outage.
     pub fn other_process(&self) -> &Store {
         &self.world.other_process
     }
 
-    /// Makes the lock or key `name` busy: the [other process](Self::other_process) acquires it, and holds
-    /// it until you release or drop the returned guard.
+    /// Makes the lock or key `name` busy.
+    ///
+    /// The [other process](Self::other_process) acquires it, and holds it until you release or drop
+    /// the returned guard.
     ///
     /// # Errors
-    /// As [`Lock::try_acquire`](crate::Lock::try_acquire), for example if the lock is held already.
+    /// The same as [`Lock::try_acquire`](crate::Lock::try_acquire), for example if the lock is
+    /// already held.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn make_busy(&self, name: &str) -> Result<LockGuard> {
-        // A guard that your code has just dropped is released in the background.
+        // Wait for the background release of any guard that the code under test has just dropped.
         self.world.activity.idle().await;
         self.other_process().lock(name).owner("another process").try_acquire().await
     }
 
-    /// Takes the lock `name`, or the running [`once`](Store::once) with that key, away from your
-    /// code. When this returns, the guard reports the loss as [`Broken`](crate::LossReason::Broken)
-    /// and the lock is free.
+    /// Makes your code lose the lock `name`, or its running [`once`](Store::once) with that key.
     ///
-    /// During an outage your code cannot learn of that, just as in production. It then continues
-    /// until a renewal gets through or its lease expires.
+    /// When this returns, the guard reports the loss as [`Broken`](crate::LossReason::Broken), and
+    /// the lock is free.
+    ///
+    /// During an outage, your code can't find out about the loss, just as in production. It keeps
+    /// running until a renewal reaches the store or the lease expires.
     ///
     /// # Errors
-    /// [`NotHeld`](ErrorKind::NotHeld) if your code holds no such lock. A test with a mistyped name
-    /// would otherwise pass without having tested anything.
+    /// [`NotHeld`](ErrorKind::NotHeld) if your code holds no such lock. This stops a test with a
+    /// mistyped name from passing without testing anything.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the lease may be lost without its guard knowing yet.
+    /// If the future is dropped, the lease may be lost without its guard having noticed yet.
     pub async fn lose_lease(&self, name: &str) -> Result<()> {
         self.boxed_break_leases(name).await
     }
@@ -203,8 +218,8 @@ impl FakeStore {
         let order = Break::force().now().by("the test");
         self.other_process().lock(name).break_lease(order).await?;
 
-        // A holder would only notice at its next renewal, so we let it look now. We do not wait for
-        // its reply, which may take long in an outage.
+        // Make each holder check the record now, rather than at its next renewal. Don't wait for
+        // the reply, which can take a long time during an outage.
         for backend in leases {
             let (reply_to, _reply) = oneshot::channel();
             backend.submit(GuardCommand::Op(LeaseOp::Confirm, reply_to), Spawn::Background);
@@ -213,46 +228,47 @@ impl FakeStore {
         Ok(())
     }
 
-    /// Makes every request of your code's [`store`](Self::store) fail, until
+    /// Makes every request from your code's [`store`](Self::store) fail until you call
     /// [`end_outage`](Self::end_outage).
     ///
-    /// This alone ends no lease. As [time passes](Self::advance) without a renewal, a lease is
-    /// first [at risk](LockGuard::at_risk), after half of its time to live (TTL), and is lost after
-    /// nine tenths. A release during the outage is
+    /// This doesn't end any lease by itself. As [time passes](Self::advance) without a renewal, a
+    /// lease becomes [at risk](LockGuard::at_risk) after half of its time to live (TTL), and is
+    /// lost after nine tenths of it. A release during the outage returns
     /// [`Unconfirmed`](crate::ReleaseOutcome::Unconfirmed).
     pub fn start_outage(&self) {
         self.world.connection.set_cut(true);
     }
 
-    /// Lets requests succeed again. A lease that is at risk recovers with its next attempt to
-    /// renew, so let some seconds pass.
+    /// Lets requests succeed again.
+    ///
+    /// A lease that is at risk recovers at its next renewal attempt, so let a few seconds pass.
     pub fn end_outage(&self) {
         self.world.connection.set_cut(false);
     }
 
-    /// Lets `time` pass for the store and its leases, without waiting for it. Your own timers are
-    /// not affected.
+    /// Advances the clock of the store and its leases by `time`, without really waiting. Your own
+    /// timers aren't affected.
     ///
-    /// Everything that is due on the way happens in order: leases are renewed or expire, waiters
-    /// poll, and results of [`once`](Store::once) reach the end of their retention. When this
-    /// returns, guards and records show the outcome. With a `time` of zero, it only waits for what
-    /// the library does in the background, such as the release of a dropped guard.
+    /// Everything that falls due in that time happens in order: leases are renewed or expire,
+    /// waiters poll, and [`once`](Store::once) results reach the end of their retention. When this
+    /// returns, guards and records reflect the outcome. If `time` is zero, this just waits for the
+    /// library's background work, such as releasing a dropped guard.
     ///
-    /// While a lock is held, each skipped second takes a little work, so release your locks before
-    /// you skip days.
+    /// While a lock is held, each skipped second takes a little work to simulate, so release your
+    /// locks before you skip days.
     ///
     /// # Panics
-    /// The store's runtime has shut down.
+    /// Panics if the store's runtime has shut down.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop time from passing.
+    /// Dropping the future doesn't stop the clock from advancing.
     pub async fn advance(&self, time: Duration) {
         if let Err(error) = self.spawn_advance(time).await {
             panic!("the fake store cannot move its time: {error}");
         }
     }
 
-    /// In the store's own runtime, a step needs no switch between threads.
+    /// Advances time in a task on the store's own runtime, to avoid a thread switch at every step.
     fn spawn_advance(&self, time: Duration) -> JoinHandle<()> {
         let world = Arc::clone(&self.world);
         self.runtime.spawn(async move { world.advance(time).await })
@@ -282,7 +298,7 @@ impl fmt::Debug for FakeStore {
 }
 
 impl World {
-    /// Goes from one timer to the next. In a single jump, no lease would be renewed on the way.
+    /// Advances time one timer at a time. A single jump would skip the renewals in between.
     async fn advance(&self, time: Duration) {
         let end = self.clock.now().boot.plus(time);
         loop {
@@ -296,15 +312,16 @@ impl World {
         self.activity.idle().await;
     }
 
-    /// Skips to the next timer whenever the tasks have come to rest in a hopeless wait. Never ends.
+    /// Skips to the next timer whenever all tasks are idle and there's a hopeless wait. Runs
+    /// forever.
     async fn skip_hopeless_waits(&self) {
         let mut activity = self.activity.watch();
         while activity.changed().await.is_ok() {
             if *activity.borrow_and_update() > 0 || !self.has_hopeless_wait() {
                 continue;
             }
-            // A call that has begun since we looked must get its chance without a jump. Its change
-            // brings us back here.
+            // Don't skip if a call has started since we checked, because it must get a chance to
+            // run first. Its activity will wake this loop again.
             if !activity.has_changed().unwrap_or(true)
                 && let Some(wakeup) = self.clock.next_wakeup()
             {
@@ -313,10 +330,11 @@ impl World {
         }
     }
 
-    /// Whether the code under test waits for something that only the passing of time will end.
+    /// Whether the code under test is in a wait that only the passage of time will end.
     ///
-    /// A wait for its own locks is not hopeless, since another of its threads may be about to
-    /// release. A wait without a timeout is left alone too, because no amount of time would end it.
+    /// Waiting for one of its own locks doesn't count, since another of its threads may be about to
+    /// release the lock. Nor does waiting without a timeout, since no amount of time would end
+    /// that.
     fn has_hopeless_wait(&self) -> bool {
         let records = self.store.client.record_uses();
         if self.connection.is_cut() {

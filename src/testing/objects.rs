@@ -1,7 +1,7 @@
-//! The objects of a fake store, and a connection to them that can be cut.
+//! The fake store's in-memory bucket, and a connection to it that a test can cut.
 //!
-//! We cannot use the memory store of `object_store`, because it dates its objects by the system's
-//! clock. Once a test had moved time, every lease would look long expired.
+//! We can't use the in-memory store from `object_store`, because it timestamps objects with the
+//! system clock. Once a test had advanced time, every lease would look long expired.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -20,7 +20,7 @@ use crate::storage::backend::conditional_store::{ConditionalStore, StoredObject}
 use crate::storage::backend::delete::{ConditionalDelete, not_current};
 use crate::testing::clock::FakeClock;
 
-/// One process's way to the objects. Clones are cut together.
+/// One process's connection to the bucket. Cutting it also cuts its clones.
 #[derive(Clone)]
 pub(super) struct Connection {
     bucket: Arc<Mutex<Bucket>>,
@@ -31,17 +31,17 @@ pub(super) struct Connection {
 #[derive(Default)]
 struct Bucket {
     objects: BTreeMap<String, StoredObject>,
-    /// The number of writes so far, which is the version of the last one.
+    /// The number of writes so far. Each write uses the new count as its version.
     writes: u64,
 }
 
 impl Connection {
-    /// A connection to a new, empty bucket.
+    /// Creates an empty bucket, and returns a connection to it.
     pub(super) fn new(clock: FakeClock) -> Self {
         Self { bucket: Arc::default(), clock, is_cut: Arc::default() }
     }
 
-    /// A second connection to the same bucket, which stays up when this one is cut.
+    /// Returns a second connection to the same bucket, which stays up when this one is cut.
     pub(super) fn another(&self) -> Self {
         Self { is_cut: Arc::default(), ..self.clone() }
     }

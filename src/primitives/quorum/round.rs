@@ -1,14 +1,18 @@
-//! One attempt at a majority: read every member, propose one token, and collect the votes.
+//! One attempt to acquire a majority of a quorum's stores, which we call its *members*.
 //!
-//! Each member has a task, which reports whether the lock is free there. As soon as a majority is,
-//! the round *proposes* the largest token that it knows, and each free member *votes* by admitting
-//! us with the next one. There is only one proposal, so all entries of a round have the same token.
+//! 1. A task for each member reads its record and reports whether the lock is free there. This is
+//!    the *pre-vote*.
+//! 2. As soon as a majority is free, the round *proposes* the largest token that it knows of. It
+//!    proposes only once, so all of its entries get the same token.
+//! 3. Each free member *votes* by admitting us with the next token after the proposal.
 //!
-//! A round is won when a majority has voted. It does not wait for the other members, so one slow
-//! store delays nobody. The round then lives on in the lease, which receives their late reports.
+//! The round is won once a majority has voted. It doesn't wait for the other members, so one slow
+//! store causes no delay. The lease then takes ownership of the round and receives the late
+//! reports.
 //!
-//! No vote begins after the round is closed or dropped. A vote that is in flight by then is undone
-//! by the driver, or becomes a guard without a receiver, which releases itself (hazards H2, H16).
+//! No vote starts after the round is closed or dropped. A vote that is already in flight is either
+//! undone by the driver, or yields a guard that nobody receives and that releases on drop (hazards
+//! H2, H16).
 
 use std::sync::Arc;
 
@@ -23,26 +27,25 @@ use crate::primitives::quorum::context::QuorumContext;
 use crate::primitives::quorum::tally::{Phase, RoundFailure, Tally};
 use crate::primitives::quorum::vote::{MemberReport, MemberVote};
 
-/// A report, with the index of its member.
 type IndexedReport = (usize, MemberReport);
 
 #[derive(Debug)]
 pub(super) struct Round {
     context: Arc<QuorumContext>,
-    /// The id of the acquisition. The ids of its entries are derived from it.
+    /// The acquisition's id, from which the entry ids are derived.
     id: HolderId,
     tally: Tally,
-    /// One for each member.
+    /// One link per member.
     links: Vec<MemberLink>,
     inbox: mpsc::UnboundedReceiver<IndexedReport>,
-    /// The other end of `inbox`, for the members' tasks.
+    /// The sending end of `inbox`, cloned for each member's task.
     reporter: mpsc::UnboundedSender<IndexedReport>,
 }
 
-/// The round's way to reach the task of one member.
+/// The channels from the round to one member's task.
 ///
-/// The members could share these channels, but tokio wakes the receivers of one channel in random
-/// order. A seed of the simulation would then not always give the same run.
+/// The members could share one set of channels, but tokio wakes a channel's receivers in random
+/// order, which would make simulation runs irreproducible from their seed.
 #[derive(Debug, Default)]
 struct MemberLink {
     proposal: watch::Sender<Option<FencingToken>>,
@@ -89,12 +92,13 @@ impl Round {
         self.id
     }
 
-    /// The guards of the members that were acquired. Some may have been lost since.
+    /// Returns the guards of the acquired members, including any whose lease has since been lost.
     pub(super) fn guards(&self) -> impl Iterator<Item = &LockGuard> {
         self.tally.guards()
     }
 
-    /// Collects reports until a majority has voted for us, or cannot, or takes too long.
+    /// Collects reports until a majority has voted for us, a majority becomes impossible, or the
+    /// round times out.
     pub(super) async fn run(&mut self, wait: Wait) -> RoundOutcome {
         let clock = Arc::clone(self.context.clock());
         let allowance = self.context.member_config.request_allowance();
@@ -114,17 +118,17 @@ impl Round {
                 self.propose();
             }
 
-            // The outcome now depends on members that have yet to report, and those may be down.
-            // `allowance` is the usual time of one request.
+            // The outcome now depends on members that haven't reported yet and may be down, so
+            // choose a deadline. `allowance` is the time budgeted for one request.
             let has_majority_responded = self.tally.has_majority_responded();
             let deadline = match (proposed_at, wait) {
-                // Our entries block other contenders, so we must not sit on a minority of them.
+                // Our entries block other contenders, so don't hold a minority for long.
                 (Some(proposed_at), _) => Some(proposed_at.plus(allowance * 2)),
-                // Some of those that answered are busy, which is enough to tell the caller.
+                // A majority has responded and some are busy, so we can already report `Busy`.
                 (None, _) if has_majority_responded => Some(began.plus(allowance)),
-                // Even with a very short timeout, the stores get the time for one request.
+                // Allow time for one request, however short the caller's timeout is.
                 (None, Wait::Until(end)) => Some(end.max(began.plus(allowance))),
-                // Each member's attempt fails by itself if its store does not answer.
+                // No deadline is needed: an attempt fails by itself if its store doesn't respond.
                 (None, Wait::Try | Wait::Forever) => None,
             };
 
@@ -132,9 +136,9 @@ impl Round {
                 biased;
                 Some((index, report)) = self.inbox.recv() => self.tally.insert(index, report),
                 () = clock.sleep_until(deadline.unwrap_or(began)), if deadline.is_some() => {
-                    // The first use of a store includes its check, which can take longer than the
-                    // caller's timeout. If a majority depends on that, we allow the time for the
-                    // check, and for one request after it.
+                    // The first use of a store runs the store check, which can outlast the caller's
+                    // timeout. If that's why we lack a majority of responses, extend the deadline
+                    // until the check is over, plus time for one request.
                     let lacks_answers = proposed_at.is_none() && !has_majority_responded;
                     if !(lacks_answers && self.is_delayed_by_check(&unverified)) {
                         return RoundOutcome::Lost;
@@ -146,14 +150,14 @@ impl Round {
         }
     }
 
-    /// The indexes of the members whose stores have not passed their check yet.
+    /// Returns the indexes of the members that haven't passed the store check yet.
     fn unverified_members(&self) -> Vec<usize> {
         let members = &self.context.members;
         (0..members.len()).filter(|index| !members[*index].store.is_verified()).collect()
     }
 
-    /// Whether a member that was `unverified` has not reported because its check is running, or has
-    /// only just passed. A store that has not even begun its check is simply not answering.
+    /// Whether any of the `unverified` members is still pending because its store check is running
+    /// or has only just passed. A store whose check hasn't even started is just unresponsive.
     fn is_delayed_by_check(&self, unverified: &[usize]) -> bool {
         unverified.iter().any(|&index| {
             let store = &self.context.members[index].store;
@@ -161,12 +165,13 @@ impl Round {
         })
     }
 
-    /// Proposes the largest token that we know. Each vote issues the one after it, and a member
-    /// refuses if it has issued that already.
+    /// Proposes the largest token that we know of. Each member then issues the next token, or
+    /// refuses if it has already issued that one.
     fn propose(&self) {
         let reported = self.tally.floors();
 
-        // Members that have not reported would refuse a token below what we last saw there.
+        // Include the tokens in our cached snapshots, or a member that hasn't reported yet could
+        // refuse the proposal as too low.
         let remembered = self.context.members.iter().filter_map(|client| {
             client.record(Kind::Lock, &self.context.name).ok()?.snapshot().max_token()
         });
@@ -176,10 +181,10 @@ impl Round {
         }
     }
 
-    /// Prepares an attempt at one member.
+    /// Prepares an attempt to acquire one member.
     ///
-    /// Each attempt has a new id. If an entry returned to a record under its old id, a contender
-    /// that had watched the old entry for a whole TTL could take the new one over at once.
+    /// Each attempt gets a new entry id. If an id were reused, a contender that had watched the old
+    /// entry for a full TTL could take over the new one immediately.
     fn new_vote(&self, index: usize) -> MemberVote {
         let client = &self.context.members[index];
         let id = self.id.next_incarnation(client.store.rng.bits());
@@ -188,14 +193,15 @@ impl Round {
         MemberVote::new(target, Arc::clone(&self.context.member_config), id, open)
     }
 
-    /// After the round is won, starts to acquire each missing member with the lease's `token`.
+    /// Starts acquiring each missing member with the lease's `token`. Called after the round is
+    /// won.
     pub(super) fn join_missing(&mut self, token: FencingToken) {
         for (index, client) in self.context.members.iter().enumerate() {
             if !self.tally.is_missing(index) {
                 continue;
             }
 
-            // While the member is pending, the next call starts no second attempt.
+            // Mark the member as pending, so that the next call doesn't start a second attempt.
             self.tally.reset(index);
             let vote = self.new_vote(index);
             let reporter = self.reporter.clone();
@@ -215,12 +221,12 @@ impl Round {
         self.tally.insert(index, report);
     }
 
-    /// Cancels the members that have not voted yet, and keeps the guards that we have.
+    /// Cancels the attempts of members that haven't voted yet. Keeps the guards already collected.
     pub(super) fn close(&mut self) {
-        // Replacing a channel's end drops it, which is what the members' tasks wait for.
+        // This drops the old senders, which tells the members' tasks to stop.
         self.links.fill_with(MemberLink::default);
 
-        // This drops the reports that we have not received, and so releases their guards.
+        // Replacing the inbox drops any unread reports, which releases their guards.
         let (_, closed) = mpsc::unbounded_channel();
         self.inbox = closed;
     }
@@ -231,8 +237,8 @@ impl Round {
         self.tally.take_guards()
     }
 
-    /// As [`take_guards`](Self::take_guards), with those of the reports that we have not received.
-    /// Their drop would be an ordinary release, although nobody has worked under them.
+    /// Like [`take_guards`](Self::take_guards), but also returns the guards in unread reports.
+    /// Dropping those would record an ordinary release, even though no work ran under them.
     pub(super) fn take_unused_guards(&mut self) -> Vec<LockGuard> {
         while let Ok((index, report)) = self.inbox.try_recv() {
             self.tally.insert(index, report);
@@ -240,7 +246,7 @@ impl Round {
         self.take_guards()
     }
 
-    /// Ends a lost round. Returns the guards to release, and why it was lost.
+    /// Ends a lost round. Returns the guards to release and the reason for the loss.
     pub(super) fn into_failure(mut self) -> (Vec<LockGuard>, RoundFailure) {
         let has_proposed = self.links.iter().any(|link| link.proposal.borrow().is_some());
         let phase = if has_proposed { Phase::Vote } else { Phase::PreVote };

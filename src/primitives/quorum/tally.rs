@@ -1,7 +1,8 @@
-//! The last report of each member in a round, and what they add up to.
+//! Tracks the latest report from each member (store) of a quorum, and decides whether the round is
+//! won or lost.
 //!
-//! A member is *pending* until its first report. It is then free, busy or failed. A free one goes
-//! on to be acquired, or to refuse or fail, once the round has proposed a token.
+//! A member is *pending* until its first report, which says that it's free, busy or failed. Once
+//! the round has proposed a token, a free member reports again: acquired, refused or failed.
 
 use proto::types::error::{Error, ErrorKind};
 use proto::types::token::FencingToken;
@@ -12,15 +13,15 @@ use crate::primitives::quorum::view::most_common_holder;
 use crate::primitives::quorum::vote::MemberReport;
 use crate::runtime::clock::BootTime;
 
-/// The reports of one round. It owns the guards of the acquired members.
+/// The reports of one round. Owns the guards of the acquired members.
 #[derive(Debug)]
 pub(super) struct Tally {
-    /// By the member's index. `None` while it is pending.
+    /// Indexed by member. `None` while the member is pending.
     reports: Vec<Option<MemberReport>>,
     majority: usize,
 }
 
-/// How far a round has come.
+/// How far a round has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     PreVote,
@@ -31,15 +32,15 @@ pub(super) enum Phase {
 /// Why a round was lost.
 #[derive(Debug)]
 pub(super) enum RoundFailure {
-    /// Another owner holds the lock. Without renewals, a majority is free at `free_at`, if the
-    /// reports show such a time.
+    /// Another owner holds the lock. `free_at` is when a majority will be free if the holder stops
+    /// renewing, or `None` if the reports don't tell.
     Busy { info: Box<LockInfo>, free_at: Option<BootTime> },
-    /// A majority answered, but we lost a race for it. `info` shows the winner, if one is visible.
+    /// A majority responded, but we lost the race to acquire it. `info` shows the winner, if known.
     Overtaken { info: Option<Box<LockInfo>> },
-    /// Fewer than a majority answered.
+    /// Fewer than a majority of the members responded.
     Unreachable { answered: usize, failures: Vec<Error> },
-    /// A store uses the name for something else, such as a key. A majority of the others would not
-    /// keep out those who use it so.
+    /// One store uses the name for another primitive, such as a key. Acquiring a majority of the
+    /// other stores wouldn't exclude that primitive's users.
     WrongKind(Error),
 }
 
@@ -48,12 +49,12 @@ impl Tally {
         Self { reports: (0..members).map(|_| None).collect(), majority }
     }
 
-    /// Replaces the report of a member. If the old one had a guard, that is dropped.
+    /// Replaces a member's report, dropping any guard in the previous one.
     pub(super) fn insert(&mut self, index: usize, report: MemberReport) {
         self.reports[index] = Some(report);
     }
 
-    /// Makes a member pending again, for another attempt.
+    /// Marks a member as pending again, ready for another attempt.
     pub(super) fn reset(&mut self, index: usize) {
         self.reports[index] = None;
     }
@@ -66,8 +67,8 @@ impl Tally {
     pub(super) fn is_missing(&self, index: usize) -> bool {
         match &self.reports[index] {
             None | Some(MemberReport::Free { .. }) => false,
-            // A broken member counts as in use, and so is not acquired again. Otherwise a break
-            // would have to reach a majority between two repairs.
+            // A broken lease counts as in use, so we don't reacquire that member. Otherwise a break
+            // would only work if it reached a majority before our next `join_missing`.
             Some(MemberReport::Acquired(guard)) => !guard.state.is_in_use(),
             Some(
                 MemberReport::Busy { .. } | MemberReport::Refused(_) | MemberReport::Failed(_),
@@ -97,7 +98,8 @@ impl Tally {
         self.reports.iter().flatten().count() - self.count_failed() >= self.majority
     }
 
-    /// For each member whose pre-vote has answered, a token that none of its tokens exceeds.
+    /// Returns the floor of each member that is reported as free or busy. A floor is an upper bound
+    /// on the tokens that the member has issued.
     pub(super) fn floors(&self) -> impl Iterator<Item = FencingToken> {
         self.reports.iter().filter_map(|report| match report {
             Some(MemberReport::Free { floor } | MemberReport::Busy { floor, .. }) => Some(*floor),
@@ -105,7 +107,7 @@ impl Tally {
         })
     }
 
-    /// The guards of the members that were acquired. Some may have been lost since.
+    /// Returns the guards of the acquired members, including any whose lease has since been lost.
     pub(super) fn guards(&self) -> impl Iterator<Item = &LockGuard> {
         self.reports.iter().filter_map(|report| match report {
             Some(MemberReport::Acquired(guard)) => Some(guard),
@@ -122,15 +124,16 @@ impl Tally {
         guards.collect()
     }
 
-    /// Empties the tally of a round that was lost in this `phase`. Returns the guards to release,
-    /// and the reason.
+    /// Empties the tally after the round was lost in `phase`. Returns the guards to release and the
+    /// reason for the loss.
     pub(super) fn take_failure(&mut self, phase: Phase) -> (Vec<LockGuard>, RoundFailure) {
         if let Some(error) = self.wrong_kind().cloned() {
             return (self.take_guards(), RoundFailure::WrongKind(error));
         }
 
-        // If errors alone have ruled out a majority, we did not wait for the pending members.
-        // Counting those as timed out would hide that all real errors are alike, such as denied.
+        // If errors alone ruled out a majority, we didn't wait for the pending members. Don't count
+        // those as timeouts, or we'd hide that the real errors all have one kind, such as
+        // `PermissionDenied`.
         let is_decided_by_errors = self.count_failed() > self.reports.len() - self.majority;
 
         let mut guards = Vec::new();
@@ -142,7 +145,7 @@ impl Tally {
             match report {
                 None if is_decided_by_errors => {}
                 None => failures.push(no_answer()),
-                // It has answered the pre-vote, but not the vote.
+                // The member responded to the pre-vote, but not to the vote.
                 Some(MemberReport::Free { .. }) if phase == Phase::Vote => {
                     failures.push(no_answer())
                 }
@@ -162,14 +165,14 @@ impl Tally {
             return (guards, RoundFailure::Unreachable { answered, failures });
         }
 
-        // A member that refused because of its token may have no holder to show.
+        // A member that refused because our token was too low may have no holder.
         records.retain(|info| !info.holders.is_empty());
         let info = most_common_holder(&records).cloned().map(Box::new);
 
         let failure = match (phase, info) {
             (Phase::PreVote, Some(info)) => {
-                // We lack `majority - free` members, and have them when that many leases have
-                // ended.
+                // We need `majority - free` more members, so a majority is free once that many
+                // leases have ended.
                 lease_ends.sort_unstable();
                 let free_at = lease_ends.get(self.majority.saturating_sub(free + 1)).copied();
                 RoundFailure::Busy { info, free_at }

@@ -1,7 +1,8 @@
-//! Combines the records of a quorum's members into one picture, for readers and for errors.
+//! Combines the records on a quorum's stores (its *members*) into one view, for inspection and
+//! error messages.
 //!
-//! The records are read at different times, and a minority of them may show a contender that is
-//! about to lose its round. So we only report a state that a majority agrees on.
+//! The records are read at different times, and a minority may show a contender that is about to
+//! lose its round. We therefore report a state only if a majority agrees on it.
 
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::token::FencingToken;
@@ -9,22 +10,25 @@ use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use crate::inspect::{HolderInfo, LockInfo, LockState};
 
-/// The records of a quorum lock, each at the time of its read.
+/// The state of a quorum lock across its stores. Each store's record is read at a different moment.
 #[derive(Debug, serde::Serialize)]
 #[non_exhaustive]
 pub struct QuorumInfo {
     /// The lock's name.
     pub name: String,
-    /// [`Held`](LockState::Held) if one acquisition holds the lock at a majority.
-    /// [`Free`](LockState::Free) if a majority is free, was never used, or has expired entries.
-    /// `None` without such a majority: during an acquisition or a release, or after a crash.
+    /// The state that a majority of the stores agrees on.
+    ///
+    /// - [`Held`](LockState::Held) if one acquisition holds the lock on a majority.
+    /// - [`Free`](LockState::Free) if the lock is free, never used or expired on a majority.
+    /// - `None` otherwise, as can happen during an acquisition or release, or after a crash.
     pub state: Option<LockState>,
-    /// The holder at a majority, as one store shows it. Entries of one acquisition share the first
-    /// half of their ids.
+    /// The holder of a majority, as recorded on one of those stores. Its entry ids differ between
+    /// stores, but share their first half.
     pub holder: Option<HolderInfo>,
-    /// The highest token that the responses show.
+    /// The highest token on any store that responded.
     pub token: Option<FencingToken>,
-    /// Each store, in the order of [`Quorum::new`](crate::quorum::Quorum::new).
+    /// The result for each store, in the order given to
+    /// [`Quorum::new`](crate::quorum::Quorum::new).
     pub members: Vec<QuorumMember>,
 }
 
@@ -34,7 +38,8 @@ pub struct QuorumInfo {
 pub struct QuorumMember {
     /// The store's URL without options and credentials.
     pub url: String,
-    /// The record, or the error of its read. In JSON, it is either `lock` or the message in `problem`.
+    /// The record, or the error from reading it. In JSON, the record is `lock` and the error's
+    /// message is `problem`.
     pub result: Result<LockInfo>,
 }
 
@@ -52,7 +57,7 @@ impl Serialize for QuorumMember {
 
 impl QuorumInfo {
     /// # Errors
-    /// No majority has answered.
+    /// Fails if fewer than `majority` members responded.
     pub(super) fn from_members(
         name: &str,
         members: Vec<QuorumMember>,
@@ -82,7 +87,7 @@ impl QuorumInfo {
     }
 }
 
-/// A record that shows the most common holder, or else the first record.
+/// Returns a record that shows the most common holder, or the first record if none is held.
 pub(super) fn most_common_holder(infos: &[LockInfo]) -> Option<&LockInfo> {
     let Some(FrontRunner { holder, .. }) = front_runner(infos) else { return infos.first() };
     infos.iter().find(|info| info.holders.first().is_some_and(|first| first.id == holder.id))
@@ -90,7 +95,7 @@ pub(super) fn most_common_holder(infos: &[LockInfo]) -> Option<&LockInfo> {
 
 /// The acquisition that holds the most members.
 struct FrontRunner<'a> {
-    /// Its entry in one of the records.
+    /// The acquisition's entry in one of the records.
     holder: &'a HolderInfo,
     votes: usize,
 }
@@ -99,12 +104,12 @@ fn front_runner<'a>(infos: impl IntoIterator<Item = &'a LockInfo>) -> Option<Fro
     let held = infos.into_iter().filter(|info| info.state == LockState::Held);
     let holders: Vec<_> = held.filter_map(|info| info.holders.first()).collect();
 
-    // We compare ids and not tokens, because two contenders may have proposed the same token.
+    // Compare ids rather than tokens, because two contenders may have proposed the same token.
     let candidates = holders.iter().map(|&holder| FrontRunner {
         holder,
         votes: holders.iter().filter(|other| other.id.is_of_same_acquisition(holder.id)).count(),
     });
-    // `max_by_key` prefers the last of equals, and we want the first.
+    // Reverse the order so that the first candidate wins a tie: `max_by_key` picks the last.
     candidates.rev().max_by_key(|candidate| candidate.votes)
 }
 
@@ -112,10 +117,10 @@ fn is_free(state: LockState) -> bool {
     matches!(state, LockState::Absent | LockState::Free | LockState::Expired)
 }
 
-/// The error for a quorum of `stores` of which only `answered` did answer.
+/// Builds the error for a quorum in which only `answered` out of `stores` stores responded.
 pub(super) fn no_majority(answered: usize, stores: usize, failures: Vec<Error>) -> Error {
-    // If all failures are alike, the caller can act on their kind. For example, a wait does not
-    // retry when every store denies access.
+    // If all failures have the same kind, keep it so that the caller can act on it. For example, a
+    // waiter doesn't retry if every store denies access.
     let mut kinds = failures.iter().map(Error::kind);
     let first = kinds.next().unwrap_or(ErrorKind::Unavailable);
     let kind = if kinds.all(|kind| kind == first) { first } else { ErrorKind::Unavailable };

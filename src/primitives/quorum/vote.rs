@@ -1,12 +1,15 @@
-//! A contender at one member of a quorum.
+//! Acquires one member (store) of a quorum on behalf of a round.
 //!
-//! It first reads the member's record (the *pre-vote*), and reports whether the lock is free there.
-//! Once a majority is free, the round *proposes* the largest token that it knows. The *vote* then
-//! acquires this member with exactly the next token, unless the member has issued that one already.
-//! After the round is won, a missing member can *join* with the same token.
+//! There are three operations:
 //!
-//! All three are ordinary acquisitions that do not wait. So the driver undoes one that fails or is
-//! cancelled, and one that succeeds is a guard, which releases the member when it is dropped.
+//! - The *pre-vote* reads the member's record and reports whether the lock is free there. Once a
+//!   majority is free, the round *proposes* the largest token that it knows of.
+//! - The *vote* acquires the member with exactly the next token after the proposal, unless the
+//!   member has already issued that token.
+//! - A *join* acquires a missing member with the same token, after the round is won.
+//!
+//! Each is an ordinary acquisition that doesn't wait. If it fails or is cancelled, the driver
+//! undoes it. If it succeeds, it yields a guard, which releases the member on drop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +26,15 @@ use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::runtime::clock::BootTime;
 
-/// By how much the clocks of two members, and the moments at which they answer, may differ without
-/// costing the first holder of a new lock a vote.
+/// How far two members' clocks and response times may differ before the first holder of a new lock
+/// loses a vote.
 const FLOOR_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// What a round last heard from one member. A *floor* is a token that none of the member's tokens
-/// exceeds.
+/// A member's latest result in a round. A *floor* is an upper bound on the tokens that the member
+/// has issued.
 #[derive(Debug)]
 pub(super) enum MemberReport {
-    /// The pre-vote found the lock free. The member votes when there is a proposal.
+    /// The pre-vote found the lock free. The member will vote once the round makes its proposal.
     Free {
         floor: FencingToken,
     },
@@ -41,9 +44,9 @@ pub(super) enum MemberReport {
         until: BootTime,
         info: Box<LockInfo>,
     },
-    /// The vote or join has succeeded.
+    /// The vote or join succeeded.
     Acquired(LockGuard),
-    /// The member answered the vote or join, but has another holder or too large a token.
+    /// The member refused the vote or join, because it has another holder or its token is too high.
     Refused(Box<LockInfo>),
     Failed(Error),
 }
@@ -54,7 +57,7 @@ pub(super) struct MemberVote {
     target: LockTarget,
     config: Arc<LeaseConfig>,
     id: HolderId,
-    /// Never changes, but is closed when the round has ended.
+    /// Closed when the round ends. No value is ever sent.
     round: watch::Receiver<()>,
 }
 
@@ -68,15 +71,15 @@ impl MemberVote {
         Self { target, config, id, round }
     }
 
-    /// Reports the pre-vote. If the member is free, waits for the proposal, and then reports the
-    /// vote too.
+    /// Runs the pre-vote and reports its result. If the member is free, then waits for the
+    /// proposal, votes, and reports again.
     pub(super) async fn run(
         mut self,
         mut proposal: watch::Receiver<Option<FencingToken>>,
         report: impl Fn(MemberReport),
     ) {
-        // A pre-vote never acquires, so it always ends as `Busy`. It has a time only if there is a
-        // holder.
+        // A pre-vote never acquires, so the outcome is `Busy` even for a free lock. It includes the
+        // end of a lease only if there is a holder.
         let snapshot = match self.try_acquire(Role::PreVote).await {
             Ok(AcquireOutcome::Busy(snapshot, None)) => snapshot,
             Ok(AcquireOutcome::Busy(snapshot, Some(until))) => {
@@ -92,15 +95,18 @@ impl MemberVote {
         let floor = snapshot.token_floor();
         report(MemberReport::Free { floor });
 
-        // There is no proposal if the round ends first.
+        // The channel closes without a proposal if the round ends first.
         let proposed = proposal.wait_for(Option::is_some).await.ok().and_then(|proposed| *proposed);
         let Some(proposed) = proposed else { return };
 
-        // If our report came after the proposal, our floor is not part of it. The vote still checks
-        // the record's counter. But a deleted record has none, and only the floor, which is then
-        // the store's time, bounds the tokens that it had issued. A vote far below that could
-        // repeat one. We cannot demand the exact floor: for a new lock, the last store to answer
-        // usually has the latest time, and the floor includes the margin of its dates (hazard H9).
+        // If we reported after the proposal was made, the proposal doesn't account for our floor.
+        // That's usually fine, because the vote checks the record's token counter. But a deleted
+        // record has no counter, and the only bound on its past tokens is the floor, which is then
+        // the store's time. A proposal far below the floor could repeat one of those tokens, so
+        // refuse it.
+        //
+        // We have to allow some slack. For a new lock, the last store to respond usually has the
+        // latest time, and the floor also includes the store's time margin (hazard H9).
         let above_proposal = Duration::from_micros(floor.get().saturating_sub(proposed.get()));
         if above_proposal > FLOOR_TOLERANCE + self.target.client.store.time_margin() {
             report(MemberReport::Refused(snapshot.info(&self.target.name)));
@@ -111,15 +117,15 @@ impl MemberVote {
         report(self.to_report(outcome));
     }
 
-    /// Acquires the member for a lease that a majority has granted already, with that lease's
+    /// Acquires the member for a lease that a majority has already granted, using that lease's
     /// token.
     pub(super) async fn join(mut self, token: FencingToken) -> MemberReport {
         let outcome = self.try_acquire(Role::Join(token)).await;
         self.to_report(outcome)
     }
 
-    /// Makes one attempt in this role. The end of the round cancels it, and is checked first, so
-    /// that no write begins for a round that nobody waits for (hazards H2, H16).
+    /// Makes one attempt in the given role, and cancels it if the round ends. The round is checked
+    /// first, so that no write starts after it has ended (hazards H2, H16).
     async fn try_acquire(&mut self, role: Role) -> Result<AcquireOutcome> {
         let attempt = async {
             let config = Arc::clone(&self.config);

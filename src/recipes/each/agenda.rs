@@ -1,39 +1,44 @@
 //! [`Agenda`]: chooses a worker's next step. It performs no I/O.
 //!
-//! If every worker tried every key, the requests would grow with items × workers. So a worker goes
-//! through three stages:
+//! If every worker tried every key, the number of requests would grow with items × workers. To
+//! avoid that, a worker goes through three stages:
 //!
-//! 1. It *sweeps* through its queue. Neighbours in the list are probably as free as the last item
-//!    was, so it walks on until it meets an item of another worker, and then jumps to a random place.
-//!    After a few such collisions it lists the keys, and *skips* those that others have written. If the
-//!    listing is too long, it learns the same from reads of its queue.
-//! 2. A listing does not show whether the skipped items are done. If they are many, a [survey](super::survey)
-//!    finds that out, with reads that all workers and later calls share. What is not done returns to the queue,
-//!    and is swept in the same way. That shares out the rest, for example after a mass failure.
-//! 3. It polls the items that were busy, or that it has [left to others](super::blame), until they are
-//!    done, given up, or free for it. Those that must run alone come last. A worker that does not wait
-//!    stops polling when it has found all of them held, one after the other.
+//! 1. **Sweep.** The worker tries the items in its queue in order, since the neighbours of a free
+//!    item are probably free too. When it reaches an item that another worker has taken (a
+//!    *collision*), it jumps to a random position. After a few collisions, it lists the keys and
+//!    *skips* those that other workers have written. If the listing is too long, it reads the
+//!    queued items' records instead.
+//! 2. **Survey.** A listing doesn't show whether the skipped items are done. If there are many, a
+//!    [survey](super::survey) finds out, sharing its reads with all workers and later calls. Items
+//!    that aren't done go back in the queue for another sweep. This spreads the remaining work
+//!    among the workers, for example after a mass failure.
+//! 3. **Poll.** The worker polls the items that were busy or that it [left to other
+//!    workers](super::blame), until each is done, given up or available to it. Items that must run
+//!    alone come last. A worker that doesn't wait stops polling once it has found all remaining
+//!    items held in one unbroken pass.
 //!
-//! The stages cannot alternate for ever, because each sweep tries some items, and an item that was
-//! tried is never skipped.
+//! The stages can't alternate forever, because each sweep tries some items, and an item that has
+//! been tried is never skipped.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 
 use crate::recipes::each::items::Index;
 
-/// Up to this many items, or a sixteenth of all, a worker reads them itself and needs no survey. A
-/// first survey reads all items, so it is the cheaper way from about sixteen workers on.
+/// A worker reads up to this many items itself, or a sixteenth of the list if that's more, rather
+/// than running a survey. The first survey reads every item, so it pays off with about sixteen
+/// workers or more.
 pub(super) const FEW: usize = 16;
 
-/// How many names a bucket lists with one request.
+/// The number of names that one list request returns.
 const NAMES_PER_PAGE: usize = 1000;
 
-/// How many records of its queue a worker may read again for each collision, in place of a listing. At S3's
-/// prices, they cost about as much as the one page of a listing that a collision would otherwise allow.
+/// A worker that reads its queue instead of listing may reread this many records per collision. At
+/// S3's prices, that costs about the same as the one listing page that a collision would otherwise
+/// allow.
 const READS_PER_COLLISION: usize = 16;
 
-/// A hash of what a listing shows of one write of a record. If two writes get the same, that costs a read.
+/// A hash that identifies one version of a record in a listing. A hash collision only costs a read.
 pub(super) type ListedWrite = NonZeroU32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,57 +52,57 @@ pub(super) enum Step {
     End,
 }
 
-/// What a read has shown of an item, in place of a listing.
+/// An item's state, as found by a read that replaces a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     NoRecord,
-    /// It has a record, but no valid success. For example, it is running or has failed.
+    /// The item has a record but no valid success, for example because it's running or has failed.
     Begun(ListedWrite),
     Done,
 }
 
-/// What came of [`Step::Try`].
+/// The outcome of [`Step::Try`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TryOutcome {
-    /// This worker runs it now.
+    /// This worker is now running the item.
     Claimed,
     Done,
     GivenUp,
-    /// Another worker runs it.
+    /// Another worker is running the item.
     Held,
-    /// We have lost a race for it.
+    /// We lost a race for the item.
     Outrun,
-    /// Its next attempt is not due yet.
+    /// The item's next attempt isn't due yet.
     NotDue,
-    /// This worker leaves its next attempt to the others.
+    /// This worker leaves the item's next attempt to other workers.
     Left,
-    /// Its next attempt has to run alone.
+    /// The item's next attempt must wait until no other worker in the team is running.
     Postponed,
 }
 
-/// The items that are not known to be done or given up. Each is in one of the four lists, unless
-/// this worker is running it.
+/// The items that aren't known to be done or given up. Each is in one of the four lists, unless
+/// this worker is currently running it.
 #[derive(Debug)]
 pub(super) struct Agenda {
     queue: VecDeque<Index>,
     skipped: Vec<Index>,
     busy: VecDeque<Index>,
     postponed: Vec<Index>,
-    /// Whether the worker waits for items that others hold.
+    /// Whether the worker waits for items that other workers hold.
     waits: bool,
-    /// How many polls in a row have found their item held.
+    /// The number of consecutive polls that found their item held.
     held_in_a_row: usize,
 
-    /// For each item, what the last listing has shown. `None` if it had no record.
+    /// Each item's version in the last listing, or `None` if it had no record.
     listed: Vec<Option<ListedWrite>>,
-    /// For each item, whether this worker has claimed it before.
+    /// Whether this worker has ever claimed each item.
     claimed: Vec<bool>,
-    /// After how many more collisions to list again. `None` if the store refuses listings.
+    /// The number of collisions left before we list again. `None` if the store refuses to list.
     collisions_until_listing: Option<usize>,
 }
 
 impl Agenda {
-    /// An empty agenda for a list of `total` items.
+    /// Creates an empty agenda for a list of `total` items.
     pub(super) fn new(total: usize, waits: bool) -> Self {
         Self {
             queue: VecDeque::new(),
@@ -112,14 +117,14 @@ impl Agenda {
         }
     }
 
-    /// Adds items that are not on the agenda, such as one whose run has not succeeded. The others
-    /// come first, which gives a passing fault time to pass.
+    /// Queues items that aren't on the agenda, such as one whose run didn't succeed. They go to the
+    /// back, which gives a transient fault time to clear.
     pub(super) fn add(&mut self, indices: impl IntoIterator<Item = Index>) {
         self.queue.extend(indices);
         self.held_in_a_row = 0;
     }
 
-    /// The next step. It stays the same until its outcome is reported.
+    /// Returns the next step. Repeated calls return the same step until its outcome is reported.
     pub(super) fn next_step(&mut self) -> Step {
         if self.queue.is_empty() && !self.skipped.is_empty() {
             if self.are_many(self.skipped.len()) {
@@ -142,7 +147,7 @@ impl Agenda {
         }
     }
 
-    /// Takes the outcome of [`Step::Try`]. `random` draws a number from 0 to 1.
+    /// Handles the outcome of [`Step::Try`]. `random` must return a number between 0 and 1.
     pub(super) fn on_tried(&mut self, outcome: TryOutcome, random: impl FnOnce() -> f64) {
         let is_still_held = self.is_waiting() && outcome == TryOutcome::Held;
         self.held_in_a_row = if is_still_held { self.held_in_a_row + 1 } else { 0 };
@@ -165,14 +170,16 @@ impl Agenda {
             return;
         }
 
-        // Every worker has to read a given-up item in order to name it, so no listing would help.
+        // A given-up item isn't a collision. Every worker must read it in order to report it, so a
+        // listing would save nothing.
         if outcome != TryOutcome::GivenUp
             && let Some(collisions) = &mut self.collisions_until_listing
         {
             *collisions = collisions.saturating_sub(1);
         }
-        // Workers that walked on together would race for every item, and so start one after the other.
-        // Unless we have met one, a short queue keeps the caller's order, since reading it costs little.
+        // Jump to a random position. Workers that moved through the list together would race for
+        // every item, and so start their items one at a time. A short queue is cheap to read, so it
+        // keeps the caller's order unless we've just run into another worker.
         let has_met_worker = matches!(outcome, TryOutcome::Held | TryOutcome::Outrun);
         if has_met_worker || self.queue.len() > FEW {
             let distance = random() * self.queue.len() as f64;
@@ -180,12 +187,13 @@ impl Agenda {
         }
     }
 
-    /// Takes the outcome of [`Step::AwaitTeam`].
+    /// Called when [`Step::AwaitTeam`] completes. Requeues the items that must run alone.
     pub(super) fn on_alone(&mut self) {
         self.queue.extend(self.postponed.drain(..));
     }
 
-    /// Takes the outcome of [`Step::List`]: the write of each item, and the number of all names.
+    /// Handles the outcome of [`Step::List`]. `listed` has each item's version, and `names` is the
+    /// total number of names in the listing.
     pub(super) fn on_listed(&mut self, listed: Vec<Option<ListedWrite>>, names: usize) {
         let is_taken = |&index: &Index| {
             let (now, before) = (listed[index as usize], self.listed[index as usize]);
@@ -196,19 +204,23 @@ impl Agenda {
         self.queue = left.into();
         self.listed = listed;
 
-        // We list again when the collisions have cost a little more than a listing does.
+        // List again once collisions have cost slightly more than a listing does.
         self.collisions_until_listing = Some(names / NAMES_PER_PAGE + 4);
     }
 
-    /// The items to read for [`Step::List`], if the listing is too long. Those that this worker has claimed
-    /// are left out, because it has to try them to learn whether a success is its own.
+    /// Returns the items to read for [`Step::List`] when the listing is too long.
+    ///
+    /// Excludes items that this worker has claimed before. It has to try those, to learn whether a
+    /// success is its own.
     pub(super) fn unclaimed(&self) -> Vec<Index> {
         self.queue.iter().copied().filter(|&index| !self.was_claimed(index)).collect()
     }
 
-    /// Takes the outcome of those reads, and returns how many more items are now known to be done.
+    /// Handles the results of reading the `unclaimed` items. Returns how many were found to be
+    /// done.
     ///
-    /// The items without a record keep their order, so workers that have begun in different places stay apart.
+    /// Items without a record keep their order, so that workers that started at different positions
+    /// stay apart.
     pub(super) fn on_read(&mut self, found: &[Option<Found>]) -> usize {
         let mut done = 0;
         for index in std::mem::take(&mut self.queue) {
@@ -222,27 +234,29 @@ impl Agenda {
             }
         }
 
-        // Without further such reads, we would try each item that others finish from now on, one after the other.
+        // Schedule another round of reads. Otherwise we'd try, one at a time, every item that other
+        // workers finish from now on.
         self.collisions_until_listing = Some(self.queue.len() / READS_PER_COLLISION + 4);
         done
     }
 
-    /// Goes on as if the listing had shown nothing new.
+    /// Continues as if the listing had shown nothing new.
     pub(super) fn on_listing_failed(&mut self) {
         self.collisions_until_listing = Some(self.listed.len() / NAMES_PER_PAGE + FEW);
     }
 
-    /// Goes on without listings, which only costs requests.
+    /// Disables listings. The only effect is that the worker sends more requests.
     pub(super) fn stop_listing(&mut self) {
         self.collisions_until_listing = None;
     }
 
-    /// The items that [`Step::Survey`] may find done.
+    /// Returns the items for [`Step::Survey`] to check.
     pub(super) fn to_survey(&self) -> Vec<Index> {
         self.skipped.iter().chain(&self.busy).copied().collect()
     }
 
-    /// Takes the outcome of [`Step::Survey`], and returns how many more items are now known to be done.
+    /// Handles the outcome of [`Step::Survey`]. Returns how many more items are now known to be
+    /// done.
     pub(super) fn on_surveyed(&mut self, is_done: impl Fn(Index) -> bool) -> usize {
         let before = self.skipped.len() + self.busy.len();
         self.busy.retain(|&index| !is_done(index));
@@ -251,14 +265,15 @@ impl Agenda {
         self.skipped.sort_unstable();
         self.queue.extend(self.skipped.drain(..));
 
-        // Without this, a listing could skip the whole queue again before any of it was tried.
+        // Require a collision before the next listing, or it could skip the whole queue again
+        // before we've tried any item.
         if let Some(collisions) = &mut self.collisions_until_listing {
             *collisions = (*collisions).max(1);
         }
         done
     }
 
-    /// Whether nothing is left but to poll busy items.
+    /// Whether the only remaining work is to poll busy items.
     pub(super) fn is_waiting(&self) -> bool {
         self.queue.is_empty() && self.skipped.is_empty()
     }
@@ -267,26 +282,29 @@ impl Agenda {
         self.claimed[index as usize]
     }
 
-    /// The items that the worker polls.
+    /// Returns the items that the worker is polling.
     pub(super) fn polled(&self) -> &VecDeque<Index> {
         &self.busy
     }
 
-    /// Whether a poll with this `outcome` is followed by a pause. Ask before [`on_tried`](Self::on_tried).
+    /// Whether the worker should pause after a poll with this `outcome`. Must be called before
+    /// [`on_tried`](Self::on_tried).
     pub(super) fn pauses_after(&self, outcome: TryOutcome) -> bool {
         match outcome {
             TryOutcome::Outrun | TryOutcome::NotDue => true,
             TryOutcome::Held => self.waits,
-            // A worker that does not wait makes no pause after a held item. If another item keeps it from
-            // leaving, it has to pause there, or it would poll the two without rest.
+            // A worker that doesn't wait never pauses after a held item. If a `Left` item stops it
+            // from returning, it must pause here, or it would poll both items in a busy loop.
             TryOutcome::Left => !self.waits && self.held_in_a_row > 0,
             _ => false,
         }
     }
 
-    /// Whether to look on for an item that nobody has tried, and leave the next one to others. We stop
-    /// after a few, because in a repeated call all items have been tried, and we would read each of them
-    /// before we ran one.
+    /// Whether to leave the next item to other workers and keep looking for one that nobody has
+    /// tried.
+    ///
+    /// We stop looking after a few items. In a rerun every item has been tried, so we'd otherwise
+    /// read them all before running any.
     pub(super) fn may_find_new(&self) -> bool {
         self.queue.len() > 1 && self.busy.len() < FEW
     }

@@ -1,4 +1,5 @@
-//! [`Batch`]: one worker. It joins its batch, and performs the steps that its [`Agenda`] chooses.
+//! [`Batch`]: a single worker, which joins a batch and performs the steps that its [`Agenda`]
+//! chooses.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -19,14 +20,15 @@ use crate::recipes::each::settings::Settings;
 use crate::recipes::each::survey::{Polled, Survey};
 use crate::recipes::each::team::Team;
 
-/// The first pause of a worker that waits for others. Later ones are a quarter of the time that it has
-/// waited. That is slower than a waiter of a lock, because all workers of a batch wait at once.
+/// The initial poll interval while waiting for other workers. It grows to a quarter of the time
+/// already waited. This is slower than polling a lock, because all of a batch's workers wait at the
+/// same time.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// About how long a survey takes for each item, on a fast store. Polling sooner would be in vain.
+/// Roughly how long a survey takes per item on a fast store. There's no point in polling sooner.
 const SURVEY_TIME_PER_ITEM: Duration = Duration::from_micros(250);
 
-/// For how long a worker tries again while the store fails, as a waiter of a lock does.
+/// How long a worker keeps retrying during a store outage. A lock's waiters do the same.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
 /// One worker's cursor over the items of a batch. Create one with
@@ -36,10 +38,10 @@ pub struct Batch {
     settings: Settings,
     items: Items,
     record: BatchRecord,
-    /// `None` for a worker that is alone in its call, and after the end.
+    /// `None` if this is the call's only worker, or once the worker has ended.
     team: Option<Box<dyn Team>>,
     started_at: WallTime,
-    /// The token of the batch's record when this worker joined.
+    /// The token in the batch's record when this worker joined.
     token_at_start: Option<FencingToken>,
 
     stage: Stage,
@@ -47,18 +49,20 @@ pub struct Batch {
     survey: Survey,
     blame: Blame,
 
-    /// The item that `next` returned last. We keep it until we have learned how its run has ended.
+    /// The item that `next` last returned, kept until we know how its run ended.
     running: Option<Running>,
-    /// Keeps the record from which we learn that. Without it, we could take a success for a failure.
+    /// Keeps that item's record cached. If it were evicted, we could mistake a success for a
+    /// failure.
     record_of_running: Option<Box<dyn Send + Sync>>,
-    /// The token of our last run of each item that is still on the agenda.
+    /// The token of our latest run, for each item that we've run and that is still on the agenda.
     own_tokens: HashMap<Index, FencingToken>,
     done: usize,
     ran_here: usize,
     given_up: BTreeMap<Index, Failure>,
-    /// Those of them that we have given up before our first success, when we might have been broken.
+    /// The items in `given_up` that we gave up on before our first success, when the fault could
+    /// have been this worker's.
     given_up_in_doubt: Vec<Index>,
-    /// The items that have failed here, and are neither done nor given up.
+    /// The items that failed in this worker, and are neither done nor given up.
     failed_here: BTreeMap<Index, Failure>,
     failed_attempts: usize,
     is_halted: bool,
@@ -79,28 +83,30 @@ enum Stage {
 struct Running {
     index: Index,
     attempt: u32,
-    /// Whether its previous attempt went wrong before this call.
+    /// Whether the item's previous attempt was unsuccessful and ended before this call started.
     has_failed_earlier: bool,
 }
 
-/// An item that this worker is to run.
+/// An item that this worker has claimed and should now run.
 #[derive(Debug)]
 #[must_use = "the run counts as interrupted if it is dropped"]
 #[non_exhaustive]
 pub struct Claim {
-    /// The item, as it was in the list.
+    /// The item, as it appeared in the list.
     pub item: String,
-    /// Its key, for [`Store::once`](crate::Store::once).
+    /// The item's key, for use with [`Store::once`](crate::Store::once).
     pub key: String,
-    /// The lease under which its work runs. End it before you ask for the next item. If you
-    /// [abandon](Run::abandon) it without a mark, no attempt is counted, so the worker gives the item up.
+    /// The lease for the item's work. End it before you ask for the next item.
+    ///
+    /// If you [abandon](Run::abandon) the run without marking it as failed or interrupted, no
+    /// attempt is counted, so this worker gives up on the item.
     pub run: Run,
 }
 
-/// What has come of a try to start an item.
+/// The outcome of trying to start an item.
 enum Tried {
     Started(Start),
-    /// It has gone wrong before, and this worker does not take its next attempt now.
+    /// The item has had an unsuccessful attempt, and this worker won't make the next one now.
     Refused(Decision, Box<LockInfo>),
 }
 
@@ -142,21 +148,28 @@ impl Batch {
         }
     }
 
-    /// Claims an item to run. If others are running all that are left, it waits until one of those
-    /// is free again, because its work has failed or its worker has died. Returns `None` when every
-    /// item is done or given up, at the [limit on failures](super::Each::max_failures), or in place of a
-    /// [wait](super::Each::wait).
+    /// Claims the next item to run.
     ///
-    /// The batch detects how you ended the previous run.
+    /// If other workers are running all remaining items, this waits until one becomes free because
+    /// its work failed or its worker died. You don't need to report how the previous run ended: the
+    /// batch detects that.
+    ///
+    /// Returns `None` when:
+    /// - every item is done or given up;
+    /// - the [failure limit](super::Each::max_failures) has been reached; or
+    /// - the worker would have to wait, but [waiting](super::Each::wait) is turned off.
     ///
     /// # Errors
-    /// As [`Once::start`](crate::once::Once::start), for example after the store has failed for 30 s.
-    /// You can call it again afterwards. The unreadable record of an item is only a [`Failure`].
-    /// [`Deadlock`](ErrorKind::Deadlock) if you call it within work that holds one of its items.
+    /// - Any error from [`Once::start`](crate::once::Once::start), for example after the store has
+    ///   been failing for 30 s. You can call this method again afterwards. An item whose record is
+    ///   unreadable is reported as a [`Failure`] instead.
+    /// - [`Deadlock`](ErrorKind::Deadlock): this was called from work that holds one of the batch's
+    ///   items.
     ///
     /// # Cancel safety
-    /// Cancel safe: no item gets lost. But a check of which items are done, which can take a read for each, starts
-    /// again. So use [`on_progress`](super::Each::on_progress), and not a timeout, to show progress.
+    /// Cancel safe: no item is lost. However, cancelling restarts any check of which items are
+    /// done, which can take one read per item. To show progress, use
+    /// [`on_progress`](super::Each::on_progress) rather than a timeout.
     pub async fn next(&mut self) -> Result<Option<Claim>> {
         self.boxed_claim_next().await
     }
@@ -193,7 +206,8 @@ impl Batch {
                 Err(error) => {
                     let now = self.settings.now();
                     let outage = now.since(*failing_since.get_or_insert(now));
-                    // Only the batch's own record can be lost here, and we then take it again.
+                    // `Lost` can only refer to the batch's own record here, which the retry
+                    // reacquires.
                     let may_pass = error.is_transient() || error.kind() == ErrorKind::Lost;
                     if !may_pass || outage >= MAX_OUTAGE {
                         return Err(error);
@@ -204,16 +218,18 @@ impl Batch {
         }
     }
 
-    /// The batch's progress. It sends no request.
+    /// Returns the batch's progress, without sending a request.
     pub fn progress(&self) -> Progress {
         let (done, ran_here) = self.successes();
-        // Without a limit, most items that have failed here are given up in the end.
+        // Without an attempt limit, most items that failed here will eventually be given up.
         let failing = if self.settings.max_attempts.is_none() { self.failed_here.len() } else { 0 };
         Progress { total: self.items.len(), done, failed: self.given_up.len() + failing, ran_here }
     }
 
-    /// What this worker knows for certain. It sends no request. Until [`next`](Self::next) has
-    /// returned `None`, some items may be neither done nor failures.
+    /// Returns what this worker knows for certain, without sending a request.
+    ///
+    /// Until [`next`](Self::next) has returned `None`, some items may be counted as neither done
+    /// nor failed.
     pub fn report(&self) -> Report {
         let (done, ran_here) = self.successes();
         let mut failures = self.given_up.clone();
@@ -232,7 +248,7 @@ impl Batch {
         Report { total, done, ran_here, failures, open, open_items, is_halted: self.is_halted }
     }
 
-    // The beginning and the end.
+    // Joining and leaving the batch.
 
     async fn join(&mut self) -> Result<()> {
         self.record.join(&self.items).await?;
@@ -242,13 +258,15 @@ impl Batch {
         let Self { items, record, .. } = self;
         if let Some(list) = Notes::of(&info).list_to_repair {
             self.blame.on_repetition();
-            // Our list may have new items, whose failures later workers must not take for old ones.
+            // A different list may have new items. Clear the note, so that later workers don't
+            // mistake those items' failures for old ones.
             if list != items.id() && !items.is_empty() {
                 record.set_list_to_repair(None).await?;
             }
         }
 
-        // The workers of a team begin evenly spread over the list, or all would race for its first item.
+        // Spread a team's workers evenly over the list, so that they don't all race for the first
+        // item.
         let first = self.team.as_ref().map_or(0, |team| team.number() * items.len() / team.size());
         self.agenda.add(items.indices().skip(first).chain(items.indices().take(first)));
         self.stage = Stage::Working;
@@ -260,7 +278,8 @@ impl Batch {
         self.settings.max_failures.is_some_and(|limit| failures >= limit as usize)
     }
 
-    /// Ends the worker when its agenda has nothing more to try.
+    /// Called when the agenda has nothing more to try. Ends the worker, unless it has succeeded
+    /// since giving up on some items, in which case it requeues them.
     async fn conclude(&mut self) {
         if self.blame.has_succeeded() && !self.given_up_in_doubt.is_empty() {
             for index in self.given_up_in_doubt.drain(..) {
@@ -277,10 +296,11 @@ impl Batch {
         self.end_work();
     }
 
-    /// Notes in the batch's record that we have reached the end of the list.
+    /// Notes in the batch's record that we've reached the end of the list.
     ///
-    /// A call that has run something writes the record even if the note is unchanged. `history` reads only
-    /// what was written recently, and would otherwise not know that these keys belong to a batch.
+    /// If this call ran any item, we make sure that the record is written even if the note is
+    /// unchanged. `history` reads only recently written records, and otherwise wouldn't know that
+    /// the items' keys belong to a batch.
     async fn note_end(&self) -> Result<()> {
         if self.progress().ran_here == 0 && self.given_up.is_empty() {
             return Ok(());
@@ -300,9 +320,9 @@ impl Batch {
         self.stage = Stage::Ended;
     }
 
-    // How the caller's items have ended.
+    // Tracking the outcome of the caller's runs.
 
-    /// Takes in how the caller's last item has ended.
+    /// Finds out how the caller's last run ended, and updates the counts and the agenda.
     fn settle(&mut self) {
         let has_succeeded = self.has_running_succeeded();
         let Some(running) = self.running.take() else { return };
@@ -317,7 +337,8 @@ impl Batch {
         let history = self.last_seen(running.index).unwrap_or_default().history;
         match history.iter().rfind(|hold| Some(hold.token) == token) {
             Some(hold) if hold.ended == EndReason::Abandoned => {}
-            // The store has counted no attempt, so no limit would keep us from repeating this for ever.
+            // A plain release doesn't count as an attempt, so no limit would stop us from repeating
+            // the item forever. Give up on it.
             Some(hold) if hold.ended == EndReason::Released => {
                 self.on_failure(running, "its run was abandoned".to_owned());
                 self.given_up.extend(self.failed_here.remove_entry(&running.index));
@@ -330,8 +351,9 @@ impl Batch {
     }
 
     fn on_success(&mut self, index: Index) {
-        // After a `forget` or the end of a retention, two workers of a team can succeed with the same item. A team that
-        // halts adds up their counts, so the second success would make up for an item that has failed.
+        // Count each item once per team. Two workers can succeed with the same item after a
+        // `forget` or an expired retention. A halted team adds up its workers' counts, so the
+        // duplicate would hide an item that failed.
         let is_first = self.team.as_ref().is_none_or(|team| team.count_success(index as usize));
         if is_first {
             self.ran_here += 1;
@@ -356,13 +378,13 @@ impl Batch {
         token.is_some() && token == self.own_tokens.get(&index).copied()
     }
 
-    /// The items that are known to be done, and how many of them this worker has run.
+    /// Returns how many items are known to be done, and how many of those this worker ran.
     fn successes(&self) -> (usize, usize) {
         let last = usize::from(self.has_running_succeeded());
         (self.done + last, self.ran_here + last)
     }
 
-    // The steps.
+    // Performing the agenda's steps.
 
     async fn step(&mut self) -> Result<Option<Claim>> {
         match self.agenda.next_step() {
@@ -390,7 +412,7 @@ impl Batch {
 
         let outcome = match self.try_start(index).await {
             Ok(Tried::Started(Start::Run(run))) => {
-                // The start may have taken so long that its lease is lost already.
+                // Starting may have taken so long that the lease is already lost.
                 if !run.guard().is_held() {
                     // If the release fails, the lease expires.
                     let _ = run.release_unused().await;
@@ -421,7 +443,7 @@ impl Batch {
                 }
                 (ErrorKind::Busy, Some(info)) if !info.holders.is_empty() => TryOutcome::Held,
                 (ErrorKind::Busy, Some(info)) if info.retry_in.is_some() => TryOutcome::NotDue,
-                // Another worker has won a race for it, and may have ended since.
+                // Another worker won a race for the item, and may have finished since.
                 (ErrorKind::Busy, _) => {
                     self.blame.on_others_acting(Others::Working, self.settings.now());
                     TryOutcome::Outrun
@@ -455,15 +477,16 @@ impl Batch {
         Ok(claim)
     }
 
-    /// Starts the item without waiting, if this worker may take its next attempt.
+    /// Starts the item without waiting, if this worker may make its next attempt.
     async fn try_start(&mut self, index: Index) -> Result<Tried> {
         let mut once = self.settings.once(&self.items.key(&self.settings.prefix, index));
         if let Some(time) = self.settings.retry_after {
             once = once.retry_after(time);
         }
 
-        // We have to judge the earlier attempts before we add one. So our limit covers only those that
-        // we have judged, and `once` refuses the key if there was another.
+        // We must `judge` an item's earlier attempts before adding one. So set the limit to cover
+        // only those already judged. If there have been more, `once` fails with `GaveUp` and gives
+        // us the record to judge.
         let mut limit = self.blame.free_attempts(self.settings.now());
         loop {
             let error = match once.clone().max_attempts(limit).try_start().await {
@@ -478,12 +501,13 @@ impl Batch {
         }
     }
 
-    /// What to do about an item of which an attempt has gone wrong. `info` is its record.
+    /// Decides what to do about an item that has had an unsuccessful attempt. `info` is its record.
     fn judge(&mut self, index: Index, info: &LockInfo) -> Decision {
         if info.attempts >= self.settings.max_attempts.unwrap_or(u32::MAX) {
             return Decision::GiveUp;
         }
-        // Another attempt is under way. A higher limit lets us wait for it, or find its lease expired.
+        // Another attempt is in progress. Retrying with a higher limit lets us wait for it, or find
+        // that its lease has expired.
         if info.run().is_some() {
             return Decision::Try;
         }
@@ -533,9 +557,10 @@ impl Batch {
         let prefix = &self.settings.prefix;
         match self.survey.list().await {
             Ok(Some((writes, names))) => self.agenda.on_listed(writes, names),
-            // The agenda asks again, and we then read the queue instead.
+            // The listing was too long. The agenda repeats the step, and we then read the queue
+            // instead.
             Ok(None) => {}
-            // If the store is down, the next item shows that. We list again later.
+            // List again later. If the store is down, we'll find out when we try the next item.
             Err(error) if error.is_transient() => self.agenda.on_listing_failed(),
             Err(error) if error.kind() == ErrorKind::ShutDown => return Err(error),
             Err(error) => {
@@ -574,7 +599,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Goes on without surveys, unless the store may recover or has been shut down. Then it returns the error.
+    /// Returns the error if it's transient or the store has shut down. Otherwise continues without
+    /// surveys.
     fn on_survey_failed(&mut self, error: Error) -> Result<()> {
         if error.is_transient() || error.kind() == ErrorKind::ShutDown {
             return Err(error);
@@ -586,7 +612,7 @@ impl Batch {
         Ok(())
     }
 
-    // What the steps share.
+    // Helpers for the steps.
 
     fn failure(&self, index: Index, attempts: u32, reason: String) -> Failure {
         let key = self.items.key(&self.settings.prefix, index);
@@ -597,19 +623,21 @@ impl Batch {
         self.settings.store.last_seen(&self.items.key(&self.settings.prefix, index))
     }
 
-    /// This compares the clocks of two hosts. If they differ, an item gets one attempt more or less,
-    /// and is still reported as what it is.
+    /// Whether `time` falls between the start of this call and now.
+    ///
+    /// `time` may come from another host's clock. Skew can give an item one attempt more or less,
+    /// but its outcome is still reported correctly.
     fn is_during_call(&self, time: impl Into<WallTime>) -> bool {
         let time = time.into();
         self.started_at < time && time <= self.settings.store.clock().now().wall
     }
 
-    /// For how long this worker has had nothing to do.
+    /// Returns how long this worker has been idle.
     fn waited(&self) -> Duration {
         self.waiting_since.map_or(Duration::ZERO, |since| self.settings.now().since(since))
     }
 
-    /// Delays the next step, the more the longer this worker has had nothing to do.
+    /// Delays the next step. The delay grows with the time that this worker has been idle.
     fn pause(&mut self, at_least: Duration) {
         let now = self.settings.now();
         self.waiting_since.get_or_insert(now);
@@ -628,7 +656,7 @@ impl Batch {
     }
 }
 
-/// The error for a worker that has found `name` held by the run within which it was called.
+/// Builds the error for a worker that was called from the very run that holds `name`.
 fn deadlock(name: &str) -> Error {
     let message = format!(
         "{name:?} is held by the work that this batch runs under, so it would wait for itself"

@@ -1,28 +1,31 @@
-//! [`Blame`]: keeps a worker from using up the attempts of items for faults of its own.
+//! [`Blame`]: stops a faulty worker from using up the items' attempts.
 //!
-//! Failing is faster than working, so a worker with a missing mount would make most attempts of a
-//! batch. It cannot tell whether the fault is its own, but it knows how its latest attempts have ended:
+//! Failing is faster than working, so a worker with a missing mount, say, would make most of a
+//! batch's attempts. A worker can't tell whether a failure is its own fault, but it does know how
+//! its recent attempts ended. Those decide which of an item's attempts it may make:
 //!
-//! | standing | latest attempts | takes the first attempt | a later one | the last one |
+//! | standing | recent attempts | first attempt | later attempts | last attempt |
 //! | --- | --- | --- | --- | --- |
 //! | sound | a success | yes | yes | yes |
-//! | untested | none | yes | yes | only in a repetition, if it finds no new item |
+//! | untested | none | yes | yes | only in a repetition, if it finds no untried item |
 //! | failing | one or two failures | yes | yes | no |
-//! | doubtful | three or more | yes | now and then, as a *probe* | no |
+//! | doubtful | three or more failures | yes | occasionally, as a *probe* | no |
 //!
-//! What it may not take, it *leaves* to the others. If those do nothing for some time, the worker is
-//! *deserted*, and takes everything. So a lone worker still retries, and a bad item is still given up.
+//! A worker *leaves* all other attempts to the other workers. If they stay idle for a while, it's
+//! *deserted* and may make any attempt. This way a lone worker still retries, and a bad item is
+//! still given up.
 //!
-//! A call is a *repetition* if an earlier one has come to the end of the list. Only failed items are left
-//! then, so a further failure of one says nothing about the worker, until another worker succeeds.
+//! There are three special cases:
 //!
-//! Without a limit, a worker tries an item at most once. If it has had a success, it gives up no item that
-//! its call has not tried, because any number of failures may have come from one broken worker that is restarted.
+//! - A call is a *repetition* if an earlier call reached the end of the list. Only failed items
+//!   remain, so failing one again doesn't count against the worker, until another worker succeeds.
+//! - Without an attempt limit, a worker tries each item at most once. Once it has had a success, it
+//!   doesn't give up on an item that its call hasn't tried, because all of that item's failures may
+//!   have come from one broken worker that keeps being restarted.
+//! - A crash ends every running item in a [team](super::Team), so it doesn't show which item is at
+//!   fault. An item that has crashed therefore runs alone for its last attempt.
 //!
-//! A crash is no verdict either, because it ends all items of a [team](super::Team). An item that has
-//! crashed therefore makes its last attempt alone.
-//!
-//! Nothing here performs I/O, and a mistake can only cost an attempt or some time.
+//! This module performs no I/O, and a wrong decision costs only an attempt or some time.
 
 use std::time::Duration;
 
@@ -30,42 +33,42 @@ use leaselock::clock::BootTime;
 
 use crate::recipes::each::settings::Settings;
 
-/// After this many failures in a row, a worker is doubtful. Fewer are common with bad items.
+/// A worker becomes doubtful after this many consecutive failures. Bad items often cause fewer.
 const DOUBTFUL_AFTER: u32 = 3;
 
-/// For how long the others must have done nothing before a worker is deserted. An idle worker polls at
-/// least this often by default, so it has then had its chance.
+/// How long the other workers must be idle before this one is deserted. By default, an idle worker
+/// polls at least this often, so each has had a chance to take the item.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The least time between two probes. It grows to a quarter of the time that the worker has been
-/// failing, so even a long batch sees only some dozens.
+/// The minimum interval between probes. The interval grows to a quarter of the time that the worker
+/// has been failing, so even a long batch gets only a few dozen probes.
 const SHORTEST_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What an item's record says about its attempts, of which some have gone wrong, but fewer than the limit.
+/// The attempt history of an item that has had unsuccessful attempts, but fewer than the limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Past {
     pub(super) attempts: u32,
-    /// How many of them have failed since this worker began.
+    /// How many attempts have failed since this worker started.
     pub(super) recent_failures: usize,
-    /// Whether the last one has ended without a verdict of its work, as in a crash.
+    /// Whether the last attempt ended without the work reporting a result, as in a crash.
     pub(super) has_crashed: bool,
-    /// Whether one of them was this worker's.
+    /// Whether this worker made any of the attempts.
     pub(super) was_tried_here: bool,
-    /// Whether one of them was that of any worker of this call.
+    /// Whether any worker in this call made any of the attempts.
     pub(super) was_tried_in_call: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Try,
-    /// Leave it to the others, and look again later.
+    /// Leave the item to other workers, and check it again later.
     Leave,
-    /// Try it when no other worker of the team is running.
+    /// Try the item once no other worker in the team is running.
     RunAlone,
     GiveUp,
 }
 
-/// What a worker has seen of the others.
+/// What this worker has observed of the other workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Others {
     Unseen,
@@ -76,10 +79,10 @@ pub(super) enum Others {
 #[derive(Debug)]
 pub(super) struct Blame {
     max_attempts: Option<u32>,
-    /// Whether other workers of the team may be running.
+    /// Whether other workers in the team may be running.
     is_in_company: bool,
     is_repetition: bool,
-    /// Whether the worker waits for items that others hold.
+    /// Whether the worker waits for items that other workers hold.
     waits: bool,
 
     has_succeeded: bool,
@@ -87,7 +90,7 @@ pub(super) struct Blame {
     streak: Option<Streak>,
 
     others: Others,
-    /// When we last saw another worker act, or gave it a reason to.
+    /// When we last saw another worker act, or last failed an item that one could retry.
     quiet_since: BootTime,
     round: Option<Round>,
     is_deserted: bool,
@@ -100,7 +103,7 @@ struct Streak {
     next_probe: BootTime,
 }
 
-/// One look at each open item, in which no other worker has shown up so far.
+/// A polling pass over the open items, during which no other worker has been seen so far.
 #[derive(Debug)]
 struct Round {
     began: BootTime,
@@ -123,7 +126,8 @@ impl Blame {
         }
     }
 
-    /// Below this number of attempts, any item may be tried. That saves the read for a [`decision`](Self::decision).
+    /// Returns an attempt count below which this worker may try any item. Such items don't need the
+    /// read for a [`decision`](Self::decision).
     pub(super) fn free_attempts(&self, now: BootTime) -> u32 {
         match self.max_attempts {
             Some(limit) if self.is_sound() && !self.is_in_company => limit,
@@ -132,29 +136,31 @@ impl Blame {
         }
     }
 
-    /// What to do about an item with this `past`. `may_find_new` says that the worker may still come
-    /// to an item that nobody has tried.
+    /// Decides what to do about an item with this `past`. `may_find_new` is whether the worker may
+    /// still reach an item that nobody has tried.
     pub(super) fn decision(&self, past: Past, may_find_new: bool, now: BootTime) -> Decision {
         let is_untested = !self.has_succeeded && self.streak.is_none();
-        // If nobody began, nobody would ever become sound. In a batch that is still running, the others
-        // may be, and a broken worker that is started again and again would use up an item each time.
+        // Some untested worker has to go first, or none would ever become sound. With an attempt
+        // limit, allow that only in a repetition. While the batch is still running, other workers
+        // may be sound, and a broken worker would use up an item each time it was restarted.
         let may_begin = self.is_repetition || self.max_attempts.is_none();
         let must_begin = may_begin && is_untested && !may_find_new && past.recent_failures == 0;
         let is_trusted = self.is_sound() || must_begin;
 
         let Some(limit) = self.max_attempts else {
             return match past {
-                // A crash is always taken over.
+                // Always take over after a crash.
                 Past { was_tried_here: false, has_crashed: true, .. } => Decision::Try,
                 Past { was_tried_in_call: true, recent_failures: 2.., .. } => Decision::GiveUp,
                 Past { was_tried_here: false, .. } if is_trusted => Decision::Try,
-                // A new item may still show that we are sound.
+                // An untried item may still show that this worker is sound.
                 Past { was_tried_here: false, .. } if !self.has_succeeded && may_find_new => {
                     Decision::Leave
                 }
-                // A sound worker may still come to it, also after we have left.
+                // A sound worker may still reach the item, even after this one has returned.
                 _ if self.waits && !self.is_deserted() => Decision::Leave,
-                // Nobody else will try it. We do so only if we might fare better than the earlier attempts.
+                // No other worker will try the item. Try it only if we might do better than the
+                // earlier attempts.
                 Past { was_tried_here: true, .. } => Decision::GiveUp,
                 Past { recent_failures: 0, .. } => Decision::Try,
                 Past { recent_failures: 1, .. } if is_untested => Decision::Try,
@@ -164,7 +170,8 @@ impl Blame {
         };
 
         let is_last = past.attempts + 1 == limit;
-        // The others may be busy for hours, and one bad item must not keep a worker that wants to leave.
+        // Other workers may be busy for hours, and one bad item must not hold up a worker that
+        // doesn't wait.
         let is_in_a_hurry = !self.waits && self.has_succeeded && !self.is_doubtful();
         if is_last && past.has_crashed && self.is_in_company {
             Decision::RunAlone
@@ -197,7 +204,8 @@ impl Blame {
         self.is_repetition = true;
     }
 
-    /// `has_failed_earlier` says that the item's previous attempt went wrong before this call.
+    /// Counts a failed attempt by this worker. `has_failed_earlier` is whether the item's previous
+    /// attempt was unsuccessful and ended before this call.
     pub(super) fn on_failure(&mut self, has_failed_earlier: bool, now: BootTime) {
         if has_failed_earlier && self.is_repetition && self.others < Others::Succeeding {
             return;
@@ -206,14 +214,15 @@ impl Blame {
         streak.failures = streak.failures.saturating_add(1);
         streak.next_probe = now.plus(SHORTEST_PROBE_INTERVAL.max(now.since(streak.began) / 4));
 
-        // The others need time to find this failure. A probe is no news to them, and must not keep a
-        // lone worker from ever finding itself deserted.
+        // Restart the idle timer, to give other workers time to notice this failure. Don't do so
+        // for probes: they tell the others nothing new, and would stop a lone worker from ever
+        // becoming deserted.
         if streak.failures <= DOUBTFUL_AFTER {
             self.quiet_since = now;
         }
     }
 
-    /// Notes that another worker is running an item, or has just ended one.
+    /// Called when another worker is running an item, or has just finished an attempt.
     pub(super) fn on_others_acting(&mut self, others: Others, now: BootTime) {
         self.on_trace_of(others);
         self.quiet_since = now;
@@ -221,13 +230,16 @@ impl Blame {
         self.is_deserted = false;
     }
 
-    /// Notes that another worker has ended an item at some time during this call.
+    /// Called when another worker turns out to have finished an attempt at some point during this
+    /// call.
     pub(super) fn on_trace_of(&mut self, others: Others) {
         self.others = self.others.max(others);
     }
 
-    /// Notes that nobody is running one of the `open` items for which the worker waits. Returns
-    /// whether it has now seen that of all of them, and has to wait some more.
+    /// Called when a poll finds nobody running an item. `open` is the number of items being polled.
+    ///
+    /// Returns `true` if this completes a pass over those items and the worker must keep waiting,
+    /// because it isn't deserted yet.
     pub(super) fn on_quiet_item(&mut self, open: usize, now: BootTime) -> bool {
         let round = self.round.get_or_insert(Round { began: now, looks_left: open.max(1) });
         round.looks_left -= 1;
@@ -240,7 +252,7 @@ impl Blame {
         !self.is_deserted
     }
 
-    /// Notes that the other workers of the team will not run any more.
+    /// Called once no other worker in the team will run again before this one ends.
     pub(super) fn on_alone(&mut self) {
         self.is_in_company = false;
     }
@@ -258,16 +270,16 @@ impl Blame {
     }
 
     fn idle_timeout(&self) -> Duration {
-        // Without a limit, a worker that gives up too early takes nothing from the others.
+        // Without an attempt limit, giving up too early doesn't cost other workers an attempt.
         if self.max_attempts.is_none() {
             return Duration::ZERO;
         }
         match (self.has_succeeded, self.others) {
             (true, Others::Unseen) => Duration::ZERO,
-            // The others may be waiting too, after a bad item each. They have to go first, even if
-            // their wait has begun a poll later.
+            // The other workers may be waiting too, after failing one bad item each. They must go
+            // first, even if their wait started one poll later than ours.
             (false, Others::Succeeding) => 3 * IDLE_TIMEOUT,
-            // Even if nobody was seen, others may be about to start.
+            // Even if we've seen no other workers, some may be about to start.
             _ => IDLE_TIMEOUT,
         }
     }

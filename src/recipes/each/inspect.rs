@@ -1,4 +1,4 @@
-//! What the records of a batch tell somebody who does not work on it: a count, and a dry run.
+//! Read-only views of a batch: its status counts, and a dry run.
 
 use std::future::ready;
 use std::time::SystemTime;
@@ -17,27 +17,28 @@ use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::each::survey::{Survey, done_until, read_items};
 use crate::recipes::json::rfc3339_or_null;
 
-/// The status of a batch, counted from its records: see [`Each::inspect`](super::Each::inspect).
+/// The status of a batch, computed from its records by [`Each::inspect`](super::Each::inspect).
 ///
-/// An item that nobody has begun has no record, so this cannot tell whether a list is complete.
+/// An item has no record until a worker starts it, so this can't tell you whether a whole list is
+/// complete.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct BatchInfo {
     /// The name of the batch.
     pub prefix: String,
-    /// The number of different items in the list of its first call. Later lists may have others.
+    /// The number of distinct items in the first call's list. Later calls may pass other items.
     pub first_list_length: usize,
-    /// The number of items that have a valid success, whichever list they came from.
+    /// The number of items with a valid success, from any call's list.
     pub succeeded: usize,
-    /// The items that are running, sorted by item. A dead worker's item is among them until its lease
-    /// [seems expired](LockInfo::seems_expired).
+    /// The running items, sorted by item. This includes a dead worker's item until its lease [seems
+    /// expired](LockInfo::seems_expired).
     pub running: Vec<RunningItem>,
-    /// The items whose last attempt has failed or crashed, sorted by item. They may get another.
+    /// The items whose last attempt failed or crashed, sorted by item. They may still be retried.
     pub failures: Vec<Failure>,
-    /// The same for those whose last attempt was stopped from outside, for example by Ctrl-C.
+    /// Like `failures`, but for items whose last attempt was interrupted, for example by Ctrl-C.
     pub interrupted: Vec<Failure>,
-    /// When the record of an item was last written, by the store's clock, or else that of the batch.
-    /// `None` if the store does not timestamp its objects.
+    /// When any item's record was last written, by the store's clock. Falls back to the batch's own
+    /// record if no item has one. `None` if the store doesn't timestamp its objects.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub changed_at: Option<SystemTime>,
 }
@@ -46,13 +47,13 @@ pub struct BatchInfo {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct RunningItem {
-    /// The item. A long one is truncated, and ends with `…`.
+    /// The item. A long item is truncated and ends with `…`.
     pub item: String,
-    /// The worker, with its host.
+    /// The worker that is running the item, including its host.
     pub owner: Owner,
 }
 
-/// Counts the items of the batch. `None` if it has not begun.
+/// Counts the batch's items by status. Returns `None` if the batch hasn't started.
 pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     let own_record = BatchRecord::new(settings).read().await?;
     let Some(plan) = Plan::of(&own_record)? else { return Ok(None) };
@@ -109,16 +110,17 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     }))
 }
 
-/// Whether the last attempt was interrupted. A run that is still in the record is a later one, and has crashed.
+/// Whether the last attempt was interrupted. If the record still shows a run, that run is the last
+/// attempt, and it crashed.
 fn was_interrupted(info: &LockInfo) -> bool {
     info.run().is_none() && info.last_failure().is_some_and(|it| it.ended == EndReason::Interrupted)
 }
 
-/// What has gone wrong with `item`, whose record `info` has neither a success nor a live run.
+/// Returns the failure of `item`, if any. Its record `info` must have no valid success or live run.
 fn failure_in(info: LockInfo, item: String) -> Option<Failure> {
     let (attempts, reason) = match &info.problem {
         Some(problem) => (0, format!("its record is unreadable: {problem}")),
-        // The record counts a crash only when another worker takes over.
+        // The record doesn't count a crash until another worker takes over, so add it here.
         None if info.run().is_some() => (info.attempts.saturating_add(1), "expired".to_owned()),
         None if info.attempts > 0 => (info.attempts, last_reason(&info)),
         None => return None,
@@ -126,9 +128,9 @@ fn failure_in(info: LockInfo, item: String) -> Option<Failure> {
     Some(Failure { item, key: info.name, attempts, reason })
 }
 
-/// The items that are neither done nor given up, in the order of the list.
+/// Returns the items that are neither done nor given up, in list order.
 pub(super) async fn pending(settings: &Settings, items: &Items) -> Result<Vec<Index>> {
-    // A real call would fail if it could not read the batch's record.
+    // Fail if the batch's record can't be read, as a real call would.
     let own_record = BatchRecord::new(settings).read().await?;
     let is_done = Survey::new(settings, items).known_done(&own_record).await?;
     let unknown = items.indices().filter(|&index| !is_done[index as usize]).collect();

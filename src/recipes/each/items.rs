@@ -1,4 +1,4 @@
-//! [`Items`]: the list of a batch, in a form that its workers can share.
+//! [`Items`]: a batch's list of items, in a form that workers can share.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,27 +6,27 @@ use std::sync::Arc;
 use leaselock::{Error, ErrorKind, Result, escape};
 use sha2::{Digest as _, Sha256};
 
-/// The place of an item in the caller's order, by which everything else refers to it. It is short
-/// because each worker keeps a few for every item.
+/// An item's position in the caller's order. The other modules identify items by this index. It's a
+/// small type because each worker stores several per item.
 pub(super) type Index = u32;
 
-/// The beginning of the SHA-256 digest of an escaped item. The chance that two of a million items
-/// have the same one is below 10⁻¹⁷.
+/// The first bytes of an escaped item's SHA-256 digest. The chance of a collision among a million
+/// items is below 10⁻¹⁷.
 type Digest = [u8; 12];
 
-/// A list that is ready for [`Each::start_in`](super::Each::start_in). Cheap to clone.
+/// A prepared list of items for [`Each::start_in`](super::Each::start_in). Cheap to clone.
 ///
-/// It never changes, so processes that are forked after it was made share its memory.
+/// The list is immutable, so processes forked after its creation share its memory.
 #[derive(Clone)]
 #[doc(hidden)]
 pub struct Items(Arc<List>);
 
 struct List {
-    /// The texts of the items, one after the other.
+    /// The text of all items, concatenated.
     texts: String,
-    /// The different items, in the caller's order.
+    /// The distinct items, in the caller's order.
     entries: Vec<Entry>,
-    /// The items in the order of their digests, which does not depend on the caller's order.
+    /// The items sorted by digest, for lookups. This is independent of the caller's order.
     sorted: Vec<Index>,
     /// The digest of the whole list, in hexadecimal.
     id: String,
@@ -34,7 +34,7 @@ struct List {
 
 struct Entry {
     digest: Digest,
-    /// Where the item is in [`List::texts`].
+    /// The item's byte offset in [`List::texts`].
     start: usize,
     length: u32,
 }
@@ -52,13 +52,13 @@ impl fmt::Debug for Items {
 }
 
 impl Items {
-    /// An item is any text that is not empty, and equal items count once.
+    /// Prepares a list. An item can be any non-empty string, and duplicates count once.
     ///
     /// # Errors
     /// [`InvalidName`](ErrorKind::InvalidName): an item is empty.
     ///
     /// # Panics
-    /// If there are more than 2³² different items, or one has more than 4 GiB.
+    /// Panics if there are more than 2³² distinct items, or if an item is larger than 4 GiB.
     pub fn new(items: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
         let mut texts = String::new();
         let mut entries = Vec::new();
@@ -76,9 +76,10 @@ impl Items {
         Ok(Self::from_entries(texts, entries))
     }
 
-    /// The part of [`new`](Self::new) that is not generic, and so is not compiled in the user's crate.
+    /// The non-generic part of [`new`](Self::new), split out so that it isn't compiled in the
+    /// user's crate.
     fn from_entries(texts: String, mut entries: Vec<Entry>) -> Self {
-        // Sorting finds equal items in place. A set of the items would take more memory than the list.
+        // Deduplicate by sorting in place. A set of the items would use more memory than the list.
         entries.sort_unstable_by_key(|entry| (entry.digest, entry.start));
         entries.dedup_by(|later, first| later.text_in(&texts) == first.text_in(&texts));
         let mut id = Sha256::new();
@@ -94,17 +95,17 @@ impl Items {
         Self(Arc::new(List { texts, entries, sorted, id }))
     }
 
-    /// The number of different items.
+    /// Returns the number of distinct items.
     pub fn len(&self) -> usize {
         self.0.entries.len()
     }
 
-    /// Whether there is no item.
+    /// Returns whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.0.entries.is_empty()
     }
 
-    /// All items, in the caller's order.
+    /// Returns the index of every item, in the caller's order.
     pub(super) fn indices(&self) -> std::ops::Range<Index> {
         0..self.len() as Index
     }
@@ -121,14 +122,14 @@ impl Items {
         self.0.entries[index as usize].digest
     }
 
-    /// The item whose key ends with `escaped`.
+    /// Looks up an item by its `escaped` text, which is the last part of its key.
     pub(super) fn find(&self, escaped: &str) -> Option<Index> {
         let digest = digest_of(escaped);
         let rank = self.0.sorted.binary_search_by_key(&digest, |&index| self.digest(index)).ok()?;
         Some(self.0.sorted[rank])
     }
 
-    /// A text that is equal for lists with the same items, in whichever order.
+    /// Returns an id that is the same for all lists with the same items, in any order.
     pub(super) fn id(&self) -> &str {
         &self.0.id
     }

@@ -1,12 +1,12 @@
-//! A list of items that any number of workers share, so that each item succeeds once.
+//! Shares a list of items among any number of workers, so that each item succeeds once.
 //!
-//! Every item is a key of [`once`](crate::once), and that alone decides who runs it. The workers know
-//! nothing of each other, so they can start, stop and die at any time. What this module adds is the order
-//! in which a worker tries the items, and the rule for when it may stop.
+//! Each item is a [`once`](crate::once) key, and that key alone decides which worker runs it.
+//! Workers don't know about each other, so they can start, stop or die at any time. This module
+//! adds only the order in which a worker tries the items, and the rule for when it may stop.
 //!
-//! The items under one prefix form a *batch*. A batch never begins again under its prefix, and no
-//! worker erases a success. A batch's status is not stored, but [counted](Each::inspect) from the
-//! records of its items.
+//! The items under one prefix form a *batch*. A batch never restarts under the same prefix, and
+//! workers never erase a success. Its status isn't stored, but is [computed](Each::inspect) from
+//! the items' records.
 
 mod agenda;
 mod batch;
@@ -46,18 +46,20 @@ use crate::recipes::each::settings::Settings;
 use crate::recipes::each::team::Member;
 pub use crate::recipes::each::team::Team;
 
-/// What [`Once::retention`](crate::once::Once::retention) accepts.
+/// The range that [`Once::retention`](crate::once::Once::retention) accepts.
 const RETENTIONS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(36_525 * 24 * 60 * 60);
 
-/// Work on a list of items, shared by all processes that make the same call. Cheap to clone.
+/// A handle for working through a list of items, shared among all processes that make the same
+/// call. Cheap to clone.
 ///
-/// A worker runs one item at a time, in no guaranteed order. When nothing is left to begin, it
-/// waits for the items of the others, and takes over those of workers that have died. So the call
-/// ends only when every item is done or given up, and a later call runs only what is missing.
+/// A worker runs one item at a time, in no guaranteed order. When there's nothing left to start, it
+/// waits for the items that other workers are running, and takes over any whose worker has died.
+/// The call therefore ends only when every item is done or given up. A later call runs only what is
+/// missing.
 ///
-/// The key of an item is `PREFIX/` and its [escaped](crate::escape) text. As with
-/// [`Once`](crate::once::Once), **a crash can repeat the work** of an item.
+/// An item's key is `PREFIX/` followed by its [escaped](crate::escape) text. As with
+/// [`Once`](crate::once::Once), **a crash can repeat the work** for an item.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -91,107 +93,118 @@ impl Each {
         Self { is_key_trusted: false, settings: Settings::new(store, prefix) }
     }
 
-    /// What the keys of the items begin with, before their last slash.
+    /// Returns the batch's prefix: the part of each item's key before the last slash.
     pub fn prefix(&self) -> &str {
         &self.settings.prefix
     }
 
-    /// Replaces all options, also those that were set before, so call it first. [`LockOptions`] says
-    /// which of them work here.
+    /// Replaces all lock options, including any set earlier, so call this first. See
+    /// [`LockOptions`] for the options that apply here.
     #[must_use = "it returns the changed value"]
     pub fn options(mut self, options: LockOptions) -> Self {
         self.settings.options = options;
         self
     }
 
-    /// How long the lease of an item lasts without renewal, 30 s by default: see [`LockOptions::ttl()`].
+    /// Sets how long an item's lease lasts without renewal. Defaults to 30 s. See
+    /// [`LockOptions::ttl()`].
     #[must_use = "it returns the changed value"]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.settings.options = self.settings.options.ttl(ttl);
         self
     }
 
-    /// A label that shows others who this is: see [`LockOptions::owner()`].
+    /// Sets the label that identifies this worker to other processes. See [`LockOptions::owner()`].
     #[must_use = "it returns the changed value"]
     pub fn owner(mut self, label: impl Into<String>) -> Self {
         self.settings.options = self.settings.options.owner(label);
         self
     }
 
-    /// Free text for the record: see [`LockOptions::note()`].
+    /// Sets a free-text note to store in the record. See [`LockOptions::note()`].
     #[must_use = "it returns the changed value"]
     pub fn note(mut self, text: impl Into<String>) -> Self {
         self.settings.options = self.settings.options.note(text);
         self
     }
 
-    /// Whether the store's clock may prove that another holder's lease has expired: see
-    /// [`LockOptions::store_clock()`].
+    /// Sets whether the store's clock may be used to prove that another holder's lease has expired.
+    /// See [`LockOptions::store_clock()`].
     #[must_use = "it returns the changed value"]
     pub fn store_clock(mut self, on: bool) -> Self {
         self.settings.options = self.settings.options.store_clock(on);
         self
     }
 
-    /// Gives up on an item after this many attempts of all workers together, crashes included: see
-    /// [`Once::max_attempts`](crate::once::Once::max_attempts). Later calls leave it alone too, unless
-    /// they have a higher limit or you [forget](crate::once::Once::forget) its key.
+    /// Sets how many attempts to allow for an item before giving up on it.
     ///
-    /// While others take part, a worker whose attempts fail leaves the last one of each item to them.
-    /// If it sees nobody, it takes that attempt after about 5 s. An item that has crashed makes its
-    /// last attempt while no other item of [its call](Self::run_concurrently) is running.
+    /// Attempts by all workers count, including crashes. See
+    /// [`Once::max_attempts`](crate::once::Once::max_attempts). Later calls also skip the item,
+    /// unless they have a higher limit or you [forget](crate::once::Once::forget) its key.
     ///
-    /// Without a limit, a worker tries each item at most once, and a call whose items succeed gives up none
-    /// that it has not tried. So a bad item gets an attempt or two from each such call, in turn. Workers
-    /// still take over after a crash or an interruption, and a later call tries the failed items again.
+    /// An item's last attempt is treated specially:
+    /// - A worker whose attempts are failing leaves it to the other workers. If it sees none, it
+    ///   makes the attempt itself after about 5 s.
+    /// - If the item has crashed, the attempt waits until no other item of [the same
+    ///   call](Self::run_concurrently) is running.
+    ///
+    /// Without a limit, a worker tries each item at most once. A call that has had successes tries
+    /// every item before giving up on it, so a bad item gets an attempt or two from each such call
+    /// in turn. Workers still take over after a crash or an interruption, and a later call retries
+    /// the failed items.
     #[must_use = "it returns the changed value"]
     pub fn max_attempts(mut self, limit: u32) -> Self {
         self.settings.max_attempts = Some(limit);
         self
     }
 
-    /// Starts no further item once this many attempts of this call have gone wrong, as GNU parallel
-    /// does with `--halt soon,fail=N`. Running items continue, and so do other calls. The report
-    /// then [says so](Report::is_halted).
+    /// Stops starting new items once this many attempts have failed in this call.
+    ///
+    /// This is like GNU parallel's `--halt soon,fail=N`. Running items continue, and so do other
+    /// calls. The report is then marked as [halted](Report::is_halted).
     #[must_use = "it returns the changed value"]
     pub fn max_failures(mut self, limit: u32) -> Self {
         self.settings.max_failures = Some(limit);
         self
     }
 
-    /// Whether a worker waits when others hold all remaining items. Default: yes.
+    /// Sets whether a worker waits when all remaining items are held by other workers.
     ///
-    /// Without that, it ends, and its report says how many are [open](Report::open). It still stays for an
-    /// item that nobody holds, such as one whose next attempt is not due. It leaves a
-    /// [last attempt](Self::max_attempts) to others only if it has had no success, or three failures since.
+    /// Defaults to `true`. At least one worker must wait, or nobody takes over from a worker that
+    /// dies.
     ///
-    /// At least one worker has to wait, or nobody takes over from one that dies.
+    /// A worker that doesn't wait returns instead, and reports how many items are still
+    /// [open](Report::open). It does stay for an item that nobody holds, such as one whose next
+    /// attempt isn't due yet. It leaves an item's [last attempt](Self::max_attempts) to other
+    /// workers only if it has had no success, or three failures since its last one.
     ///
-    /// **Do not turn it off inside [`once`](crate::once).** An `Ok` may then have open items, and the key
-    /// would count as done even if they fail later.
+    /// **Don't turn this off inside [`once`](crate::once).** The call could return `Ok` with items
+    /// still open, and the outer key would count as done even if they later fail.
     #[must_use = "it returns the changed value"]
     pub fn wait(mut self, on: bool) -> Self {
         self.settings.waits = on;
         self
     }
 
-    /// The minimum delay between two attempts at an item: see
-    /// [`Once::retry_after`](crate::once::Once::retry_after). Workers run other items meanwhile.
+    /// Sets the minimum delay between two attempts at an item. Workers run other items in the
+    /// meantime. See [`Once::retry_after`](crate::once::Once::retry_after).
     #[must_use = "it returns the changed value"]
     pub fn retry_after(mut self, time: Duration) -> Self {
         self.settings.retry_after = Some(time);
         self
     }
 
-    /// How long an item counts as done: see [`Once::retention`](crate::once::Once::retention).
-    /// Default: forever. Make it longer than the batch and all its reruns.
+    /// Sets how long an item counts as done.
+    ///
+    /// Defaults to forever. Choose a time that outlasts the batch and all its reruns. See
+    /// [`Once::retention`](crate::once::Once::retention).
     #[must_use = "it returns the changed value"]
     pub fn retention(mut self, time: Duration) -> Self {
         self.settings.retention = Some(time);
         self
     }
 
-    /// How long to retry recording a success if the store fails: see
+    /// Sets how long to keep trying to record a success if the store fails. See
     /// [`Once::record_timeout`](crate::once::Once::record_timeout).
     #[must_use = "it returns the changed value"]
     pub fn record_timeout(mut self, time: Duration) -> Self {
@@ -199,48 +212,50 @@ impl Each {
         self
     }
 
-    /// Accepts a prefix with a word such as `null` or `None`: see
-    /// [`Once::trust_key`](crate::once::Once::trust_key). Items may always have such words.
+    /// Sets whether to accept a prefix that contains a word such as `null` or `None`. Items may
+    /// always contain such words. See [`Once::trust_key`](crate::once::Once::trust_key).
     #[must_use = "it returns the changed value"]
     pub fn trust_key(mut self, is_trusted: bool) -> Self {
         self.is_key_trusted = is_trusted;
         self
     }
 
-    /// Calls `observe` whenever a worker's [`Progress`] changes, also while it waits for others. It
-    /// runs in the worker's task, so it must not block.
+    /// Sets a callback to run whenever a worker's [`Progress`] changes, even while it's waiting for
+    /// other workers. The callback runs in the worker's task, so it must not block.
     #[must_use = "it returns the changed value"]
     pub fn on_progress(mut self, observe: impl Fn(Progress) + Send + Sync + 'static) -> Self {
         self.settings.observer = Some(Arc::new(observe));
         self
     }
 
-    /// Runs `work` for the items that this worker claims, and returns when all are done or given
-    /// up. If an item fails, the others continue, and the call fails at its end.
+    /// Runs `work` for each item that this worker claims, and returns once all items are done or
+    /// given up.
     ///
-    /// A loss of an item's lease drops its work, and counts as an attempt. The store gets only the
-    /// type of an error that `work` returns, because its message may contain secrets. The message
-    /// goes into the log, and into this worker's report.
+    /// If an item fails, the other items still run, and the call fails at the end. If an item's
+    /// lease is lost, its work is dropped, which counts as an attempt.
     ///
-    /// Each item gets a clone of `work`. To change a variable from it, put that into a `Mutex`, or write
+    /// When `work` returns an error, only the error's type is stored, because its message may
+    /// contain secrets. The message is logged and included in this worker's report.
+    ///
+    /// `work` is cloned for each item. To mutate a captured variable, put it in a `Mutex`, or write
     /// the loop yourself with [`start`](Self::start).
     ///
     /// # Errors
-    /// - [`GaveUp`](ErrorKind::GaveUp): items have failed, or were left undone at the
-    ///   [limit on failures](Self::max_failures). `error.find::<Report>()` returns the report.
-    /// - [`Unconfirmed`](ErrorKind::Unconfirmed), as [`Once::run`](crate::once::Once::run).
-    /// - Others as [`start`](Self::start) and [`Batch::next`].
+    /// - [`GaveUp`](ErrorKind::GaveUp): some items failed, or were left undone because the [failure
+    ///   limit](Self::max_failures) was reached. `error.find::<Report>()` returns the report.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): see [`Once::run`](crate::once::Once::run).
+    /// - Any error from [`start`](Self::start) or [`Batch::next`].
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work of the current item, which another worker then takes over.
-    /// If the work has returned, its success is recorded anyway. [Tasks that the work spawned keep
-    /// running](crate#work-that-outlives-its-call).
+    /// Dropping the future drops the current item's work, and another worker then takes the item
+    /// over. If the work has already returned, its success is still recorded.
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
     pub async fn run<E: fmt::Display>(
         &self,
         items: impl IntoIterator<Item = impl AsRef<str>>,
         work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
     ) -> Result<Report> {
-        // A worker takes some kilobytes, which the box keeps out of the caller's future.
+        // A worker takes several kilobytes, so box it to keep the caller's future small.
         conclude(vec![Box::pin(work_through(self.start(items)?, work)).await?])
     }
 
@@ -259,11 +274,11 @@ impl Each {
     /// ```
     ///
     /// # Errors
-    /// As [`run`](Self::run), and [`InvalidOptions`](ErrorKind::InvalidOptions) if `concurrency` is 0.
-    /// It returns when no work is running any more.
+    /// The same as [`run`](Self::run), plus [`InvalidOptions`](ErrorKind::InvalidOptions) if
+    /// `concurrency` is 0. An error is returned only after all running work has ended.
     ///
     /// # Cancel safety
-    /// As [`run`](Self::run).
+    /// The same as [`run`](Self::run).
     pub async fn run_concurrently<E: fmt::Display>(
         &self,
         items: impl IntoIterator<Item = impl AsRef<str>>,
@@ -277,13 +292,14 @@ impl Each {
         conclude(join_all(workers).await.into_iter().collect::<Result<_>>()?)
     }
 
-    /// Creates a worker for work that is not a closure. It sends no request. An item is any
-    /// non-empty string, and equal items count once.
+    /// Creates a worker that you drive yourself, for work that doesn't fit in a closure.
+    ///
+    /// This sends no requests. An item can be any non-empty string, and duplicates count once.
     ///
     /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName): an item is empty, or the prefix is not a valid name, is too
-    /// long, or seems to be made from a missing value. [`InvalidOptions`](ErrorKind::InvalidOptions): a
-    /// limit is 0, or the retention is invalid.
+    /// - [`InvalidName`](ErrorKind::InvalidName): an item is empty, or the prefix is invalid, is
+    ///   too long, or looks as if it was built from a missing value.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a limit is 0, or the retention is invalid.
     ///
     /// # Examples
     /// ```
@@ -312,12 +328,14 @@ impl Each {
         Ok(Batch::new(self.settings.clone(), items, None))
     }
 
-    /// As [`start`](Self::start), for `count` workers in this process, or one for each item if those are
-    /// fewer. They share the list, and are a [`Team`]. Drive or drop all of them, since one may wait
-    /// for the end of the others, and [merge](Report::merge) their reports.
+    /// Like [`start`](Self::start), but creates `count` workers in this process, or one per item if
+    /// there are fewer items.
+    ///
+    /// The workers share the list and form a [`Team`]. You must drive or drop all of them, because
+    /// one may wait for the others to end. Afterwards, [merge](Report::merge) their reports.
     ///
     /// # Errors
-    /// As [`start`](Self::start), also if `count` is 0.
+    /// The same as [`start`](Self::start). Also fails if `count` is 0.
     #[doc(hidden)]
     pub fn start_many(
         &self,
@@ -340,22 +358,23 @@ impl Each {
         })
     }
 
-    /// As [`start`](Self::start), for a list that was prepared before, and for a worker that may be one
-    /// of a `team` of processes.
+    /// Like [`start`](Self::start), but takes a prepared list. The worker can optionally belong to
+    /// a `team` of processes.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// The same as [`start`](Self::start).
     #[doc(hidden)]
     pub fn start_in(&self, items: &Items, team: Option<Box<dyn Team>>) -> Result<Batch> {
         self.validate(items)?;
         Ok(Batch::new(self.settings.clone(), items.clone(), team))
     }
 
-    /// A dry run: the items that are neither done nor given up, in the order of the list. It skips the
-    /// reads that a real call would skip, and writes nothing.
+    /// Returns the items that are neither done nor given up, in list order.
+    ///
+    /// This is a dry run: it writes nothing, and skips the same reads that a real call would skip.
     ///
     /// # Errors
-    /// As [`start`](Self::start) and [`Batch::next`].
+    /// Any error from [`start`](Self::start) or [`Batch::next`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -366,14 +385,15 @@ impl Each {
         Ok(pending.into_iter().map(|index| items.text(index)).collect())
     }
 
-    /// Counts the items that have succeeded, are running or have failed. `None` if the batch has never begun.
+    /// Counts the items that have succeeded, are running or have failed. Returns `None` if the
+    /// batch has never started.
     ///
-    /// It lists the names below the prefix. Every key directly below it counts as an item and costs one
-    /// read.
+    /// This lists the names under the prefix. Every key directly under it counts as an item, and
+    /// costs one read.
     ///
     /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord), or a
-    /// storage error. The unreadable record of an item is only a [`Failure`].
+    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord),
+    /// or a storage error. An item whose record is unreadable is reported as a [`Failure`] instead.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -381,11 +401,11 @@ impl Each {
         self.boxed_count().await
     }
 
-    /// Reads the plan of the batch, with one request. `None` if the batch has never begun.
+    /// Reads the batch's plan with one request. Returns `None` if the batch has never started.
     ///
     /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord), or an
-    /// error of the store.
+    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord),
+    /// or a storage error.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -402,7 +422,8 @@ impl Each {
         inspect::count(&self.settings).boxed()
     }
 
-    /// Checks all that can be checked now, so that a bad item does not end the batch after hours of work.
+    /// Validates as much as possible up front, so that a bad item can't end the batch after hours
+    /// of work.
     fn validate(&self, items: &Items) -> Result<()> {
         let Settings { store, prefix, options, .. } = &self.settings;
         if !self.is_key_trusted {
@@ -410,7 +431,8 @@ impl Each {
         }
         store.validate_name(Kind::Once, prefix)?;
         store.validate_name(Kind::Once, &names::batch_key(prefix))?;
-        // An escaped item can only be too long, which under most prefixes not even the longest is.
+        // An escaped item can only be invalid by making its key too long. Most prefixes leave space
+        // for the longest possible item, and then we needn't check each one.
         let longest = format!("{prefix}/{}", escape([0xFF; 200])?);
         if store.validate_name(Kind::Once, &longest).is_err() {
             for index in items.indices() {
@@ -424,7 +446,8 @@ impl Each {
         if self.settings.max_failures == Some(0) {
             return Err(invalid_options("the limit on failures must be at least 1, not 0"));
         }
-        // The first key would refuse it too, but only after the batch had begun, and a dry run never.
+        // `Once` also checks the retention, but only after the batch has started, and never in a
+        // dry run.
         if let Some(retention) = self.settings.retention {
             if !RETENTIONS.contains(&retention) {
                 let message = format!("the retention must be 1 s to 100 years, not {retention:?}");
@@ -439,10 +462,10 @@ impl Each {
     }
 }
 
-/// The texts of the errors that the work has returned here, by the item and the number of its attempt.
+/// The error messages that the work returned in this worker, keyed by item and attempt number.
 type OwnErrors = HashMap<(String, u32), String>;
 
-/// Keeps the errors of the work apart from ours, also if the work uses this library itself.
+/// Distinguishes the work's errors from ours, even if the work uses this library too.
 enum AttemptError {
     Work(String),
     Library(Error),
@@ -454,7 +477,8 @@ impl From<Error> for AttemptError {
     }
 }
 
-/// Calls `work` by value. The compiler cannot prove that the future of a call by reference is `Send`.
+/// Calls `work` by value, because the compiler can't prove that the future from a call by reference
+/// is `Send`.
 async fn call_once<T>(
     work: impl AsyncFnOnce(&str, &LockGuard) -> T,
     item: &str,
@@ -487,7 +511,8 @@ async fn work_through<E: fmt::Display>(
     Ok((batch.report(), own_errors))
 }
 
-/// Notes the `error` of an attempt, and returns it if the worker cannot go on.
+/// Logs a failed attempt, and saves the work's error message. Returns the `error` if it's fatal to
+/// the worker.
 fn on_attempt_failed(
     error: AttemptError,
     key: &str,
@@ -499,7 +524,7 @@ fn on_attempt_failed(
             tracing::warn!(key, attempt, %error, "the work of an item failed");
             own_errors.insert((item, attempt), error);
         }
-        // The batch finds out what has become of the item.
+        // Not fatal: `Batch::next` finds out what happened to the item.
         AttemptError::Library(error) if error.kind() == ErrorKind::Lost => {
             tracing::warn!(key, attempt, %error, "the lease of an item was lost");
         }
@@ -508,12 +533,13 @@ fn on_attempt_failed(
     Ok(())
 }
 
-/// The result of a call whose `workers` have all ended.
+/// Combines the reports of the finished `workers` into the call's result.
 fn conclude(workers: Vec<(Report, OwnErrors)>) -> Result<Report> {
     let (reports, own_errors): (Vec<_>, Vec<_>) = workers.into_iter().unzip();
     let mut report = reports.into_iter().reduce(Report::merge).unwrap_or_default();
 
-    // The store has only the type of an error. Its text is with the worker that has made the attempt.
+    // The store has only each error's type, so get the message from the worker that made the
+    // attempt.
     let mut texts: OwnErrors = own_errors.into_iter().flatten().collect();
     for failure in &mut report.failures {
         if let Some(text) = texts.remove(&(failure.item.clone(), failure.attempts)) {

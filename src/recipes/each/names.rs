@@ -1,34 +1,35 @@
 //! The names of a batch's records.
 //!
-//! All are directly below its prefix. An item has its [escaped](crate::escape) text, and the batch's own
-//! record is `=batch`. No item can have that name, because `escape` puts two upper-case
-//! hexadecimal digits after an `=`.
+//! All records are directly under the batch's prefix. An item's record is named after its
+//! [escaped](crate::escape) text, and the batch's own record is `=batch`. No item can have that
+//! name, because `escape` follows an `=` with two upper-case hexadecimal digits.
 
 use leaselock::escape;
 
 const BATCH: &str = "=batch";
 
-/// The advice for somebody who wants a batch to begin again.
+/// The hint for a user who tries to restart a batch.
 pub(crate) const NEW_PREFIX_HINT: &str =
     "a batch never begins again: to run all its items again, choose a new prefix";
 
-/// What a name stands for, if it belongs to a batch: see [`Part::of`].
+/// The part of a batch that a record's name refers to. See [`Part::of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(hidden)]
 pub enum Part {
-    /// The record of the batch itself, which has its [`Plan`](super::Plan).
+    /// The batch's own record, which stores its [`Plan`](super::Plan).
     Batch,
-    /// The key of this item. If the item has more than 150 bytes when it is escaped, its key keeps only
-    /// the beginning, and this text ends with `…`.
+    /// The key of this item. If the escaped item is longer than 150 bytes, the key contains only
+    /// its beginning, and this text ends with `…`.
     Item(String),
 }
 
 impl Part {
-    /// Splits `name` into the prefix of a batch and a part of it.
+    /// Splits `name` into a batch's prefix and the part that it refers to. Returns `None` if the
+    /// name can't belong to a batch.
     ///
-    /// It goes by the name alone, and most names with a slash could be the key of an item. So ask
-    /// [`Each::plan`](super::Each::plan) whether there is such a batch. `None` for any other name.
+    /// This looks only at the name, and most names with a slash could be an item's key. Use
+    /// [`Each::plan`](super::Each::plan) to check that the batch exists.
     ///
     /// ```
     /// use leaselock::each::Part;
@@ -50,13 +51,15 @@ pub(super) fn batch_key(prefix: &str) -> String {
     format!("{prefix}/{BATCH}")
 }
 
-/// The text of which [`escape`] makes `escaped`, if there is one, or as much of it as was kept.
+/// Reverses [`escape`]. Returns only the beginning of a truncated item, and `None` if `escaped`
+/// isn't an escaped text.
 fn item_in(escaped: &str) -> Option<String> {
     const DIGEST_LENGTH: usize = 64;
     if let Some((kept, digest)) = escaped.rsplit_once("==")
         && digest.len() == DIGEST_LENGTH
     {
-        // The cut may have split an escaped byte or a character, so we take the longest whole beginning.
+        // Truncation may have split an escape sequence or a character, so use the longest prefix
+        // that decodes.
         let beginning = (1..=kept.len()).rev().find_map(|end| unescape(kept.get(..end)?))?;
         return Some(format!("{beginning}…"));
     }

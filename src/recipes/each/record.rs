@@ -1,10 +1,11 @@
-//! [`BatchRecord`]: the one record that a batch has of its own, `PREFIX/=batch`.
+//! [`BatchRecord`]: a batch's own record, `PREFIX/=batch`.
 //!
-//! The record is a `once` key. Its result is the [`Plan`], which the batch's first call records and
-//! which never changes. The plan never expires either, because it is how `show`, `history` and
-//! `status` tell a batch from other keys with a common prefix.
+//! The record is a `once` key that stores two things:
 //!
-//! Its payload has the [`Notes`], which a worker changes under a plain hold of the key.
+//! - Its result is the [`Plan`], which the batch's first call writes. The plan never changes. It
+//!   never expires either, because `show`, `history` and `status` use it to tell a batch from other
+//!   keys that share a prefix.
+//! - Its payload is the [`Notes`], which a worker updates while holding the key as a plain lock.
 
 use leaselock::inspect::LockInfo;
 use leaselock::once::{Once, Start};
@@ -16,12 +17,12 @@ use crate::recipes::each::names::batch_key;
 use crate::recipes::each::settings::Settings;
 use crate::recipes::readable::inspect_readable;
 
-/// What the first call of a batch has recorded about it. It never changes.
+/// What the first call recorded about a batch. It never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[doc(hidden)]
 pub struct Plan {
-    /// The number of different items in the list of that call. Later lists may have others.
+    /// The number of distinct items in the first call's list. Later calls may pass other items.
     pub first_list_length: usize,
 }
 
@@ -31,18 +32,21 @@ pub(super) struct BatchRecord {
     lock: Lock,
 }
 
-/// What workers leave for each other. It only saves requests and time, so it may be lost.
+/// Hints that workers share with each other. They only save requests and time, so losing them is
+/// safe.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Notes {
-    /// The id of a list whose end a call has reached with items left to [repair](super::blame).
+    /// The id of a list that a call worked through to the end, but with failed items left to
+    /// [retry](super::blame).
     pub(super) list_to_repair: Option<String>,
-    /// What [surveys](super::survey) have read, newest first, and [encoded](super::summary).
+    /// The [encoded](super::summary) results of [surveys](super::survey), newest first.
     #[serde(default)]
     pub(super) summaries: String,
 }
 
 impl Plan {
-    /// The plan in `info`, the record of a batch. `None` if the batch has not begun.
+    /// Extracts the plan from `info`, the batch's record. Returns `None` if the batch hasn't
+    /// started.
     pub(in crate::recipes) fn of(info: &LockInfo) -> Result<Option<Self>> {
         let Some(done) = &info.done else { return Ok(None) };
         done.require_result(&info.name)?.deserialize().map(Some)
@@ -51,7 +55,8 @@ impl Plan {
 
 impl BatchRecord {
     pub(super) fn new(settings: &Settings) -> Self {
-        // The caller's times are about the work of an item. A holder that dies here blocks all workers.
+        // The caller's lease timings are meant for an item's work, so override them. In particular,
+        // cap the TTL: a worker that dies while holding this record blocks all the others.
         let mut options = settings.options.clone().local_handoff(false);
         options.ttl = options.ttl.map(|ttl| ttl.min(LockOptions::DEFAULT_TTL));
         options.max_hold = None;
@@ -70,7 +75,7 @@ impl BatchRecord {
         inspect_readable(&self.lock).await
     }
 
-    /// Begins the batch with a plan for `items`, unless it has begun.
+    /// Starts the batch by recording a plan for `items`, unless it has already started.
     pub(super) async fn join(&self, items: &Items) -> Result<()> {
         match self.once.start().await? {
             Start::Run(run) => run.finish(&Plan { first_list_length: items.len() }).await,
@@ -78,7 +83,8 @@ impl BatchRecord {
         }
     }
 
-    /// Takes the record for a change of its payload. `None` if another worker has it.
+    /// Acquires the record in order to update its payload. Returns `None` if another worker holds
+    /// it.
     pub(super) async fn try_hold(&self) -> Result<Option<LockGuard>> {
         match self.lock.try_acquire().await {
             Ok(guard) => Ok(Some(guard)),
@@ -87,17 +93,17 @@ impl BatchRecord {
         }
     }
 
-    /// The record as this process has seen it last, which is how it stays while we hold it.
+    /// Returns the record as this process last saw it. That version is current while we hold it.
     pub(super) fn last_seen(&self) -> LockInfo {
         self.settings.store.last_seen(self.lock.name()).unwrap_or_default()
     }
 
-    /// Writes [`Notes::list_to_repair`], unless another worker has the record.
+    /// Writes [`Notes::list_to_repair`]. Does nothing if another worker holds the record.
     pub(super) async fn set_list_to_repair(&self, list_to_repair: Option<String>) -> Result<()> {
         let Some(guard) = self.try_hold().await? else { return Ok(()) };
         let notes = Notes { list_to_repair, ..Notes::of(&self.last_seen()) };
         guard.set_payload(Payload::from_serialize(&notes)?).await?;
-        // If the release fails, the lease expires, and the notes can be read meanwhile.
+        // Ignore a failed release: the lease will expire, and the notes stay readable meanwhile.
         let _ = guard.release().await;
         Ok(())
     }

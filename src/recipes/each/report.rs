@@ -1,4 +1,4 @@
-//! What a worker tells about its batch while it runs and at its end.
+//! A worker's progress updates and final report.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -7,18 +7,20 @@ use leaselock::inspect::{EndReason, LockInfo, PastHolder};
 use leaselock::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
-/// The progress of a batch, as far as one worker knows. [`Each::inspect`](super::Each::inspect) counts
-/// the items of all workers.
+/// The progress of a batch, as far as one worker knows. Use [`Each::inspect`](super::Each::inspect)
+/// for counts across all workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Progress {
-    /// The number of different items.
+    /// The number of distinct items.
     pub total: usize,
-    /// The items that the worker knows to be done. It learns of most items of others only near its end.
+    /// The number of items that this worker knows are done. It learns about most of the other
+    /// workers' items only near the end.
     pub done: usize,
-    /// The items that the worker has found to be given up.
+    /// The number of items that this worker knows have been given up. Without an attempt limit,
+    /// this also counts items that failed in this worker and are still unresolved.
     pub failed: usize,
-    /// The items that this worker has run, and whose success is in the store.
+    /// The number of items that this worker ran and whose success is recorded in the store.
     pub ran_here: usize,
 }
 
@@ -26,22 +28,24 @@ pub struct Progress {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {
-    /// The number of different items.
+    /// The number of distinct items.
     pub total: usize,
-    /// The items whose success is in the store, whichever worker or earlier call has run them.
+    /// The number of items whose success is recorded in the store, by any worker or earlier call.
     pub done: usize,
-    /// How many of those this worker has run.
+    /// How many of the done items this worker ran.
     pub ran_here: usize,
-    /// The items that were given up. A worker that waits has them in the order of the list.
+    /// The items that were given up. They are in list order if the worker waits.
     pub failures: Vec<Failure>,
-    /// The items that others were running when the worker left, because it does not
-    /// [wait](super::Each::wait). Otherwise 0.
+    /// The number of items that other workers were still running when this worker returned. Always
+    /// 0 unless [waiting](super::Each::wait) is turned off.
     pub open: usize,
-    /// Which those are, so that [`merge`](Self::merge) can tell whether another worker has seen their end.
+    /// The open items, so that [`merge`](Self::merge) can tell whether another worker saw them end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) open_items: Vec<String>,
-    /// Whether the worker has stopped at its [limit on failures](super::Each::max_failures). `done` then
-    /// has only the items that it knows of, and `failures` also has those that have failed here.
+    /// Whether the worker stopped at its [failure limit](super::Each::max_failures).
+    ///
+    /// If so, `done` counts only the items that the worker knows about, and `failures` also
+    /// includes items that failed in this worker but weren't given up.
     #[serde(rename = "halted", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_halted: bool,
 }
@@ -53,16 +57,16 @@ impl fmt::Display for Report {
     }
 }
 
-/// It is the cause of the error of a batch that has failed.
+/// A failed batch's error has the report as its cause.
 impl std::error::Error for Report {}
 
 impl Report {
-    /// Turns the report of a [`Batch`](super::Batch) into the result that [`Each::run`](super::Each::run)
-    /// would have returned.
+    /// Converts a [`Batch`](super::Batch)'s report into the result that
+    /// [`Each::run`](super::Each::run) would have returned.
     ///
     /// # Errors
-    /// [`GaveUp`](ErrorKind::GaveUp), unless every item is done or [`open`](Self::open).
-    /// [`Error::find`] returns this report.
+    /// [`GaveUp`](ErrorKind::GaveUp), unless every item is done or [`open`](Self::open). Use
+    /// [`Error::find`] to get this report back from the error.
     pub fn into_result(self) -> Result<Self> {
         if self.done + self.open == self.total {
             return Ok(self);
@@ -78,12 +82,12 @@ impl Report {
         Err(Error::new(ErrorKind::GaveUp, format!("{self}; {message}")).caused_by(self))
     }
 
-    /// Whether every item is done.
+    /// Returns whether every item is done.
     pub fn is_success(&self) -> bool {
         self.done == self.total
     }
 
-    /// The report of two workers with the same list, both of which have ended.
+    /// Combines the reports of two workers. Both must have had the same list, and must have ended.
     #[doc(hidden)]
     pub fn merge(self, other: Self) -> Self {
         let ran_here = self.ran_here + other.ran_here;
@@ -94,7 +98,7 @@ impl Report {
 
         let mut merged = match (self.is_halted, other.is_halted) {
             (false, false) => self.intersect(other),
-            // A worker that has seen the end of every item knows more than one that has halted.
+            // A worker that saw every item end knows more than one that halted.
             (false, true) if self.open == 0 => self,
             (true, false) if other.open == 0 => other,
             _ => {
@@ -103,7 +107,7 @@ impl Report {
                 failures.retain(|failure| !known.contains(&failure.key));
                 failures.extend(other.failures);
                 let done = self.done.max(other.done).max(ran_here);
-                // Each item that has failed for one worker may have succeeded for the other.
+                // Every item that failed for one worker may have succeeded for the other.
                 if done == self.total {
                     failures.clear();
                 }
@@ -115,8 +119,8 @@ impl Report {
         merged
     }
 
-    /// Keeps as failed or open only what neither worker has seen done. One worker may succeed with an
-    /// item after the other has given it up, or has left.
+    /// Keeps an item as failed or open only if neither worker saw it done. One worker may succeed
+    /// with an item after the other has given up on it or returned.
     fn intersect(mut self, other: Self) -> Self {
         let failed_there: HashSet<_> = other.failures.iter().map(|it| &it.item).collect();
         let open_there: HashSet<_> = other.open_items.iter().collect();
@@ -132,16 +136,16 @@ impl Report {
     }
 }
 
-/// An item whose last attempt went wrong.
+/// An item whose last attempt was unsuccessful.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Failure {
-    /// The item, as it was in the list. Without the list, a long one is truncated.
+    /// The item, as it appeared in the list. A long item is truncated if the list isn't available.
     pub item: String,
-    /// Its key, for [`Store::once`](crate::Store::once).
+    /// The item's key, for use with [`Store::once`](crate::Store::once).
     pub key: String,
-    /// How many attempts have gone wrong, also in earlier calls. It is 0 if the item could not be
-    /// tried, for example because its record is unreadable.
+    /// The number of unsuccessful attempts, including those in earlier calls. This is 0 if the item
+    /// couldn't be tried, for example because its record is unreadable.
     pub attempts: u32,
     /// How the last attempt ended, such as `exit 3`, or `expired` after a crash.
     pub reason: String,
@@ -150,7 +154,7 @@ pub struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { item, attempts, reason, .. } = self;
-        // The debug form would also escape backslashes, and the accents of many scripts.
+        // Don't use `Debug`, which would also escape backslashes and many scripts' accents.
         let item = shorten(item).replace(char::is_control, "\u{fffd}");
         let reason = reason.replace(char::is_control, "\u{fffd}");
         match attempts {
@@ -161,8 +165,10 @@ impl fmt::Display for Failure {
     }
 }
 
-/// An item as messages and tables show it: one of more than 150 characters keeps its first 80, and
-/// ends with `…`. An item that holds a hundred file names would otherwise fill the screen.
+/// Shortens an item for display in messages and tables.
+///
+/// An item longer than 150 characters is cut to its first 80, followed by `…`. Otherwise an item
+/// that contains a hundred file names would fill the screen.
 #[doc(hidden)]
 pub fn shorten(item: &str) -> String {
     if item.chars().count() <= 150 {
@@ -171,12 +177,12 @@ pub fn shorten(item: &str) -> String {
     item.chars().take(80).chain(['…']).collect()
 }
 
-/// The [`Failure::reason`] for the key whose record is `info`.
+/// Returns the [`Failure::reason`] for the key whose record is `info`.
 pub(super) fn last_reason(info: &LockInfo) -> String {
     info.last_failure().map_or_else(|| "failed".to_owned(), describe)
 }
 
-/// How an attempt has gone wrong, such as `exit 3` or `expired`.
+/// Describes how an unsuccessful attempt ended, such as `exit 3` or `expired`.
 pub(super) fn describe(attempt: &PastHolder) -> String {
     match (&attempt.ended, &attempt.reason) {
         (EndReason::Failed, Some(reason)) => reason.clone(),

@@ -1,9 +1,10 @@
-//! Cuts a listing into [`Segment`]s, so that most of them appear again in a later listing. It performs no I/O.
+//! Splits a listing into [`Segment`]s: groups of records that mostly stay the same from one listing
+//! to the next. This module performs no I/O.
 //!
-//! With a cut after every 100th record, one record that leaves would shift all later segments. So the records themselves
-//! decide where the cuts are, which is called content-defined chunking. We sort them by the time of their last
-//! write, and cut after each record whose hash is smaller than those of all its neighbours. For example, with two
-//! neighbours on each side:
+//! If we cut after every 100th record, removing one record would shift all later segments. Instead
+//! we use content-defined chunking, in which the records themselves determine the cuts. We sort the
+//! records by the time of their last write, and cut after each record whose hash is smaller than
+//! those of all its neighbours. For example, with two neighbours on each side:
 //!
 //! ```text
 //! the hashes in a listing     52 80 11 | 67 45 93 20 | 71 38 64 15 | 88
@@ -11,11 +12,13 @@
 //! 45 is written again, as 73  52 80 11 | 67 93 20 | 71 38 64 15 | 88 59 73
 //! ```
 //!
-//! These cuts at local minima follow Bjørner, Blass and Gurevich, "Content-dependent chunking for differential compression,
-//! the local maximum approach" (2010). A cut after each hash below a threshold would now and then leave a very long segment,
-//! and one changed record costs a read of its whole segment.
+//! Cutting at local minima follows Bjørner, Blass and Gurevich, "Content-dependent chunking for
+//! differential compression, the local maximum approach" (2010). The alternative, cutting after
+//! each hash below a threshold, would occasionally produce a very long segment. That's expensive,
+//! because one changed record means rereading its whole segment.
 //!
-//! Safety depends only on the digests. If two workers sort or cut differently, that costs reads.
+//! Safety depends only on the segments' digests. If two workers sort or cut differently, the only
+//! cost is extra reads.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -24,30 +27,32 @@ use sha2::{Digest, Sha256};
 use crate::recipes::each::items::Index;
 use crate::recipes::each::summary::MAX_SUMMARIES;
 
-/// About how many segments a long listing has. The rest of the notes is room for the summaries of other lists.
+/// The approximate number of segments in a long listing. This leaves space in the batch's notes for
+/// the summaries of other lists.
 const TARGET_SEGMENTS: usize = MAX_SUMMARIES * 3 / 4;
 
-/// The fewest neighbours on each side of a cut. With shorter segments, a short list would fill the notes.
+/// The minimum number of neighbours on each side of a cut. With shorter segments, even a short list
+/// would fill the batch's notes.
 const MIN_NEIGHBOURS: usize = 8;
 
-/// What a listing shows of the record of an item. It is small, because a worker keeps one for each item.
+/// An item's record as shown in a listing. Kept small, because a worker stores one per item.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ListedRecord {
     pub(super) index: Index,
-    /// The hash of its name and its version, which is the same for all workers.
+    /// A hash of the record's name and version. All workers compute the same value.
     pub(super) hash: u64,
-    /// The time of its last write in seconds since 1970, or 0 if the listing has none.
+    /// The Unix time of the last write, in seconds, or 0 if the listing doesn't provide it.
     written_at: u32,
 }
 
-/// Records that were written one after the other.
+/// A group of consecutively written records.
 pub(super) struct Segment<'a> {
-    /// The sum of the records' hashes, which changes if a record joins, leaves or gets another version.
+    /// The sum of the records' hashes. It changes if a record is added, removed or rewritten.
     pub(super) digest: u64,
     pub(super) records: &'a [ListedRecord],
 }
 
-/// The records of a worker's items, as one listing has shown them.
+/// The records of a worker's items, as shown in one listing.
 pub(super) struct Listing {
     records: Vec<ListedRecord>,
     batch_size: usize,
@@ -61,27 +66,27 @@ impl ListedRecord {
         Self { index, hash, written_at }
     }
 
-    /// Whether this is certainly a later write than one whose `Last-Modified` is `time`. We allow for
-    /// a second, because a store may round the times of its reads and its listings differently.
+    /// Whether this version is definitely newer than one whose `Last-Modified` is `time`. Allows
+    /// one second of slack, because a store may round times differently in reads and listings.
     pub(super) fn is_newer_than(&self, time: SystemTime) -> bool {
         self.written_at.saturating_sub(seconds_since_1970(time)) > 1
     }
 }
 
 impl Listing {
-    /// `batch_size` is the number of all items of the batch, also those of other lists. The segments grow with
-    /// it, so that the summaries of all of them fit into the notes.
+    /// `batch_size` counts all items in the batch, including those from other lists. Segments grow
+    /// with it, so that all their summaries fit in the batch's notes.
     pub(super) fn new(mut records: Vec<ListedRecord>, batch_size: usize) -> Self {
         records.sort_unstable_by_key(|record| (record.written_at, record.hash));
         Self { records, batch_size }
     }
 
-    /// The number of names below the prefix, or of the worker's items if that is larger.
+    /// Returns the number of names under the prefix, or the number of the worker's items if larger.
     pub(super) fn batch_size(&self) -> usize {
         self.batch_size
     }
 
-    /// The segments, oldest first. Each record is in exactly one.
+    /// Returns the segments, oldest first. Each record is in exactly one segment.
     pub(super) fn segments(&self) -> Vec<Segment<'_>> {
         let mut segments = Vec::new();
         let mut start = 0;
@@ -98,13 +103,14 @@ impl Listing {
     }
 
     fn is_local_minimum(&self, position: usize) -> bool {
-        // The records of one second are sorted by their hashes, so only the first of them could have the
-        // smallest. We compare only the low bits, which that order leaves random.
+        // Compare only the low bits. Records written in the same second are sorted by hash, so only
+        // the first of them could have the smallest full hash. Their low bits are still random.
         let low_bits = |record: &ListedRecord| record.hash as u32;
         let own = low_bits(&self.records[position]);
 
-        // With n neighbours on each side, a segment has about 2n records. If the batch needs n = 9.25, a quarter of
-        // the records use 10 and the others 9. If all went from 9 to 10 together, many cuts would vanish in one call.
+        // With n neighbours on each side, a segment has about 2n records. Round n separately for
+        // each record: if the batch needs n = 9.25, a quarter of the records use 10 and the rest
+        // use 9. If all switched from 9 to 10 at once, many cuts would disappear in a single call.
         let divisor = 2 * TARGET_SEGMENTS;
         let rounding = own as usize % divisor;
         let neighbours = MIN_NEIGHBOURS.max((self.batch_size + rounding) / divisor);
@@ -129,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// `count` records, of which `per_second` were written in each second.
+    /// Returns `count` records, written at a rate of `per_second`.
     fn history(count: u32, per_second: u32, rng: &mut Rng) -> Vec<ListedRecord> {
         let record =
             |index| ListedRecord { index, hash: rng.u64(..), written_at: index / per_second };
@@ -144,7 +150,8 @@ mod tests {
     #[test]
     fn record_that_is_added_changed_or_removed_alters_only_a_few_segments() {
         let mut rng = Rng::with_seed(1);
-        // Around this length, a common rounding would give all records another neighbour.
+        // Near this length, rounding the same way for all records would give them all one more
+        // neighbour at once.
         let at_a_step = 20 * TARGET_SEGMENTS as u32 - 1;
 
         for (count, per_second) in [(40, 1), (1000, 30), (1000, u32::MAX), (at_a_step, 30)] {

@@ -1,4 +1,4 @@
-//! [`Settings`]: what an [`Each`](super::Each) was configured with, for all parts of a worker.
+//! [`Settings`]: the configuration of an [`Each`](super::Each), shared by all parts of a worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use leaselock::{LockOptions, Store};
 
 use crate::recipes::each::report::Progress;
 
-/// How many records a worker reads at a time, when it has to read many.
+/// The maximum number of reads in flight when a worker reads many records.
 pub(super) const CONCURRENT_READS: usize = 64;
 
 #[derive(Clone)]
@@ -42,9 +42,10 @@ impl Settings {
         }
     }
 
-    /// The key with this name, without limits on its attempts.
+    /// Returns a `Once` for `key`, without an attempt limit or retry delay.
     pub(super) fn once(&self, key: &str) -> Once {
-        // A file may well be called `None`. The prefix has been checked.
+        // Trust the key: an item may well be a file called `None`, and the prefix is already
+        // checked.
         let mut once = self.store.once(key).options(self.options.clone()).trust_key(true);
         if let Some(time) = self.retention {
             once = once.retention(time);

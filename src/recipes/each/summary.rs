@@ -1,8 +1,9 @@
-//! [`Summary`]: what a worker has read in the records of one [segment](super::segments), and how that is stored.
+//! [`Summary`]: records which items in one [segment](super::segments) were done when a worker
+//! read them.
 //!
-//! The notes of a batch have one text in base64. It has 24 bytes for each summary, which are its three fields in
-//! big-endian order, and then the SHA-256 digest of all those bytes. Without that checksum, one damaged bit could
-//! mark an item as done that has never run.
+//! Summaries are stored in the batch's notes as a single base64 string. Each takes 24 bytes: its
+//! three fields, big-endian. A SHA-256 checksum of all those bytes follows. Without the checksum,
+//! one flipped bit could mark an item as done even though it has never run.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,29 +11,31 @@ use leaselock::Payload;
 use leaselock::clock::WallTime;
 use sha2::{Digest, Sha256};
 
-/// How many summaries fit into a payload as base64, with 512 bytes left for the checksum and the other notes.
+/// The number of base64-encoded summaries that fit in a payload, leaving 512 bytes for the checksum
+/// and the other notes.
 pub(super) const MAX_SUMMARIES: usize = (Payload::MAX_BYTES - 512) / 4 * 3 / 24;
 
-/// The expiry of a result that has no retention.
+/// The expiry time of a result that is kept forever.
 pub(super) const NEVER: WallTime = WallTime::from_micros(i64::MAX);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Summary {
-    /// The digest of its segment.
+    /// The segment's digest.
     pub(super) digest: u64,
-    /// The [`bit`] of each item that was not done.
+    /// A bitmask with the [`bit`] set for each item that wasn't done.
     not_done: u64,
-    /// When the first retention of the other items ends.
+    /// The earliest time at which a done item's retention ends.
     expires_at: WallTime,
 }
 
 impl Summary {
-    /// Begins the summary of a segment. It is only true after an [`on_read`](Self::on_read) for each record.
+    /// Starts a segment's summary. The caller must call [`on_read`](Self::on_read) for every record
+    /// before the summary is valid.
     pub(super) fn new(digest: u64) -> Self {
         Self { digest, not_done: 0, expires_at: NEVER }
     }
 
-    /// Takes in the record at this `position` of the segment. `done_until` is `None` if its item is not done.
+    /// Adds the record at `position` in the segment. `done_until` is `None` if its item isn't done.
     pub(super) fn on_read(&mut self, position: usize, done_until: Option<WallTime>) {
         match done_until {
             Some(time) => self.expires_at = self.expires_at.min(time),
@@ -49,7 +52,7 @@ impl Summary {
     }
 }
 
-/// The text for the notes. If there are more than [`MAX_SUMMARIES`], the last ones are left out.
+/// Encodes summaries for the batch's notes. Keeps only the first [`MAX_SUMMARIES`].
 pub(super) fn encode(summaries: &[Summary]) -> String {
     let mut bytes = Vec::new();
     for summary in summaries.iter().take(MAX_SUMMARIES) {
@@ -62,7 +65,7 @@ pub(super) fn encode(summaries: &[Summary]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// The summaries in `text`, or none if [`encode`] has not written it.
+/// Decodes the summaries in `text`. Returns none if `text` isn't intact output of [`encode`].
 pub(super) fn decode(text: &str) -> Vec<Summary> {
     let bytes = STANDARD.decode(text).unwrap_or_default();
     let Some((body, checksum)) = bytes.split_last_chunk::<32>() else { return Vec::new() };
@@ -79,7 +82,8 @@ pub(super) fn decode(text: &str) -> Vec<Summary> {
     fields.chunks_exact(3).map(summary).collect()
 }
 
-/// In a segment of more than 64 records, several share a bit. If one of them is not done, workers read them all.
+/// Returns the mask for the record at `position`. In a segment with more than 64 records, several
+/// share a bit. If any of those isn't done, workers read them all.
 fn bit(position: usize) -> u64 {
     1 << (position % 64)
 }

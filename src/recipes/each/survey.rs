@@ -1,20 +1,28 @@
-//! [`Survey`]: finds out which of the listed items are done, without reading what an earlier survey has read.
+//! [`Survey`]: finds out which listed items are done, without repeating the reads of earlier
+//! surveys.
 //!
-//! A worker cuts its listing into [segments](super::segments). If the notes in the [record of the batch](super::record)
-//! have a [`Summary`] with the digest of a segment, no record in it has been written since that summary was made.
-//! The worker reads the records of the other segments. If they are many, it holds the batch's record meanwhile, so that other
-//! workers wait instead of reading the same, and then adds its own summaries to the notes.
+//! A worker splits its listing into [segments](super::segments), and looks up each segment's digest
+//! in the notes of the [batch's record](super::record). A [`Summary`] with that digest says which
+//! of the segment's items are done, and shows that none of their records has been written since.
 //!
-//! Workers that list while items are running get different listings, so each would need a survey of
-//! its own, one after another. A worker therefore lists again if the survey that it waited for
+//! The worker reads the records in all other segments. If there are many, it holds the batch's
+//! record while reading, so that other workers wait instead of repeating the reads. It then adds
+//! its own summaries to the notes.
+//!
+//! Workers that list while items are running get different listings, so each would need its own
+//! survey, one after another. A worker therefore lists again if the survey that it waited for
 //! didn't cover its listing. Once the work has ended, all listings agree and one survey serves
 //! every worker.
 //!
-//! A listing also has the records of all items that have left the list, of which there can be millions. Once it has
-//! cost as much as a read of each item would, the worker abandons it, and reads its items in place of every listing.
+//! A listing also includes the records of items that are no longer in the list, and there can be
+//! millions of those. Once a listing has cost as much as reading every item, the worker abandons
+//! it. From then on, it reads its items whenever it would have listed.
 //!
-//! *Invariant:* an item is only skipped without a read if it was once read as done, this call's latest listing
-//! shows the version that was listed then, and its retention cannot have ended (hazard H80).
+//! *Invariant* (hazard H80): an item is skipped without a read only if all of these hold:
+//!
+//! - An earlier read found it done.
+//! - This call's latest listing shows the same version as was listed at the time of that read.
+//! - Its retention can't have ended.
 
 use std::time::Duration;
 
@@ -41,33 +49,36 @@ pub(super) struct Survey {
     /// The encoded summaries in the notes when the current wait began. `None` unless the last poll
     /// returned [`Polled::Wait`].
     summaries_before_wait: Option<String>,
-    /// Whether the worker has tried to start an item. In a rerun with nothing new, it never does.
+    /// Whether the worker has tried to start an item. Stays false in a rerun with no new items.
     has_tried_item: bool,
 }
 
 /// The outcome of [`Survey::poll`].
 pub(super) enum Polled {
-    /// For each item, whether it is known to be done.
+    /// Whether each item is known to be done.
     Known(Vec<bool>),
-    /// Many records are left to read, and another worker is making a survey.
+    /// Many records remain to be read, and another worker is running a survey.
     Wait,
     /// The survey that we waited for didn't cover our listing, which is probably out of date.
     ListAgain,
 }
 
-/// Summaries are made and looked up by the segments of a [`Listing`], so we keep one only if it has versions.
-/// Without them a changed record has the same digest, and a summary would hide a `forget` for good (hazard H80).
+/// The result of the latest listing.
+///
+/// Summaries are created and looked up by the segments of a [`Listing`], so we keep one only if it
+/// has versions. Without versions, a changed record would keep its digest, and a summary would hide
+/// a `forget` permanently (hazard H80).
 enum LastListing {
     WithVersions(Listing),
-    /// It had no ETags, or there has been none yet.
+    /// The listing had no ETags, or we haven't listed yet.
     WithoutVersions,
-    /// It was too long. The worker lists no more in this call, because the next one would be no shorter.
+    /// The listing was too long. The next would be no shorter, so this call doesn't list again.
     Abandoned,
 }
 
 /// What a survey knows about the segments of its listing.
 struct SurveyResult<'a> {
-    /// For each item, whether it is known to be done.
+    /// Whether each item is known to be done.
     is_done: Vec<bool>,
     summaries: Vec<Summary>,
     /// The segments that have no summary yet.
@@ -89,8 +100,8 @@ impl Survey {
         self.has_tried_item = true;
     }
 
-    /// Lists the batch. Returns what that shows of each item, and the number of all names in it, or
-    /// `None` if it has abandoned the listing.
+    /// Lists the batch's records. Returns each item's listed version and the total number of names,
+    /// or `None` if the listing was abandoned as too long.
     pub(super) async fn list(&mut self) -> Result<Option<(Vec<Option<ListedWrite>>, usize)>> {
         let folder = format!("{}/", self.settings.prefix);
         let mut listing = self.settings.store.listing(&folder).names();
@@ -116,8 +127,8 @@ impl Survey {
         }
 
         self.last_listing = if has_versions {
-            // During a first run, each worker lists another number of names. They still cut alike if
-            // they count the items that have no record yet.
+            // During the first run, each worker sees a different number of names. Count the items
+            // that have no record yet, so that all workers still cut at the same places.
             LastListing::WithVersions(Listing::new(records, names.max(self.items.len())))
         } else {
             LastListing::WithoutVersions
@@ -129,9 +140,11 @@ impl Survey {
         matches!(self.last_listing, LastListing::Abandoned)
     }
 
-    /// Reads the records of these items, and tells for each item of the list what was found.
+    /// Reads the given items' records. The result is indexed by item, with `None` for items not
+    /// read.
     ///
-    /// It leaves no summaries for other workers, because a summary is only valid for the versions in a listing.
+    /// This stores no summaries for other workers, because a summary is valid only for the versions
+    /// in a listing.
     pub(super) async fn read(&self, indices: Vec<Index>) -> Result<Vec<Option<Found>>> {
         let mut found = vec![None; self.items.len()];
         let mut reads = read_items(&self.settings, &self.items, indices);
@@ -147,9 +160,10 @@ impl Survey {
         Ok(found)
     }
 
-    /// Tells for each item whether it is known to be done. `open` has those that the worker needs to know about.
+    /// Finds out which items are done, or tells the worker to wait or list again.
     ///
-    /// `waited` is how long the worker has been waiting for other workers' surveys.
+    /// `open` contains the items that the worker needs to know about. `waited` is how long it has
+    /// been waiting for other workers' surveys.
     pub(super) async fn poll(
         &mut self,
         record: &BatchRecord,
@@ -171,7 +185,7 @@ impl Survey {
         // Don't wait for another worker's survey if our reads cost no more than listing our items.
         let is_worth_waiting = to_read > FEW + self.items.len() / NAMES_PER_READ;
 
-        // A surveyor that has died is still a holder, so its survey doesn't count as ended.
+        // A worker that died during its survey is still a holder, so that survey hasn't ended.
         if let Some(before) = &summaries_before_wait
             && info.holders.is_empty()
             && is_worth_waiting
@@ -180,9 +194,10 @@ impl Survey {
             return Ok(Polled::ListAgain);
         }
 
-        // For a few reads, it is not worth the three writes that sharing them takes.
+        // Sharing the results takes three writes, which isn't worthwhile for a few reads.
         if to_read > FEW {
-            // If the store does not tell its time, only attempts to acquire show that a holder is dead.
+            // Try to acquire once we've waited for a TTL. If the store doesn't report its time,
+            // that's the only way to detect a dead holder.
             let is_busy = info.state == LockState::Held
                 && info.holders.iter().any(|holder| waited < holder.ttl);
             if !is_busy && let Some(guard) = record.try_hold().await? {
@@ -199,22 +214,25 @@ impl Survey {
         Ok(Polled::Known(result.is_done))
     }
 
-    /// Returns whether an out-of-date `listing` is the likely reason why another worker's survey
-    /// didn't cover it. The survey may instead have been of another list, such as a shard, or have
-    /// been interrupted before it left summaries. Listing again would then gain nothing.
+    /// Returns whether another worker's survey probably missed our `listing` because the listing is
+    /// out of date.
+    ///
+    /// There are two other possible causes: the survey was for another list, such as a shard, or it
+    /// was interrupted before storing its summaries. Listing again wouldn't help with either.
     fn may_be_out_of_date(&self, listing: &Listing, has_new_summaries: bool) -> bool {
         let foreign_names = listing.batch_size() - self.items.len();
         if self.has_tried_item {
             foreign_names <= self.items.len()
         } else {
-            // This may be a rerun with nothing new, which must list only once. So allow no sign of
-            // either other reason. The one foreign name is the batch's own record.
+            // This may be a rerun with no new items, which must list only once. So list again only
+            // if there's no sign of either other cause. The one foreign name is the batch's own
+            // record.
             has_new_summaries && foreign_names <= 1
         }
     }
 
-    /// Tells for each item whether a worker would skip it without a read. `info` is the batch's record.
-    /// It writes nothing.
+    /// Returns whether a worker would skip each item without reading it. `info` is the batch's
+    /// record. Writes nothing.
     pub(super) async fn known_done(mut self, info: &LockInfo) -> Result<Vec<bool>> {
         let notes = Notes::of(info);
         let is_worth_listing = self.items.len() > FEW && !notes.summaries.is_empty();
@@ -239,22 +257,23 @@ impl Survey {
         if !result.unread.is_empty() {
             self.read_rest(&mut result).await?;
 
-            // Calls with other lists may need the older summaries, so they stay as far as there is room.
+            // Keep as many older summaries as fit, because calls with other lists may need them.
             let mut older = summary::decode(&notes.summaries);
             older.retain(|old| result.summaries.iter().all(|own| own.digest != old.digest));
             notes.summaries = summary::encode(&[result.summaries, older].concat());
 
-            // What we have read is true even if we cannot share it. Another worker then reads it again.
+            // Our results are valid even if we can't share them. Another worker will repeat the
+            // reads.
             if let Err(error) = guard.set_payload(Payload::from_serialize(&notes)?).await {
                 tracing::debug!(%error, "the survey of a batch was not shared");
             }
         }
-        // If the release fails, the lease expires, and the notes can be read meanwhile.
+        // Ignore a failed release: the lease will expire, and the notes stay readable meanwhile.
         let _ = guard.release().await;
         Ok(result.is_done)
     }
 
-    /// What the `notes` say about our `listing`.
+    /// Looks up each segment of `listing` among the unexpired summaries in `notes`.
     fn look_up<'a>(&self, listing: &'a Listing, notes: &Notes, now: WallTime) -> SurveyResult<'a> {
         let mut stored = summary::decode(&notes.summaries);
         stored.retain(|summary| !summary.has_expired(now));
@@ -274,12 +293,12 @@ impl Survey {
         result
     }
 
-    /// Reads the records of the unread segments, and adds what they say to `result`.
+    /// Reads the records in the unread segments, and adds their states and summaries to `result`.
     async fn read_rest(&self, result: &mut SurveyResult<'_>) -> Result<()> {
         let segments = &std::mem::take(&mut result.unread);
         let mut summaries: Vec<_> = segments.iter().map(|it| Summary::new(it.digest)).collect();
 
-        // The reads of all segments form one stream, or each segment would wait for its slowest read.
+        // Use one stream for all segments, so that we don't stall on each segment's slowest read.
         let places = (0..segments.len()).flat_map(|number| {
             (0..segments[number].records.len()).map(move |position| (number, position))
         });
@@ -292,8 +311,9 @@ impl Survey {
 
         while let Some((number, position, info)) = reads.try_next().await? {
             let listed = segments[number].records[position];
-            // A stale read says nothing about the listed version. If that is the write of a `forget`, our
-            // summary would let all later calls skip the item (hazard H80).
+            // Treat a stale read as not done, since it says nothing about the listed version. If
+            // that version was written by a `forget`, our summary would otherwise make all later
+            // calls skip the item (hazard H80).
             let is_stale = info.last_modified.is_some_and(|time| listed.is_newer_than(time));
             let until = if is_stale { None } else { done_until(&info, self.now()) };
 
@@ -304,8 +324,8 @@ impl Survey {
         Ok(())
     }
 
-    /// The later of our time and the store's, which has come with `info`. If our clock is behind, another
-    /// host may already be repeating an item whose retention has ended.
+    /// Returns the later of the local time and the store's time when `info` was read. If our clock
+    /// is behind, another host may already be repeating an item whose retention has ended.
     async fn latest_time(&self, info: &LockInfo) -> Result<WallTime> {
         let store_time = self.settings.store.time_of_read(info).await?;
         Ok(self.now().max(store_time.into()))
@@ -316,7 +336,7 @@ impl Survey {
     }
 }
 
-/// The records of these items, in the order in which they arrive.
+/// Reads the given items' records concurrently, and yields them in order of completion.
 pub(super) fn read_items<'a>(
     settings: &'a Settings,
     items: &'a Items,
@@ -330,19 +350,21 @@ async fn read_item(settings: &Settings, items: &Items, index: Index) -> Result<L
     settings.store.once(items.key(&settings.prefix, index)).inspect().await
 }
 
-/// `number` is one that changes when the record is written, such as a hash of its version.
+/// `number` must change when the record is written, as a hash of its version does.
 fn listed_write(number: u64) -> ListedWrite {
     ListedWrite::new(number as u32).unwrap_or(ListedWrite::MIN)
 }
 
-/// Until when `once` would certainly find the result in this record valid. `None` if there is none, or if it may
-/// have expired.
+/// Returns the time until which `once` is certain to accept the record's result. Returns `None` if
+/// there is no result, or if it may have expired.
 ///
-/// On some stores a read does not tell the store's time, so the state cannot show that a retention has ended. We
-/// therefore also compare with `now`: `once` never lets a result expire before the caller's own clock agrees.
+/// On some stores, a read doesn't report the store's time, so `info.state` can't show that a
+/// retention has ended. We therefore also compare the expiry with `now`. That's safe because `once`
+/// never expires a result until the caller's own clock agrees.
 pub(super) fn done_until(info: &LockInfo, now: WallTime) -> Option<WallTime> {
     let done = info.done.as_ref()?;
-    // The state is `Free` if the result has expired. A plain hold changes the state, but not the result.
+    // An expired result makes the state `Free`. Don't require `Done`: a plain hold changes the
+    // state but leaves the result valid.
     if info.state == LockState::Free {
         return None;
     }

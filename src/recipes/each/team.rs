@@ -1,39 +1,48 @@
-//! [`Team`]: the workers of one call, which live and die together.
+//! [`Team`]: coordinates the workers of one call, all of which can be killed by a single crash.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
-/// One worker's link to the others of its call.
+/// A worker's link to the other workers in the same call.
 ///
-/// Workers share their items through the store, and need a team for only four things: to begin at different
-/// items, to count their successes and [failures](super::Each::max_failures) together, to spare each other an item that
-/// fails on their host, and to find out which item has killed them all.
-/// [`Each::start_many`](super::Each::start_many) makes one for workers in this process. Implement it
-/// for workers that are processes of their own. A worker drops it when it ends.
+/// Workers share items through the store, and need a team for only four things:
+/// - starting at different items;
+/// - counting their successes and [failures](super::Each::max_failures) together;
+/// - not repeating an item that already failed on their host;
+/// - finding out which item crashed them all.
+///
+/// [`Each::start_many`](super::Each::start_many) creates a team of workers in this process.
+/// Implement this trait for workers that are separate processes. A worker drops its link when it
+/// ends.
 #[doc(hidden)]
 pub trait Team: Send + Sync {
-    /// How many workers the team had at its start.
+    /// Returns the number of workers that the team started with.
     fn size(&self) -> usize;
 
-    /// The number of this worker, which is below the [`size`](Self::size).
+    /// Returns this worker's number, which is less than [`size`](Self::size).
     fn number(&self) -> usize;
 
-    /// Notes that an attempt of this worker has gone wrong. `item` is a number below the
-    /// [length of the list](super::Items::len), and the same for all workers.
+    /// Counts an unsuccessful attempt by this worker. `item` is an index below the [list's
+    /// length](super::Items::len), and refers to the same item in all workers.
     fn count_failure(&self, item: usize);
 
-    /// Notes that `item` has succeeded in this worker. Returns `false` if the team has counted it before.
+    /// Counts this worker's success with `item`. Returns `false` if the team has already counted
+    /// one.
     fn count_success(&self, item: usize) -> bool;
 
-    /// Whether a failure was counted for `item`, by any worker of the team.
+    /// Returns whether any worker in the team has counted a failure for `item`.
     fn has_failed(&self, item: usize) -> bool;
 
-    /// How many attempts of the whole team have gone wrong.
+    /// Returns the number of unsuccessful attempts across the team.
     fn failures(&self) -> usize;
 
-    /// Says that this worker has only items left that must run alone, and asks whether it may go on.
-    /// It may once every other worker has ended or is waiting here too. Those then have to wait
-    /// until this one has ended. It must not block, and is called again after a pause.
+    /// Called when all of this worker's remaining items must run alone. Returns whether it may
+    /// proceed.
+    ///
+    /// It may proceed once every other worker has ended or is also waiting to run alone. The
+    /// waiting workers must then keep waiting until this one has ended.
+    ///
+    /// This method must not block. If it returns `false`, it's called again after a pause.
     fn try_run_alone(&mut self) -> bool;
 }
 
@@ -47,10 +56,10 @@ pub(super) struct Member {
 struct Counts {
     size: usize,
     failures: AtomicUsize,
-    /// These two have a flag for each item.
+    /// This and `has_succeeded` have one flag per item.
     has_failed: Vec<AtomicBool>,
     has_succeeded: Vec<AtomicBool>,
-    /// The workers that have neither ended nor are waiting to run alone.
+    /// The number of workers that haven't ended and aren't waiting to run alone.
     working: AtomicUsize,
 }
 

@@ -1,33 +1,34 @@
 //! The health of a candidate, for liveness probes.
 //!
-//! The dangerous candidate is one whose lease is lost while its work goes on, for example because
-//! the work blocks its thread. We cannot see the work, but it borrows the `Leadership`. So a term
-//! counts as *active* until its `Leadership` is dropped, and an active term with a lost lease is
-//! unhealthy.
+//! The dangerous case is a candidate whose work keeps running after its lease is lost, for example
+//! because the work blocks its thread. We can't observe the work directly, but it borrows the
+//! `Leadership`. So a term counts as *active* until its `Leadership` is dropped, and an active term
+//! whose lease is lost is unhealthy.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use leaselock::{FencingToken, LeasePhase, LeaseWatch, LockGuard, LossReason};
 
-/// The health of a candidate: see [`Election::health`](crate::election::Election::health).
+/// The health of a candidate, as returned by
+/// [`Election::health`](crate::election::Election::health).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CandidateHealth {
-    /// It does not lead.
+    /// The candidate isn't the leader.
     Following,
-    /// It leads, and its lease is renewed in time.
+    /// The candidate is the leader, and its lease is being renewed on time.
     Leading {
-        /// Its term.
+        /// The current term.
         term: FencingToken,
     },
-    /// It leads, but no renewal has succeeded for half of the TTL.
+    /// The candidate is the leader, but no renewal has succeeded for half the TTL.
     AtRisk {
-        /// Its term.
+        /// The current term.
         term: FencingToken,
     },
-    /// It no longer leads, but still has its [`Leadership`](crate::election::Leadership): its work may not
-    /// have stopped.
+    /// The candidate is no longer the leader, but hasn't dropped its
+    /// [`Leadership`](crate::election::Leadership), so its work may still be running.
     Lost {
         /// The former term.
         term: FencingToken,
@@ -37,7 +38,8 @@ pub enum CandidateHealth {
 }
 
 impl CandidateHealth {
-    /// The result for a liveness probe: false if [`AtRisk`](Self::AtRisk) or [`Lost`](Self::Lost).
+    /// Returns whether a liveness probe should pass: false for [`AtRisk`](Self::AtRisk) and
+    /// [`Lost`](Self::Lost).
     pub fn is_healthy(&self) -> bool {
         matches!(self, Self::Following | Self::Leading { .. })
     }
@@ -59,11 +61,11 @@ impl fmt::Display for CandidateHealth {
 /// The active terms of one election handle and its clones, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct ActiveTerms {
-    /// Each `Leadership` owns its term, so a reference here is dead once that is dropped.
+    /// Each `Leadership` owns its term, so dropping it invalidates the weak reference here.
     terms: Mutex<Vec<Weak<ActiveTerm>>>,
 }
 
-/// The term of a [`Leadership`](crate::election::Leadership), active until it is dropped.
+/// The term of a [`Leadership`](crate::election::Leadership) that hasn't been dropped yet.
 #[derive(Debug)]
 pub(super) struct ActiveTerm {
     term: FencingToken,
@@ -71,18 +73,18 @@ pub(super) struct ActiveTerm {
 }
 
 impl ActiveTerms {
-    /// Registers the term of `guard`. It is active until the result is dropped.
+    /// Registers the term of `guard`, which stays active until the returned value is dropped.
     pub(super) fn add(&self, guard: &LockGuard) -> Arc<ActiveTerm> {
         let active = Arc::new(ActiveTerm { term: guard.token(), watch: guard.watch() });
         let mut terms = self.lock();
-        // Without this, the list would grow with every term of a long-lived candidate.
+        // Remove ended terms, or the list would keep growing in a long-lived candidate.
         terms.retain(|term| term.strong_count() > 0);
         terms.push(Arc::downgrade(&active));
         active
     }
 
-    /// The health of the first unhealthy term, or else of the last one. A new, healthy term must
-    /// not hide an earlier one whose work has not stopped.
+    /// Returns the health of the oldest unhealthy term, or of the newest term if all are healthy. A
+    /// new, healthy term must not hide an earlier one whose work is still running.
     pub(super) fn health(&self) -> CandidateHealth {
         let mut health = CandidateHealth::Following;
         let terms = self.lock();
@@ -95,7 +97,8 @@ impl ActiveTerms {
         health
     }
 
-    /// A clock of the user may panic while we hold the mutex. The list is intact then.
+    /// Ignores poisoning. A user's clock may panic while we hold the mutex, but that leaves the
+    /// list intact.
     fn lock(&self) -> MutexGuard<'_, Vec<Weak<ActiveTerm>>> {
         self.terms.lock().unwrap_or_else(PoisonError::into_inner)
     }

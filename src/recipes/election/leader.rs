@@ -1,4 +1,4 @@
-//! Who leads, according to the election's record.
+//! Derives the current leader from the election's record.
 
 use std::time::SystemTime;
 
@@ -8,27 +8,27 @@ use serde::Serialize;
 
 use crate::recipes::json::rfc3339_or_null;
 
-/// The leader, as the record shows it.
+/// An election's leader, according to the record.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Its term: the fencing token of its acquisition.
+    /// The leader's term, which is its fencing token.
     pub term: FencingToken,
-    /// The id of its acquisition.
+    /// The id of the leader's acquisition.
     pub id: HolderId,
-    /// The owner: label, host and process.
+    /// The leader's label, host and process.
     pub owner: Owner,
-    /// Its data for others to read.
+    /// The data that the leader publishes for other processes.
     pub payload: Option<Payload>,
-    /// The time of its election, by its own wall clock.
+    /// When the leader was elected, by its own wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub since: SystemTime,
 }
 
 impl Leader {
-    /// The leader that `info` shows, unless the store's clock proves that its lease has expired.
+    /// Returns the leader in `info`, unless the store's clock proves that its lease has expired.
     pub(super) fn of(info: LockInfo) -> Option<Self> {
-        // The entry of a crashed leader stays in the record until it has a successor.
+        // A crashed leader's entry stays in the record until a successor replaces it.
         if info.state != LockState::Held {
             return None;
         }

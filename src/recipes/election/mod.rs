@@ -1,14 +1,15 @@
-//! Leader election: the holder of a lock leads.
+//! Leader election built on a lock: the lock's holder is the leader.
 //!
-//! To *campaign* is to acquire the lock, to *resign* is to release it, and the *term* is its
-//! fencing token. Unlike in Raft, candidates do not vote or talk to each other: the store's
-//! compare-and-swap decides.
+//! A candidate *campaigns* by acquiring the lock and *resigns* by releasing it. The leader's *term*
+//! is its fencing token. Unlike in Raft, candidates don't vote or talk to each other: the store's
+//! compare-and-swap picks the winner.
 //!
-//! [`Store::election`](crate::Store::election) makes an [`Election`]. Then choose how to lead:
+//! Create an [`Election`] with [`Store::election`](crate::Store::election), and then choose how to
+//! lead:
 //!
-//! - [`lead_until`](Election::lead_until) is for a service. It also shuts down gracefully, for
+//! - [`lead_until`](Election::lead_until) is for services. It supports graceful shutdown, for
 //!   example on SIGTERM.
-//! - [`lead`](Election::lead) is for work that ends by itself.
+//! - [`lead`](Election::lead) is for work that finishes on its own.
 //! - [`campaign`](Election::campaign) wins a single term, and leaves the rest to you.
 
 use std::convert::Infallible;
@@ -35,24 +36,27 @@ use crate::recipes::election::health::{ActiveTerm, ActiveTerms};
 pub use crate::recipes::election::leader::Leader;
 use crate::recipes::readable::inspect_readable;
 
-/// How long a stopped standby waits for the store to undo its campaign. That takes a few requests, and
-/// an outage must not hold up a shutdown.
+/// How long a stopping candidate waits for its entry to be removed from the record. That takes only
+/// a few requests, and an outage must not hold up a shutdown.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The longest pause before a campaign starts again in an outage.
+/// The maximum delay before restarting a campaign during an outage.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// A named leader election on a store: of all its candidates, at most one leads. Cheap to clone.
-/// Nothing is sent before the first campaign.
+/// A named leader election, in which at most one candidate is the leader at a time.
 ///
-/// An election *is* the [lock](crate::Lock) with its name. The holder leads, and its fencing token
-/// is the *term*. `inspect`, listings, `break_lease` and the CLI show a lock.
+/// The handle is cheap to clone, and sends no requests until the first campaign.
 ///
-/// A paused leader can act late, after its successor was elected. Pass the [term](Leadership::term)
-/// along, or write through its [`fence`](LockGuard::fence): then late writes are refused.
+/// An election *is* the [lock](crate::Lock) with the same name. The holder is the leader, and its
+/// fencing token is the *term*. `inspect`, listings, `break_lease` and the CLI all treat it as a
+/// lock.
 ///
-/// Only a candidate that was elected is notified of a loss, by its [`Leadership`]. client-go also
-/// calls `OnStoppedLeading` for candidates that never led.
+/// A leader whose process was frozen can still act after its successor has been elected. To have
+/// such late writes rejected, pass the [term](Leadership::term) along with them, or write through
+/// the guard's [`fence`](LockGuard::fence).
+///
+/// Only an elected candidate is notified of a loss, through its [`Leadership`]. This differs from
+/// client-go, which also calls `OnStoppedLeading` for candidates that never led.
 ///
 /// ```
 /// use std::time::Duration;
@@ -69,11 +73,11 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// # }
 /// ```
 ///
-/// A service that should stop gracefully uses [`lead_until`](Self::lead_until) instead.
+/// For a service that should shut down gracefully, use [`lead_until`](Self::lead_until) instead.
 #[derive(Clone)]
 pub struct Election {
     store: Store,
-    /// The lock without options, for all that is no campaign.
+    /// The lock without `options` applied, used for everything except campaigns.
     lock: Lock,
     options: LockOptions,
     terms: Arc<ActiveTerms>,
@@ -94,135 +98,150 @@ impl Election {
         Self { store, lock, options: LockOptions::new(), terms: Arc::default() }
     }
 
-    /// Replaces all options, also those that were set before, so call it first. [`LockOptions`] says
-    /// which of them work here.
+    /// Replaces all options, including any set earlier, so call this first. See [`LockOptions`] for
+    /// the options that apply here.
     #[must_use = "it returns the changed value"]
     pub fn options(mut self, options: LockOptions) -> Self {
         self.options = options;
         self
     }
 
-    /// How long a leadership lasts without renewal, 30 s by default: see [`LockOptions::ttl()`].
+    /// Sets how long leadership lasts without renewal. Defaults to 30 s. See
+    /// [`LockOptions::ttl()`].
     #[must_use = "it returns the changed value"]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options = self.options.ttl(ttl);
         self
     }
 
-    /// A label that shows others who this is: see [`LockOptions::owner()`].
+    /// Sets the label that identifies this candidate to other processes. See
+    /// [`LockOptions::owner()`].
     #[must_use = "it returns the changed value"]
     pub fn owner(mut self, label: impl Into<String>) -> Self {
         self.options = self.options.owner(label);
         self
     }
 
-    /// Free text for the record: see [`LockOptions::note()`].
+    /// Sets a free-text note to store in the record. See [`LockOptions::note()`].
     #[must_use = "it returns the changed value"]
     pub fn note(mut self, text: impl Into<String>) -> Self {
         self.options = self.options.note(text);
         self
     }
 
-    /// Whether the store's clock may prove that another holder's lease has expired: see
-    /// [`LockOptions::store_clock()`].
+    /// Sets whether the store's clock may be used to prove that another holder's lease has expired.
+    /// See [`LockOptions::store_clock()`].
     #[must_use = "it returns the changed value"]
     pub fn store_clock(mut self, on: bool) -> Self {
         self.options = self.options.store_clock(on);
         self
     }
 
-    /// Data of this candidate for others to read while it leads, such as its address: up to 16
-    /// KiB. A new leader replaces it. To change it while leading, call
-    /// [`set_payload`](LockGuard::set_payload).
+    /// Sets data to publish while this candidate is the leader, such as its address.
+    ///
+    /// The payload can be up to 16 KiB, and each new leader replaces it. To change it while
+    /// leading, call [`set_payload`](LockGuard::set_payload).
     #[must_use = "it returns the changed value"]
     pub fn payload(mut self, payload: Payload) -> Self {
         self.options = self.options.payload(payload);
         self
     }
 
-    /// The lock of this election, with the options of this candidate, for code that works with any
-    /// [`Lock`]. Its holder leads, and its waiters only poll, as all candidates do.
-    /// [`health`](Self::health) does not know of its terms.
+    /// Returns the election's lock with this candidate's options, for code that accepts any
+    /// [`Lock`].
     ///
-    /// Set the options on the election. [`Lock::options`] would replace those that make it a candidate.
+    /// The lock's holder is the leader. Like all candidates, its waiters poll rather than queue.
+    /// [`health`](Self::health) doesn't track terms won through this lock.
+    ///
+    /// Set options on the election, not on the lock: [`Lock::options`] would replace the options
+    /// that a candidate needs.
     #[doc(hidden)]
     pub fn to_lock(&self) -> Lock {
-        // A hand-off writes nothing, so observers would miss the new term. And a standby may wait for
-        // months in any order, so it only polls, and saves the renewals of a ticket.
+        // Disable hand-offs: they write nothing, so observers would miss the new term. Disable the
+        // queue too: a standby may wait for months and the order doesn't matter, so it would be
+        // wasteful to keep renewing a ticket.
         let mut options = self.options.clone().local_handoff(false).queue(false);
 
-        // An acquisition without a payload keeps the one in the record. Observers would then see the
-        // former leader's address under the new leader's name, so we always write one.
+        // Always write a payload. An acquisition without one keeps the stored payload, so observers
+        // would see the former leader's address under the new leader's name.
         if options.payload.is_none() {
             options.payload = Some(Payload::from_json_str("null").expect("null is JSON"));
         }
         self.lock.clone().options(options)
     }
 
-    /// Campaigns until elected. Once the store has responded, the campaign outlasts an outage of
-    /// any length, and logs a warning every 30 to 45 s of it.
+    /// Campaigns until this candidate is elected.
+    ///
+    /// Once the store has responded, the campaign survives outages of any length. During an outage,
+    /// it logs a warning every 30 to 45 s.
     ///
     /// # Errors
-    /// As [`Lock::acquire`]. But [`Unavailable`](ErrorKind::Unavailable) is only returned if the
-    /// store has never responded, because its endpoint may be wrong then.
+    /// The same as [`Lock::acquire`], except that [`Unavailable`](ErrorKind::Unavailable) is
+    /// returned only if the store has never responded, since the endpoint may then be wrong.
     ///
     /// # Cancel safety
-    /// Cancel safe. A candidate that is elected after the future was dropped resigns in the
+    /// Cancel safe. If the candidate is elected after the future is dropped, it resigns in the
     /// background.
     pub async fn campaign(&self) -> Result<Leadership> {
         let guard = self.acquire_through_outages().await?;
         Ok(self.begin_term(guard))
     }
 
-    /// Becomes the leader if nobody else leads, without waiting.
+    /// Becomes the leader if there is none, without waiting.
     ///
     /// # Errors
-    /// As [`Lock::try_acquire`]: [`Busy`](ErrorKind::Busy) if somebody else leads.
+    /// [`Busy`](ErrorKind::Busy) if another candidate is the leader. Otherwise the same as
+    /// [`Lock::try_acquire`].
     ///
     /// # Cancel safety
-    /// As [`campaign`](Self::campaign).
+    /// The same as [`campaign`](Self::campaign).
     pub async fn try_campaign(&self) -> Result<Leadership> {
         let guard = self.candidate()?.try_acquire().await?;
         Ok(self.begin_term(guard))
     }
 
-    /// Campaigns until elected, waiting for at most `limit`. A limit of zero does not wait; `None`
-    /// waits forever.
+    /// Campaigns until this candidate is elected, waiting for at most `limit`.
+    ///
+    /// A limit of zero doesn't wait, and `None` waits forever.
     ///
     /// # Errors
-    /// With a limit, as [`Lock::acquire_timeout`]: [`Busy`](ErrorKind::Busy) if somebody else still
-    /// leads then.
+    /// With a limit, the same as [`Lock::acquire_timeout`]. In particular, returns
+    /// [`Busy`](ErrorKind::Busy) if another candidate is still the leader when the time is up.
     ///
     /// # Cancel safety
-    /// As [`campaign`](Self::campaign).
+    /// The same as [`campaign`](Self::campaign).
     pub async fn campaign_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Leadership> {
         let Some(limit) = limit.into() else { return self.campaign().await };
         let guard = self.candidate()?.acquire_timeout(limit).await?;
         Ok(self.begin_term(guard))
     }
 
-    /// Campaigns, and runs `work` as the leader. A loss of the leadership immediately drops the work.
-    /// Then this candidate campaigns again, and restarts the work in its next term. When the work has
-    /// returned, it resigns and returns the result. An `Err` is recorded as a failure, with only its
-    /// type, and ends the candidacy too.
+    /// Campaigns, and then runs `work` as the leader.
     ///
-    /// **To shut down gracefully, use [`lead_until`](Self::lead_until).** A standby never runs the
-    /// work, so it would not see a request to stop in there. And a `select!` with the signal would
-    /// cut the leader's work off, and could exit before the resignation.
+    /// If leadership is lost, the work is dropped immediately. The candidate then campaigns again,
+    /// and restarts the work in its next term.
     ///
-    /// Work is only dropped at an await point. Work that blocks its thread keeps running, and its
-    /// late output is discarded; [`health`](Self::health) shows this.
+    /// When the work returns, the candidate resigns and this returns the work's result. An `Err`
+    /// also ends the candidacy, and is recorded as a failure with only the error's type.
     ///
-    /// Each term gets a clone of `work`. To change a variable from it, put that into a `Mutex`.
+    /// **To shut down gracefully, use [`lead_until`](Self::lead_until).** Checking for a stop
+    /// request inside the work isn't enough, because a standby never runs the work. Racing this
+    /// call against a signal in `select!` would cut off the leader's work, and the process could
+    /// exit before it has resigned.
+    ///
+    /// The work can only be dropped at an await point. Work that blocks its thread keeps running,
+    /// and its late output is discarded. [`health`](Self::health) detects this case.
+    ///
+    /// `work` is cloned for each term. To mutate a captured variable, put it in a `Mutex`.
     ///
     /// # Errors
-    /// The work's error. Or as [`campaign`](Self::campaign), for each campaign, so an outage of a store that
-    /// has responded before is not an error. [`ShutDown`](ErrorKind::ShutDown) also ends the work of a
-    /// leader.
+    /// Returns the work's error, or an error from any [`campaign`](Self::campaign). An outage
+    /// therefore isn't an error if the store has responded before.
+    /// [`ShutDown`](ErrorKind::ShutDown) also ends a leader's work.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work and resigns in the background.
-    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
     pub async fn lead<T, E: From<Error>>(
         &self,
         work: impl AsyncFn(&Leadership) -> Result<T, E> + Clone,
@@ -231,18 +250,19 @@ impl Election {
         Ok(output.expect("only a stop ends a campaign without an error"))
     }
 
-    /// Runs `work` as the [leader](Self::lead), and shuts down gracefully when `stop` completes,
-    /// whatever its output.
+    /// Like [`lead`](Self::lead), but shuts down gracefully when `stop` completes.
     ///
-    /// - A standby gives up its campaign, and returns `None` immediately. If a write of that
-    ///   campaign is in flight, it first waits up to 2 s to undo it.
-    /// - A leader's work is *asked* to stop: [`Leadership::is_stopping`] turns true. The work keeps
-    ///   its leadership for as long as it needs to finish. Then the leader resigns and returns the
-    ///   output.
+    /// The output of `stop` is ignored. What happens next depends on the candidate's role:
     ///
-    /// For SIGTERM, `stop` is the `recv()` of a `tokio::signal::unix::signal`, which needs tokio's
-    /// feature `signal`. The process can exit right afterwards, and the next candidate need not
-    /// wait for the TTL.
+    /// - A standby cancels its campaign and returns `None` immediately. If the campaign has a write
+    ///   in flight, the standby first waits up to 2 s to undo it.
+    /// - A leader *asks* its work to stop: [`Leadership::is_stopping`] becomes true. The work keeps
+    ///   the leadership for as long as it needs to finish. The leader then resigns and returns the
+    ///   work's output.
+    ///
+    /// To stop on SIGTERM, pass the `recv()` future of a `tokio::signal::unix::signal`, which
+    /// requires tokio's `signal` feature. The process can exit as soon as this returns, and the
+    /// next candidate doesn't have to wait for the TTL.
     ///
     /// ```
     /// use std::time::Duration;
@@ -272,11 +292,11 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// [`Lost`](ErrorKind::Lost): the leadership was lost after the stop, so the work was dropped
-    /// before it had finished. Others as [`lead`](Self::lead).
+    /// [`Lost`](ErrorKind::Lost) if leadership was lost after `stop` completed, so the work was
+    /// dropped before it finished. Otherwise the same as [`lead`](Self::lead).
     ///
     /// # Cancel safety
-    /// As [`lead`](Self::lead).
+    /// The same as [`lead`](Self::lead).
     pub async fn lead_until<T, E: From<Error>>(
         &self,
         stop: impl Future,
@@ -306,8 +326,7 @@ impl Election {
                     if output.is_err() {
                         leadership.guard.mark_failed_with::<E>();
                     }
-                    // The work has ended, so its output matters more than a failed resignation. The
-                    // lease then expires by itself.
+                    // Return the work's output even if resigning fails. The lease will then expire.
                     let _ = leadership.resign().await;
                     return output.map(Some);
                 }
@@ -322,8 +341,8 @@ impl Election {
         }
     }
 
-    /// Waits until a dropped campaign or leadership has left the record. If the process exited before
-    /// that, its entry could keep the other candidates waiting for a TTL.
+    /// Waits until the entry of a dropped campaign or leadership has been removed from the record.
+    /// If the process exited sooner, the entry could block the other candidates for a TTL.
     fn wait_for_withdrawal(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             tokio::select! {
@@ -334,11 +353,12 @@ impl Election {
         })
     }
 
-    /// Reads once who leads; `None` if nobody does. See [`observe`](Self::observe) for crashed
-    /// leaders.
+    /// Reads the current leader, or returns `None` if there is none.
+    ///
+    /// See [`observe`](Self::observe) for how long a crashed leader stays visible.
     ///
     /// # Errors
-    /// The name is invalid, the store does not respond, or the record is corrupt.
+    /// Fails if the name is invalid, the store doesn't respond, or the record is corrupt.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -346,44 +366,47 @@ impl Election {
         inspect_readable(&self.lock).await.map(Leader::of)
     }
 
-    /// Streams the current leader, and then each change of term or payload. `None` means that
-    /// nobody leads.
+    /// Returns a stream that yields the current leader, and then each change of term or payload.
+    /// `None` means that there is no leader.
     ///
-    /// It polls with conditional reads, up to 100 ms apart after a change and later up to 3 s, and
-    /// can miss a shorter term. It does not poll while two items are buffered. Dropping the stream
-    /// ends it. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that
+    /// The stream polls with conditional reads, at intervals of up to 100 ms after a change,
+    /// growing to 3 s. It can miss a term shorter than the interval. Polling pauses while two items
+    /// are buffered, and stops when the stream is dropped. With
+    /// [`TaskRuntime::Current`](crate::TaskRuntime::Current), call this method from within that
     /// runtime.
     ///
-    /// **A crashed leader** stays visible until it has a successor, or until its lease has expired
-    /// by the store's clock. On your own [`ObjectStore`](crate::Store::from_object_store), only a
-    /// successor replaces it.
+    /// **A crashed leader** stays visible until it has a successor, or until its lease expires by
+    /// the store's clock. If you supply your own [`ObjectStore`](crate::Store::from_object_store),
+    /// it stays visible until it has a successor.
     ///
     /// # Errors
-    /// The stream yields errors as items, each reported once: the leader is unknown then. A store
-    /// that does not respond is reported after 30 s. The stream continues, and ends only after an
-    /// invalid name or a store shutdown.
+    /// Each error is yielded once as an item, and means that the leader is unknown. An unresponsive
+    /// store is reported after 30 s. The stream continues after an error, unless the name is
+    /// invalid or the store has shut down.
     pub fn observe(&self) -> impl Stream<Item = Result<Option<Leader>>> + Send + Unpin + use<> {
         self.lock.observe().map_ok(Leader::of)
     }
 
-    /// The health of this candidate, for a liveness probe. It sends no request.
+    /// Returns this candidate's health for a liveness probe, without sending a request.
     ///
-    /// A candidate is unhealthy while it has a [`Leadership`] whose lease is at risk or lost. Ask a
-    /// clone of the election that campaigned. A candidate that never led, or has dropped its lost
-    /// leadership, is healthy: a restart would not help it.
+    /// Call this on the handle that campaigned, or on a clone of it.
+    ///
+    /// A candidate is unhealthy while it has a [`Leadership`] whose lease is at risk or lost. It's
+    /// healthy if it has never led or has dropped its lost leadership, since a restart wouldn't
+    /// help.
     pub fn health(&self) -> CandidateHealth {
         self.terms.health()
     }
 
-    /// The name.
+    /// Returns the election's name.
     pub fn name(&self) -> &str {
         self.lock.name()
     }
 
-    /// Reads the record once: the leader, past leaders and the payload.
+    /// Reads the election's record, with the leader, past leaders and the payload.
     ///
     /// # Errors
-    /// As [`Lock::inspect`].
+    /// The same as [`Lock::inspect`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -391,7 +414,7 @@ impl Election {
         self.lock.inspect().await
     }
 
-    /// The lock for a campaign, unless the options make no sense for a leader.
+    /// Returns the lock to campaign with. Fails if an option isn't supported for elections.
     fn candidate(&self) -> Result<Lock> {
         let refused = if self.options.fair {
             "fairness: its waiters have no queue"
@@ -407,10 +430,10 @@ impl Election {
         Leadership { _active: self.terms.add(&guard), guard, stopping: watch::Sender::new(false) }
     }
 
-    /// Acquires the lock, and starts again whenever an acquisition has given up on an outage.
+    /// Acquires the lock, retrying whenever an acquisition fails because of an outage.
     ///
-    /// An outage hits all candidates together. If they gave up, nobody would lead after it, and a
-    /// campaign in a background task would end without anybody seeing its error.
+    /// An outage affects all candidates at once. If they gave up, there would be no leader
+    /// afterwards, and a campaign in a background task would end with an error that nobody sees.
     fn acquire_through_outages(&self) -> BoxFuture<'_, Result<LockGuard>> {
         Box::pin(async move {
             let lock = self.candidate()?;
@@ -424,27 +447,28 @@ impl Election {
                 }
                 tracing::warn!(election = %self.name(), %error, "the store is unavailable: still campaigning");
 
-                // An acquisition has usually tried for 30 s by now. The pause is for one that fails at
-                // once, which would otherwise make this a busy loop.
+                // The acquisition has usually been retrying for 30 s already. Pause anyway, so that
+                // one that fails immediately doesn't cause a busy loop.
                 self.store.sleep(LONGEST_PAUSE.mul_f64(self.store.random())).await?;
             }
         })
     }
 }
 
-/// Calls `work` by value. The compiler cannot prove that the future of a call by reference is `Send`.
+/// Calls `work` by value, because the compiler can't prove that the future from a call by reference
+/// is `Send`.
 async fn call_once<T>(work: impl AsyncFnOnce(&Leadership) -> T, leadership: &Leadership) -> T {
     work(leadership).await
 }
 
-/// The right to lead. The library renews it in the background.
+/// The right to act as the leader for one term. Its lease is renewed in the background.
 ///
-/// If renewals keep failing, the leadership ends *before* another candidate can be elected. Then
-/// [`is_leader`](Self::is_leader) turns false, [`lost`](LockGuard::lost) completes, and
+/// If renewals keep failing, the leadership ends *before* another candidate can be elected. At that
+/// point [`is_leader`](Self::is_leader) becomes false, [`lost`](LockGuard::lost) completes, and
 /// [`run`](LockGuard::run) drops its work.
 ///
-/// Dropping it resigns in the background. [`Store::shutdown`](crate::Store::shutdown) also resigns,
-/// and waits for it.
+/// Dropping this value resigns in the background. [`Store::shutdown`](crate::Store::shutdown) also
+/// resigns, and waits for the resignation to complete.
 #[must_use = "dropping it resigns"]
 pub struct Leadership {
     guard: LockGuard,
@@ -461,61 +485,67 @@ impl fmt::Debug for Leadership {
 }
 
 impl Leadership {
-    /// The term: the lock's fencing token, larger than each earlier leader's. A receiver that keeps
-    /// the largest term and rejects smaller ones never obeys a former leader.
+    /// Returns the term, which is the lock's fencing token.
+    ///
+    /// The term is greater than that of every earlier leader. A receiver that remembers the highest
+    /// term and rejects lower ones never obeys a former leader.
     pub fn term(&self) -> FencingToken {
         self.guard.token()
     }
 
-    /// The guard of the election's lock, for example to [fence](LockGuard::fence) writes, or to
-    /// wait until the leadership is [lost](LockGuard::lost).
+    /// Returns the guard for the election's lock. Use it, for example, to [fence](LockGuard::fence)
+    /// writes or to wait until leadership is [lost](LockGuard::lost).
     pub fn guard(&self) -> &LockGuard {
         &self.guard
     }
 
-    /// Whether this is the leader now, by this process's clocks.
+    /// Returns whether this candidate is still the leader, according to this process's clocks.
     ///
-    /// Once false, it stays false, except with [late renewals](crate::StoreBuilder::late_renewals).
+    /// Once false, this stays false unless [late renewals](crate::StoreBuilder::late_renewals) are
+    /// enabled.
     pub fn is_leader(&self) -> bool {
         self.guard.is_held()
     }
 
-    /// Whether the work should finish what it has begun and return, because the `stop` of
-    /// [`Election::lead_until`] has completed. It is always false otherwise.
+    /// Returns whether the work should finish what it has started and return.
     ///
-    /// It only changes while the work awaits, because `stop` is polled in the same task. Work that blocks
-    /// should look at a flag of its own, or sleep with [`Store::sleep`].
+    /// This becomes true when the `stop` future passed to [`Election::lead_until`] completes, and
+    /// is always false otherwise.
+    ///
+    /// The value can only change while the work is awaiting, because `stop` is polled in the same
+    /// task. Blocking work should check its own flag, or sleep with [`Store::sleep`].
     pub fn is_stopping(&self) -> bool {
         *self.stopping.borrow()
     }
 
-    /// Completes when [`is_stopping`](Self::is_stopping) is true, or this leadership is dropped. Use it
-    /// to cut short a wait between two pieces of work.
+    /// Waits until [`is_stopping`](Self::is_stopping) is true or this leadership is dropped. Use it
+    /// to interrupt a wait between two pieces of work.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut stopping = self.stopping.subscribe();
         async move {
-            // It fails if the leadership was dropped, after which its work has to stop too.
+            // An error means that the leadership was dropped, so the work must stop then too.
             let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
         }
     }
 
-    /// Asks the work to stop once `stop` has completed. It never returns, because the work goes on.
+    /// Waits for `stop`, and then asks the work to stop. Never completes, so that the work keeps
+    /// running in the caller's `select!`.
     async fn ask_to_stop_after(&self, stop: impl Future<Output = ()>) -> Infallible {
         stop.await;
         self.stopping.send_replace(true);
         pending().await
     }
 
-    /// Resigns, with one write. The next candidate that polls is elected.
+    /// Resigns with a single write. The next candidate to poll is elected.
     ///
     /// # Errors
-    /// As [`LockGuard::release`].
+    /// The same as [`LockGuard::release`].
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the resignation.
+    /// Dropping the future doesn't stop the resignation.
     pub async fn resign(self) -> Result<ReleaseOutcome> {
         self.guard.release().await
     }

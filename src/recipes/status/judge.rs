@@ -1,8 +1,8 @@
-//! Makes a [`JobStatus`] of a record. It performs no I/O.
+//! Computes a job's [`JobStatus`] from its record. This module performs no I/O.
 //!
-//! A success has two dates, and either can be too late: that of its host if the clock is ahead, and that
-//! of the store if the record has been copied since. So the earlier one counts, or a job that has
-//! stopped would stay in good health.
+//! A success has two timestamps, and either can be too late: the host's if its clock is ahead, and
+//! the store's if the record has since been copied. We use the earlier one, or a job that has
+//! stopped running would still look healthy.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,33 +17,33 @@ use leaselock::{Error, ErrorKind, Result};
 use crate::recipes::status::periods::{Periods, latest_schedule};
 use crate::recipes::status::verdict::{Health, JobStatus};
 
-/// How far a host's date may be from the store's without any clock being wrong. The dates of buckets have
-/// whole seconds, and lag by a few.
+/// How far a host's timestamp may differ from the store's when neither clock is wrong. A bucket's
+/// timestamps have one-second resolution, and lag by a few seconds.
 const USUAL_SKEW: Duration = Duration::from_secs(10);
 
-/// The bounds of how far a call of `once_per` lets its host's clock be from the store's. Between them
-/// it is half a period.
+/// `once_per` tolerates a skew of half a period between the host's clock and the store's, clamped
+/// to these bounds.
 const MIN_CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 const MAX_CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
 
-/// How far ahead of us a record's period may begin, or its last write may be dated. A new call of
-/// `once_per` has this limit for the period too.
+/// How far in the future a record's period may start, or its last write may be dated. A new
+/// `once_per` call applies the same limit to the period.
 const MAX_LEAD: Duration = Duration::from_secs(10 * 60);
 
-/// All that we know of a run whose lease has expired.
+/// The description of a run whose lease expired. We can't tell which of the two happened.
 const CRASH: &str = "died or was cut off";
 
-/// What the present holder of a job's record is doing.
+/// What the current holder of a job's record is doing.
 #[derive(Clone, Copy)]
 enum Activity<'a> {
     Idle,
     Running(&'a HolderInfo),
-    /// The lease of a run has expired, and nobody has taken over.
+    /// A run's lease has expired, and nobody has taken over.
     Crashed(&'a HolderInfo),
     Paused(&'a HolderInfo),
 }
 
-/// The verdict on a name that has no record.
+/// Returns the status for a name that has no record.
 pub(super) fn absent(name: &str, within: Option<Duration>) -> JobStatus {
     JobStatus {
         name: name.to_owned(),
@@ -53,7 +53,7 @@ pub(super) fn absent(name: &str, within: Option<Duration>) -> JobStatus {
     }
 }
 
-/// The verdict on a job that cannot be judged because of `error`.
+/// Returns the status of a job that can't be evaluated because of `error`.
 pub(super) fn unreadable(name: &str, error: &Error) -> JobStatus {
     JobStatus {
         health: Health::Unreadable,
@@ -63,8 +63,9 @@ pub(super) fn unreadable(name: &str, error: &Error) -> JobStatus {
     }
 }
 
-/// Refuses a record whose last write is dated far after `now`, as happens when a clock that the host
-/// shares with the store is set back (hazard H75). Its success would look fresh until that date.
+/// Fails if the record's last write is dated far after `now`. Its success would otherwise look
+/// recent until that date. This happens when a clock shared by the host and the store is set back
+/// (hazard H75).
 pub(super) fn refuse_future_write(info: &LockInfo, now: SystemTime) -> Result<()> {
     if info.last_modified.is_some_and(|written| between(now, written) > MAX_LEAD) {
         let message = "its record was written in the future; correct the clocks, and `forget` the \
@@ -74,11 +75,12 @@ pub(super) fn refuse_future_write(info: &LockInfo, now: SystemTime) -> Result<()
     Ok(())
 }
 
-/// Judges a job by the age of its last success alone, so that it may be tried often, and fail now and
-/// then.
+/// Evaluates a job only by the age of its last success. This suits a job that is attempted often
+/// and may fail occasionally.
 pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> JobStatus {
     let mut verdict = facts(info, now);
-    // A later write, such as that of a failed run, gets the record past `refuse_future_write`.
+    // `refuse_future_write` misses a future success if the record has been written since, for
+    // example by a failed run.
     if let Some(success) = &verdict.last_success
         && between(now, success.ended_at().min(success.to)) > MAX_LEAD
     {
@@ -88,7 +90,7 @@ pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> JobS
     verdict.within = within;
     verdict.is_ok = verdict.age.is_some_and(|age| age <= within);
 
-    // A schedule decides nothing here, so one that we cannot read is only missing from the display.
+    // The schedule is only for display here, so omit it if we can't parse it.
     let periods = info.period.as_ref().and_then(|recorded| Periods::new(info, recorded, None).ok());
     if let Some(periods) = &periods {
         verdict.periods = periods.latest(now).unwrap_or_default();
@@ -113,7 +115,7 @@ pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> JobS
     verdict
 }
 
-/// Judges a scheduled job by the schedule in its record.
+/// Evaluates a scheduled job against the schedule in its record.
 pub(super) fn by_schedule(info: &LockInfo, grace: Option<Duration>, now: SystemTime) -> JobStatus {
     let Some(recorded) = &info.period else {
         return JobStatus {
@@ -131,7 +133,8 @@ fn by_periods(
     grace: Option<Duration>,
     now: SystemTime,
 ) -> Result<JobStatus> {
-    // Its callers refuse to run, and the success in the record would count until that time.
+    // If the period is in the future, the job's callers refuse to run, and the recorded success
+    // would keep the job looking healthy until then.
     if between(now, recorded.start) > MAX_LEAD {
         let message = "its period lies in the future; correct the clocks, and `forget` the key \
                        only if this remains";
@@ -141,20 +144,23 @@ fn by_periods(
     let mut verdict = facts(info, now);
     verdict.periods = periods.latest(now)?;
 
-    // A store without dates leaves us with those of the hosts. One in the future would excuse every firing.
+    // If the store has no timestamps, we only have the hosts'. Ignore a success dated in the
+    // future, which would count for every firing until then.
     let succeeded_at =
         verdict.last_success.as_ref().map(|success| end_for_periods(success, recorded));
     let next_due = periods.next_due(succeeded_at.filter(|&at| between(now, at) <= USUAL_SKEW))?;
 
-    // A run has time until the end of its period. Otherwise the next one has to begin.
+    // A running job has until the end of its period. Otherwise the deadline is for starting the
+    // next run.
     let activity = Activity::of(info);
     let is_running = matches!(activity, Activity::Running(_));
     let due = if is_running { recorded.end } else { next_due };
     let deadline = periods.after_grace(due)?;
     let is_late = now > deadline;
 
-    // A second attempt is the normal answer to a failure, so it raises no alarm while it runs. But a job
-    // that fails again, or in each period, must not look well whenever it is running.
+    // Retrying once after a failure is normal, so don't raise an alarm during the second attempt.
+    // But a job that fails again, or fails in every period, must not look healthy just because it's
+    // running.
     let failure = open_failure(info);
     let has_missed_a_period = next_due < recorded.start;
     let is_first_retry = is_running && info.attempts <= 1 && !has_missed_a_period;
@@ -170,7 +176,8 @@ fn by_periods(
         _ if is_late => Health::Late,
         _ => Health::Ok,
     };
-    // An alert compares the age of the last success with this, so we express the deadline as an age.
+    // Express the deadline as an age, because alerts compare `within` to the age of the last
+    // success.
     let allowed_until = if verdict.is_ok { deadline } else { UNIX_EPOCH };
     verdict.within = between(verdict.succeeded_at.unwrap_or(UNIX_EPOCH), allowed_until);
 
@@ -181,7 +188,7 @@ fn by_periods(
         activity.describe(now),
     ]);
 
-    // A host that has died is worth knowing about, even if another has done its work.
+    // Mention a recent failure, such as a dead host, even if another host has since done the work.
     if verdict.why.is_none()
         && let Some(failure) = info.last_failure()
         && verdict.periods.first().is_some_and(|oldest| failure.from >= oldest.start)
@@ -193,32 +200,35 @@ fn by_periods(
     Ok(verdict)
 }
 
-/// When a `success` has ended, for the question of which firing is due next.
+/// Returns the end time of `success` to use when deciding which firing is due next.
 ///
-/// A clock that is behind looks just like a copy. Its date could lie before a firing that came during the
-/// run, which would then be owed. So we believe the store for as long as a call would tolerate that clock.
+/// A host timestamp earlier than the store's means that the host's clock is behind or that the
+/// record was copied, and we can't tell which. A slow clock could date the success before a firing
+/// that occurred during the run, and that firing would then appear to be due. So we use the store's
+/// timestamp if the difference is within the skew that `once_per` tolerates.
 fn end_for_periods(success: &PastHolder, recorded: &PeriodInfo) -> SystemTime {
     let half_period = between(recorded.start, recorded.end) / 2;
-    // The limit also allows for the time that the write took. Half a period gets no such allowance, because a
-    // copy that is made soon after the job has become late would then pass for a clock that is behind.
+    // Extend the upper bound to allow for the write's latency. Don't extend `half_period`, or a
+    // copy made soon after the job became late would be mistaken for a slow clock.
     let tolerance = half_period.clamp(MIN_CLOCK_TOLERANCE, MAX_CLOCK_TOLERANCE + USUAL_SKEW);
     let by_store = success.ended_at();
     if between(success.to, by_store) > tolerance { success.to } else { by_store }
 }
 
-/// The last hold that went wrong, unless the job has succeeded since.
+/// Returns the last unsuccessful hold, unless the job has succeeded since.
 pub(super) fn open_failure(info: &LockInfo) -> Option<&PastHolder> {
     let success = info.last_success().map(|success| success.token);
     info.last_failure().filter(|failure| Some(failure.token) > success)
 }
 
-/// The parts of a verdict that are only read off the record.
+/// Returns a status with only the fields that come directly from the record.
 fn facts(info: &LockInfo, now: SystemTime) -> JobStatus {
     let success = info.history.iter().rfind(|hold| {
         let is_success = info.kind.is_some_and(|kind| hold.ended.is_success_of(kind));
         is_success && !is_forgotten(info, hold)
     });
-    // The host's date can be any, even one that some platform is unable to show.
+    // Clamp the host's timestamp, which can be anything, even a date that some platforms can't
+    // display.
     let succeeded_at = success.map(|hold| hold.ended_at().min(hold.to).min(now).max(UNIX_EPOCH));
 
     JobStatus {
@@ -265,7 +275,7 @@ impl<'a> Activity<'a> {
     }
 }
 
-/// The time from `earlier` to `later`, or zero if the clocks disagree about their order.
+/// Returns the time from `earlier` to `later`, or zero if `later` is actually earlier.
 fn between(earlier: SystemTime, later: SystemTime) -> Duration {
     later.duration_since(earlier).unwrap_or_default()
 }
@@ -275,8 +285,9 @@ fn join<const COUNT: usize>(phrases: [Option<String>; COUNT]) -> Option<String> 
     if phrases.is_empty() { None } else { Some(phrases.join("; ")) }
 }
 
-/// Describes the failure `last` and the others of its period, as in `exit 1 on web-2, web-3`. One host
-/// alone would send the reader there, although the fault may be on all.
+/// Describes the failure `last` and the other failures in its period, as in
+/// `exit 1 on web-2, web-3`. Naming only the last host would suggest a fault there, when all hosts
+/// may be affected.
 fn describe_failures(last: &PastHolder, periods: Option<&Periods<'_>>) -> String {
     let of_period = periods.and_then(|periods| periods.failures_up_to(last).ok());
 
@@ -311,7 +322,7 @@ fn place(owner: &Owner) -> &str {
     if owner.host.is_empty() { "an unnamed host" } else { &owner.host }
 }
 
-/// Such as `4m 54s` or `26h 3m`.
+/// Formats a duration like `4m 54s` or `26h 3m`.
 fn describe_duration(time: Duration) -> String {
     let rounded = match time.as_secs() {
         0 => Duration::from_millis(time.subsec_millis().into()),
@@ -321,12 +332,12 @@ fn describe_duration(time: Duration) -> String {
     format!("{:#}", SignedDuration::try_from(rounded).unwrap_or(SignedDuration::MAX))
 }
 
-/// Whether an operator has erased this `success`.
+/// Whether an operator has erased this `success` with `forget`.
 fn is_forgotten(info: &LockInfo, success: &PastHolder) -> bool {
     info.history.iter().any(|it| it.token == success.token && it.ended == EndReason::Forgotten)
 }
 
-/// Says by how much the clock of the host that has ended `hold` was wrong, unless it was about right.
+/// Describes the clock skew of the host that ended `hold`. Returns `None` if the skew is normal.
 fn describe_wrong_clock(hold: &PastHolder) -> Option<String> {
     let (by_host, by_store) = (WallTime::from(hold.to), WallTime::from(hold.ended_at()));
     let (error, direction) = if by_host > by_store {

@@ -1,9 +1,9 @@
-//! The status of all scheduled jobs: see [`Store::status`](crate::Store::status). It needs the
-//! feature `schedule`.
+//! Reports the status of scheduled jobs. See [`Store::status`](crate::Store::status). Requires the
+//! `schedule` feature.
 //!
-//! A store may have millions of payments and items, so we never list its keys. Instead, a
-//! scheduled job's calls write a *marker*, the key `=jobs/NAME`. We list only the markers, and
-//! evaluate each job from its one record.
+//! A store may have millions of keys for payments and batch items, so we never list them all.
+//! Instead, calls to a scheduled job write a *marker*: the key `=jobs/NAME`. We list only the
+//! markers, and evaluate each job from its own record.
 
 mod judge;
 mod periods;
@@ -26,7 +26,7 @@ pub use crate::recipes::status::verdict::{
     Health, JobStatus, Overview, PeriodOutcome, PeriodVerdict,
 };
 
-/// How many jobs are read at a time.
+/// The maximum number of jobs to read concurrently.
 const CONCURRENT_JOBS: usize = 64;
 
 /// A query for the status of jobs. Create one with [`Store::status`](crate::Store::status).
@@ -52,45 +52,53 @@ impl StatusQuery {
 
     /// Limits the query to these jobs.
     ///
-    /// A name stands for the job of that name and for all below it, and one that ends with a slash only
-    /// for the latter. If it stands for nothing, its verdict is [`Absent`](Health::Absent).
+    /// A name matches the job with that name and all jobs under it. A name that ends with a slash
+    /// matches only the jobs under it. A name that matches nothing is reported as
+    /// [`Absent`](Health::Absent).
     pub fn of(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.names.extend(names.into_iter().map(Into::into));
         self
     }
 
-    /// The grace period: how long after a firing time a job may not have started yet, or may still run
-    /// for the period before. The default is an hour, or half a period if that is less.
+    /// Sets the grace period after each firing time.
+    ///
+    /// During the grace period, it's fine if the job hasn't started yet, or if the previous
+    /// period's run is still going. Defaults to an hour, or half a period if that's shorter.
     pub fn grace(mut self, time: Duration) -> Self {
         self.grace = Some(time);
         self
     }
 
-    /// How old the last success of each [named](Self::of) job may be. A job without a schedule needs this.
-    /// A name then stands for one job, and not for those below it.
+    /// Sets the maximum age of each [named](Self::of) job's last success.
     ///
-    /// Only this age then decides, also for a scheduled job, which may therefore fail now and then.
-    /// The [grace](Self::grace) is ignored.
+    /// This is required for a job without a schedule. When it's set, each name matches only that
+    /// job, and not the jobs under it.
     ///
-    /// The success of a lock is a release that has reported no trouble, so call
-    /// [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error. That of a key is
-    /// a run whose result was recorded and not forgotten, and never a plain hold.
+    /// The age is then the only criterion, even for a scheduled job, so occasional failures are
+    /// tolerated. The [grace period](Self::grace) is ignored.
+    ///
+    /// What counts as a success depends on the job:
+    /// - For a lock, it's a release that reported no problem, so call
+    ///   [`mark_failed`](crate::LockGuard::mark_failed) if your work returns an error.
+    /// - For a key, it's a run whose result was recorded and hasn't been forgotten. Holding the key
+    ///   as a plain lock never counts.
     pub fn succeeded_within(mut self, age: Duration) -> Self {
         self.succeeded_within = Some(age);
         self
     }
 
-    /// Evaluates the jobs, and writes nothing.
+    /// Evaluates the jobs, without writing anything.
     ///
-    /// It lists the scheduled jobs, once for each name if there are names, and reads a few records for each
-    /// job. The store's other keys add no requests.
+    /// This lists the scheduled jobs, once per name if you gave names, and reads a few records per
+    /// job. Other keys in the store don't add any requests.
     ///
     /// # Errors
-    /// A job that needs attention is not an error, nor is a store without jobs: look at
-    /// [`Overview::is_ok`].
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a named job needs
-    ///   [`succeeded_within`](Self::succeeded_within), or that is zero, or is given for a prefix. Or a
-    ///   name is that of a batch, which [`Each::inspect`] shows.
+    /// It isn't an error if a job needs attention or if the store has no jobs. Check
+    /// [`Overview::is_ok`] for those cases.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions) if:
+    ///   - a named job needs [`succeeded_within`](Self::succeeded_within), but it isn't set;
+    ///   - `succeeded_within` is zero, or is used with a prefix; or
+    ///   - a name refers to a batch. Use [`Each::inspect`] for batches.
     /// - [`InvalidName`](ErrorKind::InvalidName), or a storage error.
     ///
     /// # Cancel safety
@@ -127,7 +135,7 @@ impl StatusQuery {
 
         let mut jobs: Vec<_> = jobs.into_values().collect();
         jobs.sort_by_key(rank);
-        // A monitor with a mistyped address would otherwise stay calm for ever.
+        // Finding no jobs is a problem, or a monitor with a mistyped store URL would never alert.
         let is_ok = !jobs.is_empty() && jobs.iter().all(|job| job.is_ok);
         Ok(Overview { is_ok, jobs })
     }
@@ -144,10 +152,11 @@ impl StatusQuery {
         Err(Error::new(ErrorKind::InvalidOptions, message))
     }
 
-    /// Fails if `name`, which is no scheduled job, is the prefix of a batch.
+    /// Fails if `name` is the prefix of a batch. Called for names that aren't scheduled jobs.
     async fn refuse_batch(&self, name: &str) -> Result<()> {
         let prefix = name.strip_suffix('/').unwrap_or(name);
-        // We only guess that there is one, so an error counts as none. The caller is told of a fault anyway.
+        // This lookup is only a guess, so treat an error as "no batch". The caller reports a
+        // problem with the name either way.
         let Ok(Some(_)) = Each::new(self.store.clone(), prefix.to_owned()).plan().await else {
             return Ok(());
         };
@@ -159,7 +168,7 @@ impl StatusQuery {
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
 
-    /// The verdict on the lock or key that has this name, if there is one.
+    /// Returns the status of the lock or key called `name`, or `None` if it has no record.
     async fn judge_named(&self, name: &str) -> Result<Option<JobStatus>> {
         let (info, now) = self.read_record(name).await?;
         if info.state == LockState::Absent {
@@ -173,7 +182,8 @@ impl StatusQuery {
         if let Some(within) = self.succeeded_within {
             return Ok(judge::by_age(info, within, now));
         }
-        // `forget` erases the schedule of a job until its next call, but not its marker.
+        // Check the marker too: `forget` erases a job's schedule until its next call, but keeps the
+        // marker.
         if info.period.is_some() || is_marked(&self.store, &info.name).await? {
             return Ok(judge::by_schedule(info, self.grace, now));
         }
@@ -198,7 +208,7 @@ impl StatusQuery {
         Ok(verdicts.into_iter().flatten().collect())
     }
 
-    /// `None` if the job is retired.
+    /// Returns the status of a job whose marker was listed, or `None` if the job is retired.
     async fn judge_listed(&self, name: &str) -> Result<Option<JobStatus>> {
         if !is_marked(&self.store, name).await? {
             return Ok(None);
@@ -211,12 +221,12 @@ impl StatusQuery {
         Ok(Some(self.with_output(verdict, &info).await))
     }
 
-    /// The record of a job, and the time by which to judge it.
+    /// Reads a job's record, and returns it with the time to use as "now" when evaluating it.
     async fn read_record(&self, name: &str) -> Result<(LockInfo, SystemTime)> {
         let mut info = inspect_readable(&self.store.lock(name)).await?;
         let now = self.store.time_of_read(&info).await?;
         judge::refuse_future_write(&info, now)?;
-        // If we have had to use our own clock, it may be a little behind.
+        // If `now` fell back to the local clock, it may be slightly behind the store's.
         let now = info.last_modified.map_or(now, |written| now.max(written));
 
         if info.seems_expired(now) {
@@ -225,8 +235,8 @@ impl StatusQuery {
         Ok((info, now))
     }
 
-    /// Adds the output of a failure after which the job has not succeeded. If that cannot be read, the
-    /// verdict is still worth having.
+    /// Adds the stored output of the last failure, unless the job has succeeded since. Ignores read
+    /// errors, because the status is still useful without the output.
     async fn with_output(&self, mut verdict: JobStatus, info: &LockInfo) -> JobStatus {
         if let Some(failure) = judge::open_failure(info) {
             let output = Output::new(self.store.clone(), info.name.clone());
@@ -236,7 +246,7 @@ impl StatusQuery {
     }
 }
 
-/// Takes the scheduled job `name` off the list.
+/// Removes the scheduled job `name` from the status list by forgetting its marker.
 pub(crate) fn retire<'a>(store: &'a Store, name: &'a str) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
         store.validate_name(Kind::Once, name)?;
@@ -249,7 +259,8 @@ pub(crate) fn retire<'a>(store: &'a Store, name: &'a str) -> BoxFuture<'a, Resul
     })
 }
 
-/// Makes a verdict of an unreadable record, which must not hide how the other jobs are doing.
+/// Converts an `UnreadableRecord` error into a status, so that one bad record doesn't hide the
+/// status of the other jobs.
 fn or_unreadable(name: &str, outcome: Result<Option<JobStatus>>) -> Result<Option<JobStatus>> {
     match outcome {
         Err(error) if error.kind() == ErrorKind::UnreadableRecord => {
@@ -259,7 +270,7 @@ fn or_unreadable(name: &str, outcome: Result<Option<JobStatus>>) -> Result<Optio
     }
 }
 
-/// The lower it is, the more a job matters to the reader.
+/// Returns the sort key for the overview. The most important jobs have the lowest rank.
 fn rank(job: &JobStatus) -> u8 {
     match (job.is_ok, job.health) {
         (false, _) => 0,
@@ -276,7 +287,7 @@ fn marker_of(name: &str) -> String {
     format!("{JOBS_FOLDER}{name}")
 }
 
-/// Whether `name` is that of a scheduled job that has not been retired.
+/// Whether `name` is a scheduled job that hasn't been retired.
 async fn is_marked(store: &Store, name: &str) -> Result<bool> {
     match inspect_readable(&store.lock(marker_of(name))).await {
         Ok(marker) => Ok(marker.done.is_some()),

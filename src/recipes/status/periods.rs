@@ -1,4 +1,6 @@
-//! [`Periods`]: what the record of a scheduled job says about its periods, and when the job is due.
+//! [`Periods`]: derives a scheduled job's recent periods and next due time from its record.
+//!
+//! A period runs from one *firing* time of the schedule to the next.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,14 +10,14 @@ use leaselock::schedule::{Period, Schedule};
 
 use crate::recipes::status::verdict::{PeriodOutcome, PeriodVerdict};
 
-/// It covers a scheduler that starts the job late, and is also the default of healthchecks.io.
+/// Allows for a scheduler that starts the job late. This is also the default at healthchecks.io.
 const DEFAULT_GRACE: Duration = Duration::from_secs(60 * 60);
 
-/// A record remembers 16 holds, which is enough for this many periods with two attempts in each.
+/// A record keeps 16 past holds, which covers this many periods at two attempts each.
 const SHOWN_PERIODS: usize = 8;
 
-/// The schedule by which to judge a job. It may have changed between the call that began the `recorded`
-/// period and the one that succeeded in it.
+/// Returns the schedule to evaluate a job against. The schedule may have changed between the call
+/// that started the `recorded` period and the call that succeeded in it.
 pub(super) fn latest_schedule<'a>(info: &'a LockInfo, recorded: &'a PeriodInfo) -> &'a str {
     info.done.as_ref().and_then(|done| done.schedule.as_deref()).unwrap_or(&recorded.schedule)
 }
@@ -30,7 +32,8 @@ pub(super) struct Periods<'a> {
 
 impl<'a> Periods<'a> {
     /// # Errors
-    /// We cannot read the schedule, for example because this host does not know its zone.
+    /// Fails if the schedule can't be parsed, for example because this host doesn't know its time
+    /// zone.
     pub(super) fn new(
         info: &'a LockInfo,
         recorded: &'a PeriodInfo,
@@ -40,9 +43,11 @@ impl<'a> Periods<'a> {
         Ok(Self { info, recorded, schedule, grace })
     }
 
-    /// The first firing that is still owed a success. `succeeded_at` is the end of the last one.
+    /// Returns the earliest firing that still needs a successful run. `succeeded_at` is when the
+    /// last success ended.
     pub(super) fn next_due(&self, succeeded_at: Option<SystemTime>) -> Result<SystemTime> {
-        // The calls that came during a long run may have left, and cannot be blamed for that.
+        // Firings during a long run don't count as missed, because their calls may have exited
+        // without waiting.
         let after_success = match succeeded_at {
             Some(end) => self.schedule.period_at(end)?.end(),
             None => UNIX_EPOCH,
@@ -54,11 +59,13 @@ impl<'a> Periods<'a> {
             return Ok(after_success);
         }
 
-        // Calls move the period on even while the job is paused, which must not renew its grace.
+        // Count from the first missed period. Calls advance the recorded period even while the job
+        // is paused, and that must not restart the grace period.
         Ok(self.first_missed()?.max(after_success))
     }
 
-    /// The start of the periods without a success that lead up to the recorded one, or else of that one.
+    /// Returns the start of the streak of missed periods just before the recorded period. If there
+    /// is no such streak, returns the start of the recorded period.
     fn first_missed(&self) -> Result<SystemTime> {
         let mut first_missed = self.recorded.start;
         for _ in 0..u64::from(self.recorded.missed).min(Schedule::MAX_COUNT) {
@@ -67,22 +74,24 @@ impl<'a> Periods<'a> {
         Ok(first_missed)
     }
 
-    /// The end of the recorded period, by the latest schedule.
+    /// Returns the end of the recorded period, according to the latest schedule.
     fn period_end(&self) -> Result<SystemTime> {
-        // Our rules for the zone may differ from those of the job's hosts. If ours fire an hour
-        // later, we would take the recorded start for the last hour of the period before.
+        // Use the recorded end if the schedule is unchanged, because our time zone rules may differ
+        // from the job's hosts'. If ours fired an hour later, we'd place the recorded start in the
+        // last hour of the previous period.
         if latest_schedule(self.info, self.recorded) == self.recorded.schedule {
             return Ok(self.recorded.end);
         }
         Ok(self.schedule.period_at(self.recorded.start)?.end())
     }
 
-    /// The runs that went wrong in the period of the failure `last`, oldest first.
+    /// Returns the unsuccessful runs in the same period as the failure `last`, oldest first.
     pub(super) fn failures_up_to(&self, last: &PastHolder) -> Result<Vec<&'a PastHolder>> {
-        // The history does not name the period of a run, so we place it by its end, which the store has
-        // dated. If its host's clock was ahead, its start can be later, and has then chosen the period.
+        // The history doesn't store a run's period, so infer it from the run's end time, which
+        // comes from the store's clock. If the host's clock was ahead, the start time can be later
+        // than that. Use the start time then, since it determined the period.
         let time_of = |run: &PastHolder| run.from.max(run.ended_at());
-        // A run can outlast its period, but cannot belong to a later one than the record has.
+        // A run can outlast its period, but can't belong to a later period than the recorded one.
         let since = self.schedule.period_at(time_of(last).min(self.recorded.start))?.start();
         Ok(self
             .runs()
@@ -90,18 +99,18 @@ impl<'a> Periods<'a> {
             .collect())
     }
 
-    /// The end of the grace after `firing`.
+    /// Returns the end of the grace period after `firing`.
     pub(super) fn after_grace(&self, firing: SystemTime) -> Result<SystemTime> {
         let period = self.schedule.period_at(firing)?;
         let length = period.end().duration_since(period.start()).unwrap_or_default();
         let grace = self.grace.unwrap_or(DEFAULT_GRACE.min(length / 2));
-        // No time is that far away, and the sum must not overflow.
+        // Cap the grace period so that the sum can't overflow. A century is as good as forever.
         let century = Duration::from_secs(100 * 365 * 24 * 60 * 60);
         Ok(firing + grace.min(century))
     }
 
-    /// The latest periods, oldest first. They go back no further than the record remembers, and the
-    /// present one is left out while the job may still start.
+    /// Returns the most recent periods, oldest first, going back no further than the record's
+    /// history. Omits the current period if the job hasn't started but still has time to.
     pub(super) fn latest(&self, now: SystemTime) -> Result<Vec<PeriodVerdict>> {
         let first_run = self.runs().map(|run| run.from).min().unwrap_or(self.recorded.start);
         let known_since = self.info.complete_since.unwrap_or(first_run).min(self.recorded.start);
@@ -125,8 +134,9 @@ impl<'a> Periods<'a> {
         Ok(periods)
     }
 
-    /// Whether later holds, such as those of a backfill, may have pushed a success in `period` out of the
-    /// history. Of the recorded period and those that it counts as missed, the record knows without that.
+    /// Whether later holds, such as those of a backfill, may have pushed a success in `period` out
+    /// of the history. This doesn't apply to the recorded period or those counted as missed, whose
+    /// outcomes the record stores separately.
     fn may_have_lost_success(&self, period: &Period) -> Result<bool> {
         let is_incomplete = self.info.complete_since.is_some_and(|since| period.start() <= since);
         Ok(is_incomplete && period.end() <= self.first_missed()?)
@@ -143,8 +153,8 @@ impl<'a> Periods<'a> {
             }
         }
 
-        // The history does not name the period of a run. A host whose clock is wrong can therefore
-        // move a run to the period beside its own, which changes this strip but not the verdict.
+        // The history doesn't store a run's period, so a host with a wrong clock can shift a run
+        // into an adjacent period. That affects the periods shown, but not the job's health.
         let mut runs = self.runs().filter(|run| span.contains(&run.from));
         if runs.clone().any(|run| run.ended == EndReason::Finished) {
             PeriodOutcome::Succeeded

@@ -1,4 +1,4 @@
-//! The answer of [`StatusQuery::read`](super::StatusQuery::read), as plain data.
+//! The plain data types returned by [`StatusQuery::read`](super::StatusQuery::read).
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -13,12 +13,12 @@ use crate::recipes::json::{ms, rfc3339_or_null};
 #[non_exhaustive]
 #[must_use = "`is_ok` says whether a job needs attention"]
 pub struct Overview {
-    /// Whether there are jobs, and none needs attention. If there are none, the store URL may be wrong,
-    /// or the scheduler may never have worked.
+    /// Whether at least one job was found and none needs attention. Finding no jobs may mean that
+    /// the store URL is wrong, or that the scheduler has never worked.
     #[serde(rename = "ok")]
     pub is_ok: bool,
-    /// First the jobs that need attention, then those that are running or paused, and then the rest.
-    /// Each of these is sorted by name.
+    /// The jobs that need attention, followed by those that are running or paused, and then the
+    /// rest. Each group is sorted by name.
     pub jobs: Vec<JobStatus>,
 }
 
@@ -28,70 +28,75 @@ pub struct Overview {
 pub struct JobStatus {
     /// The name of the lock or key.
     pub name: String,
-    /// Whether it needs no attention.
+    /// True unless the job needs attention.
     #[serde(rename = "ok")]
     pub is_ok: bool,
-    /// Its health, in one word.
+    /// A one-word summary of the job's health.
     pub health: Health,
-    /// A human-readable reason, such as `exit 1 on web-3`. A job that is fine has one only if a
-    /// recent run went wrong. It quotes strings from the record, which may contain control
-    /// characters.
+    /// A human-readable reason, such as `exit 1 on web-3`.
+    ///
+    /// A healthy job has one only if it's running or paused, or if a recent run was unsuccessful.
+    /// The text quotes strings from the record, which may contain control characters.
     pub why: Option<String>,
-    /// The output of the failure after which it has not succeeded, if that was kept.
+    /// The output of the last failure, if it was stored and the job hasn't succeeded since.
     pub output: Option<String>,
-    /// The kind of the record that was evaluated; `None` if there is no readable one.
+    /// The kind of the job's record, or `None` if it has no readable record.
     pub kind: Option<Kind>,
-    /// The state of that record.
+    /// The state of the job's record.
     pub state: LockState,
-    /// Its schedule, followed by its time zone unless that is UTC.
+    /// The job's schedule, followed by its time zone unless that is UTC.
     pub schedule: Option<String>,
-    /// Up to eight of the latest periods of that schedule, oldest first.
+    /// The schedule's most recent periods, oldest first. There are at most eight.
     pub periods: Vec<PeriodVerdict>,
-    /// How old the last success may become before the job needs attention, or without a success, the
-    /// time since 1970. It is zero if the job's schedule says that it needs attention now.
+    /// How old the last success may get before the job needs attention.
+    ///
+    /// If the job has no success, this is measured from 1970. It's zero if the job already needs
+    /// attention according to its schedule.
     #[serde(rename = "within_ms", serialize_with = "ms")]
     pub within: Duration,
-    /// The end of the last success that counts, by the store's clock or that of its host, whichever is
-    /// earlier.
+    /// When `last_success` ended, by the store's clock or the host's, whichever is earlier.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub succeeded_at: Option<SystemTime>,
-    /// How long ago that was, by the store's clock if it reports its time, and otherwise by ours.
+    /// The time since `succeeded_at`. Uses the store's clock if the store reports its time, and the
+    /// local clock otherwise.
     #[serde(rename = "age_ms", serialize_with = "ms")]
     pub age: Option<Duration>,
-    /// That success, as the history has it.
+    /// The history entry of the last success that hasn't been forgotten.
     pub last_success: Option<PastHolder>,
-    /// The last hold that went wrong, before or after that success.
+    /// The last unsuccessful hold, whether it came before or after the last success.
     pub last_failure: Option<PastHolder>,
-    /// The past holds that the record remembers, oldest first.
+    /// The past holds that the record still keeps, oldest first.
     pub history: Vec<PastHolder>,
-    /// The current holders, who run the job or have paused it.
+    /// The current holders, which are either running the job or pausing it.
     pub holders: Vec<HolderInfo>,
-    /// A sentence about the host of the last success, if its clock was wrong or the record was copied.
+    /// A warning if the last success came from a host with a wrong clock, or the record was copied.
     pub warning: Option<String>,
 }
 
-/// The health of a job, such as late or failing. All variants but the first three always need
-/// attention.
+/// The health of a job, such as late or failing.
+///
+/// All variants except `Ok`, `Running` and `Paused` always mean that the job needs attention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Health {
-    /// It has succeeded in time.
+    /// The job succeeded on time.
     Ok,
-    /// It is running, and still has time.
+    /// The job is running, and isn't overdue.
     Running,
-    /// Somebody holds its name as a plain lock. It needs attention if it is also late or failing.
+    /// The job's name is held as a plain lock. The job needs attention if it's also late or
+    /// failing.
     Paused,
-    /// It should have run by now, and has not.
+    /// The job should have run by now, but hasn't.
     Late,
-    /// Its last run went wrong.
+    /// The job's last run was unsuccessful.
     Failing,
-    /// It is still running, although its period and the grace are over.
+    /// The job is still running after the end of its period and the grace period.
     Overdue,
-    /// It has never started, or its record was deleted.
+    /// The job has never started, or its record was deleted.
     #[default]
     Absent,
-    /// Its record is unreadable, or is dated in the future.
+    /// The job's record is unreadable, or is dated in the future.
     Unreadable,
 }
 
@@ -114,10 +119,10 @@ impl fmt::Display for Health {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PeriodVerdict {
-    /// The firing time with which it begins.
+    /// The firing time at which the period starts.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub start: SystemTime,
-    /// Its outcome.
+    /// The period's outcome.
     pub outcome: PeriodOutcome,
 }
 
@@ -126,12 +131,12 @@ pub struct PeriodVerdict {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum PeriodOutcome {
-    /// A run has succeeded, perhaps after others had failed.
+    /// A run succeeded, possibly after earlier runs failed.
     Succeeded,
-    /// All its runs went wrong.
+    /// Every run in the period was unsuccessful.
     Failed,
-    /// Its run has not ended.
+    /// The period's run hasn't ended yet.
     Running,
-    /// It has had no run.
+    /// There was no run in the period.
     Missed,
 }
