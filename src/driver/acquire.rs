@@ -1,8 +1,9 @@
-//! An acquisition as its caller sees it: a handle to wait on, and the three ways to wait.
+//! The caller's side of an acquisition: a handle to await, and a macro that defines the public
+//! acquire methods.
 //!
-//! The acquisition itself runs in the record's machine, and the caller's future only waits for the
-//! reply. That future can therefore be dropped at any moment without abandoning a write. The handle
-//! then tells the machine to undo whatever it has written (hazards H2, H16).
+//! The acquisition itself runs in the record's machine. The caller's future only waits for the
+//! reply, so it can be dropped at any time without abandoning a write. Dropping the handle tells
+//! the machine to undo anything that the acquisition wrote (hazards H2, H16).
 
 use proto::machine::{AcquireRequest, OpId};
 use proto::record::HolderEntry;
@@ -16,14 +17,15 @@ use crate::runtime::tasks::Spawn;
 /// A pending acquisition. Dropping it before the reply cancels the acquisition.
 pub(crate) struct AcquireHandle {
     record: RecordHandle,
-    /// `None` if there is nothing to cancel: we have the reply, or the record refused the request.
+    /// The operation to cancel on drop. `None` if we already have the reply, or the record refused
+    /// the request.
     pending: Option<OpId>,
     reply: oneshot::Receiver<Result<AcquireOutcome>>,
 }
 
 impl AcquireHandle {
-    /// Gives `request` to the machine of `record`. With a `resumed` entry, the request continues
-    /// that detached lease.
+    /// Submits `request` to the machine of `record`. If `resumed` is set, the request resumes the
+    /// detached lease with that entry.
     pub(super) fn start(
         record: RecordHandle,
         request: AcquireRequest,
@@ -43,46 +45,46 @@ impl AcquireHandle {
         &self.record
     }
 
-    /// Waits for the outcome. It must not be called again after it has returned.
+    /// Waits for the outcome. Must not be called again once it has returned.
     ///
     /// # Errors
-    /// The acquisition has failed, the store is shut down, or the record has stopped.
+    /// Fails if the acquisition failed, the store is shut down, or the record has stopped.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing. The acquisition goes on while the handle exists.
+    /// Cancel safe. The acquisition continues for as long as the handle exists.
     pub(crate) async fn reply(&mut self) -> Result<AcquireOutcome> {
         let reply = (&mut self.reply).await;
         self.pending = None;
 
-        // A shutdown may have released the lock while the guard was waiting in the channel. The
-        // caller then gets an error, and not a guard that holds nothing.
+        // A shutdown may have released the lock while the guard sat in the channel. Return an error
+        // rather than a guard that holds nothing.
         self.record.services().ensure_open()?;
-        // The channel closes without a reply if the record has stopped, or has refused the request
-        // because of a shutdown. The check above has already reported the second case.
+        // The channel closes without a reply if the record stopped, or if it refused the request
+        // because of a shutdown. `ensure_open` has already handled the second case.
         reply.unwrap_or_else(|_| Err(ended_early()))
     }
 }
 
 impl Drop for AcquireHandle {
     fn drop(&mut self) {
-        // The caller has had its reply, or the machine never got the request.
+        // Nothing to cancel if the caller got its reply, or the machine never got the request.
         let Some(op) = self.pending else { return };
         self.record.drive(Spawn::Background, |locked| locked.cancel_acquisition(op));
 
-        // The machine may have granted the lock already, and another thread may be just about to
-        // send us the guard. Once the channel is closed, the guard is either in it or goes back to
-        // that thread, so exactly one of us abandons it.
+        // The machine may already have granted the lock, and another thread may be about to send us
+        // the guard. After `close`, the guard is either in the channel or is returned to the
+        // sender, so exactly one side abandons it.
         self.reply.close();
         if let Ok(Ok(outcome)) = self.reply.try_recv() {
-            // This releases a lock that was granted, and notes in the history that nobody has used
-            // it. A busy lock or an error leaves nothing to undo.
+            // If the lock was granted, release it and mark the hold as unused in the history. A
+            // busy lock or an error leaves nothing to undo.
             outcome.abandon();
         }
     }
 }
 
-/// Defines the three ways to wait as methods: forever, not at all, and up to a timeout. Each calls
-/// the method `$contend` with its own arguments and a [`Wait`].
+/// Defines the three acquire methods: one waits forever, one doesn't wait, and one takes a timeout.
+/// Each forwards its arguments to `$contend`, along with the matching [`Wait`].
 macro_rules! waiting_methods {
     (
         $(#[$docs:meta])+
@@ -97,10 +99,10 @@ macro_rules! waiting_methods {
         /// Acquires the lock if it is free, without waiting.
         ///
         /// # Errors
-        /// [`Busy`](crate::ErrorKind::Busy) if somebody else is in the way; the error names the
-        /// [holder](crate::Error::holder).
+        /// Returns [`Busy`](crate::ErrorKind::Busy) if another holder or waiter is in the way. The
+        /// error names the [holder](crate::Error::holder).
         #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but after four")]
-        /// storage errors.
+        /// consecutive storage errors.
         ///
         /// # Cancel safety
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
@@ -108,14 +110,15 @@ macro_rules! waiting_methods {
             self.$contend($($argument,)* proto::machine::Wait::Try).await
         }
 
-        /// Acquires the lock, waiting for at most `limit`. A limit of zero does not wait; `None`
-        /// waits forever.
+        /// Acquires the lock, waiting for at most `limit`.
+        ///
+        /// A `limit` of zero doesn't wait, and `None` waits forever.
         ///
         /// # Errors
-        /// [`Busy`](crate::ErrorKind::Busy) if somebody else is still in the way at the limit; the
-        /// error names the [holder](crate::Error::holder).
+        /// Returns [`Busy`](crate::ErrorKind::Busy) if another holder or waiter is still in the way
+        /// when the timeout elapses. The error names the [holder](crate::Error::holder).
         #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but a store that")]
-        /// does not respond is retried until the limit.
+        /// doesn't respond is retried until the timeout elapses.
         ///
         /// # Cancel safety
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]

@@ -1,8 +1,8 @@
-//! What the ids in one record's machine stand for.
+//! Maps the ids in a record's machine to the callers, guards and tickets that they refer to.
 //!
-//! The machine is plain data, so that the model checker can copy and compare it. It knows callers,
-//! guards and tickets only by id. [`Attachments`] has the channels and handles behind
-//! those ids. They are locked together with the machine.
+//! The machine is plain data, so that the model checker can clone and compare it. It refers to
+//! callers, guards and tickets (places in a lock's queue) only by id. [`Attachments`] holds the
+//! corresponding channels and handles, under the same mutex as the machine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,19 +20,20 @@ use crate::driver::update::{Decide, Updated};
 use crate::lease::state::LeaseState;
 use crate::runtime::clock::BootTime;
 
-/// Where the outcome of a release goes. `None` if nobody waits, as when the guard was dropped.
+/// The reply channel for a release. `None` if there's no caller, as when the guard was dropped.
 pub(super) type ReleaseReply = Option<oneshot::Sender<Result<ReleaseOutcome>>>;
 
-/// Somebody who waits for the machine's reply to an operation.
+/// A caller waiting for the machine's reply to an operation.
 pub(super) enum Caller {
     Acquire(oneshot::Sender<Result<AcquireOutcome>>),
-    /// A guard that has submitted an operation other than its release.
+    /// A guard that submitted an operation other than a release.
     LeaseOp(oneshot::Sender<Result<()>>),
     Release(ReleaseReply),
     Update(Decide, oneshot::Sender<Result<Updated>>),
 }
 
-/// A caller that waits until the machine has given something back. Dropping this ends its wait.
+/// A caller waiting for the machine to remove entries or tickets that are no longer used. Dropping
+/// the `Flush` wakes the caller.
 pub(super) struct Flush {
     pub(super) is_over: Box<dyn Fn(&RecordMachine) -> bool + Send>,
     pub(super) done: oneshot::Sender<()>,
@@ -42,12 +43,12 @@ pub(super) struct Flush {
 pub(super) struct Attachments {
     callers: BTreeMap<OpId, Caller>,
     guards: Vec<BoundGuard>,
-    /// These handles keep the tickets open while acquisitions or entries rely on them.
+    /// Keeps our tickets open while acquisitions or entries depend on them.
     tickets: Vec<Arc<TicketHandle>>,
     flushes: Vec<Flush>,
     /// Held while the machine has writes that a shutdown must wait for.
     shutdown_token: Option<ShutdownToken>,
-    /// The deadline under which the timer has this record.
+    /// This record's current deadline in the timer.
     deadline: Option<BootTime>,
 }
 
@@ -63,21 +64,21 @@ impl Attachments {
         self.callers.insert(op, caller);
     }
 
-    /// Removes whoever waits for `op`, so that it is answered only once. `None` if it has been
-    /// answered or cancelled.
+    /// Removes and returns the caller of `op`, so that it gets only one reply. Returns `None` if
+    /// `op` was already answered or cancelled.
     pub(super) fn take_caller(&mut self, op: OpId) -> Option<Caller> {
         self.callers.remove(&op)
     }
 
-    /// The acquisitions whose callers wait, oldest first. A shutdown cancels these. It lets
-    /// releases, updates and the operations of guards finish, so they are left out.
+    /// Returns the pending acquisitions, oldest first, for a shutdown to cancel. Releases, updates
+    /// and guard operations are excluded, because a shutdown lets them finish.
     pub(super) fn acquisitions(&self) -> Vec<OpId> {
         let acquiring =
             self.callers.iter().filter(|(_, caller)| matches!(caller, Caller::Acquire(_)));
         acquiring.map(|(op, _)| *op).collect()
     }
 
-    /// Whether somebody waits for an acquisition, a release or another operation of a guard.
+    /// Whether a caller is still waiting for an acquisition, a release or another guard operation.
     pub(super) fn has_waiting_call(&self) -> bool {
         self.callers.values().any(|caller| match caller {
             Caller::Acquire(_) => true,
@@ -87,8 +88,7 @@ impl Attachments {
         })
     }
 
-    /// The closure that decides the update `op`. `None` if no caller waits for an update with this
-    /// id.
+    /// Returns the closure for update `op`, or `None` if `op` isn't a pending update.
     pub(super) fn update_closure(&mut self, op: OpId) -> Option<&mut Decide> {
         match self.callers.get_mut(&op) {
             Some(Caller::Update(decide, _)) => Some(decide),
@@ -96,29 +96,30 @@ impl Attachments {
         }
     }
 
-    /// Frees the node that an emptied `BTreeMap` keeps. There may be thousands of held records.
+    /// Frees the node that an emptied `BTreeMap` keeps allocated, which adds up when a process
+    /// holds thousands of locks.
     pub(super) fn shrink(&mut self) {
         if self.callers.is_empty() {
             self.callers = BTreeMap::new();
         }
     }
 
-    /// Lets the machine's events about the acquisition `op`, such as a renewal or a loss, reach its
-    /// guard's `state`.
+    /// Registers the guard of acquisition `op`, so that events such as a renewal or a loss reach
+    /// its `state`.
     pub(super) fn add_guard(&mut self, op: OpId, state: Arc<LeaseState>) {
-        // Most records have one guard, and a plain `push` would allocate room for four.
+        // Most records have a single guard, and a plain `push` would allocate space for four.
         self.guards.reserve_exact(1);
         self.guards.push(BoundGuard { op, state });
     }
 
-    /// Removes a guard that the machine has forgotten. This neither ends nor releases its lease.
-    /// Other guards of the record, such as further readers, stay.
+    /// Unregisters a guard that the machine no longer tracks. This doesn't end or release its
+    /// lease, and doesn't affect the record's other guards, such as other readers.
     pub(super) fn remove_guard(&mut self, op: OpId) {
         self.guards.retain(|guard| guard.op != op);
     }
 
-    /// The state of the guard that the acquisition `op` has created. `None` if there is none yet or
-    /// any more.
+    /// Returns the state of the guard created by acquisition `op`, or `None` if that guard doesn't
+    /// exist yet or has been removed.
     pub(super) fn guard(&self, op: OpId) -> Option<&Arc<LeaseState>> {
         self.guards.iter().find(|guard| guard.op == op).map(|guard| &guard.state)
     }
@@ -132,20 +133,22 @@ impl Attachments {
         self.tickets.push(ticket);
     }
 
-    /// Our handle of the ticket `id`. `None` unless this record keeps that ticket open.
+    /// Returns the handle for ticket `id`, or `None` if this record isn't keeping that ticket open.
     pub(super) fn ticket(&self, id: HolderId) -> Option<&Arc<TicketHandle>> {
         self.tickets.iter().find(|ticket| ticket.id == id)
     }
 
-    /// The ticket under which the guard `op` holds its lease. `None` if the lease has its own
-    /// renewals, or if the guard has been removed.
+    /// Returns the ticket that guard `op` holds its lease under. Returns `None` if the lease has
+    /// its own renewals, or the guard has been removed.
     pub(super) fn ticket_of_guard(&self, op: OpId) -> Option<&Arc<TicketHandle>> {
         let guard = self.guard(op)?;
         self.tickets.iter().find(|ticket| guard.is_under(&ticket.state))
     }
 
-    /// Removes one ticket that is no longer used. It may be the last handle, whose drop releases
-    /// the ticket, so the caller must keep it until the record is unlocked.
+    /// Removes and returns one ticket that is no longer used.
+    ///
+    /// The caller must keep the handle until the record is unlocked. It may be the last one, in
+    /// which case dropping it releases the ticket.
     pub(super) fn take_unused_ticket(
         &mut self,
         is_used: impl Fn(HolderId) -> bool,
@@ -155,25 +158,26 @@ impl Attachments {
     }
 
     pub(super) fn add_flush(&mut self, flush: Flush) {
-        // Callers that have given up would otherwise pile up during an outage.
+        // Prune callers that gave up, or they would accumulate during an outage.
         self.flushes.retain(|earlier| !earlier.done.is_closed());
         self.flushes.push(flush);
     }
 
-    /// Removes the flushes that are over. Their callers go on when the result is dropped.
+    /// Removes and returns the completed flushes. Dropping the result wakes their callers.
     pub(super) fn take_finished_flushes(&mut self, machine: &RecordMachine) -> Vec<Flush> {
         self.flushes.extract_if(.., |flush| (flush.is_over)(machine)).collect()
     }
 
-    /// Keeps a shutdown waiting. `new_token` is only called if we have no token yet.
+    /// Makes a shutdown wait for this record. Calls `new_token` only if we don't already hold a
+    /// token.
     pub(super) fn hold_shutdown_token(&mut self, new_token: impl FnOnce() -> ShutdownToken) {
         if self.shutdown_token.is_none() {
             self.shutdown_token = Some(new_token());
         }
     }
 
-    /// Gives up the token, if we have one. A shutdown stops waiting for this record when the caller
-    /// drops it.
+    /// Takes the shutdown token, if there is one. A shutdown keeps waiting for this record until
+    /// the caller drops the token.
     pub(super) fn take_shutdown_token(&mut self) -> Option<ShutdownToken> {
         self.shutdown_token.take()
     }
@@ -182,8 +186,8 @@ impl Attachments {
         self.deadline
     }
 
-    /// Only notes the deadline. The caller has to move the timer's entry too, which can only be
-    /// found again by this value.
+    /// Stores the deadline without touching the timer. The caller must also move the timer's entry,
+    /// which is looked up by this value.
     pub(super) fn set_deadline(&mut self, deadline: Option<BootTime>) {
         self.deadline = deadline;
     }

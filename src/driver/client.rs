@@ -1,5 +1,5 @@
-//! What the rest of the library calls: a [`Client`] for an opened store, and a [`LockTarget`] for
-//! one lock in it. This file also puts the parts of the driver together.
+//! The driver's interface to the rest of the library: a [`Client`] for an open store, and a
+//! [`LockTarget`] for one lock in that store. `Client` also wires the parts of the driver together.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,27 +34,29 @@ use crate::storage::OnOutage;
 use crate::storage::RecordStore;
 use crate::storage::key;
 
-/// How long a shutdown waits for releases and cleanups. Leases that remain then simply expire.
-/// Without a limit, a store that does not respond could keep the program from exiting.
+/// How long a shutdown waits for releases and cleanups. Any leases that remain are left to expire.
+/// Without a timeout, an unresponsive store could keep the program from exiting.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a wait that has ended without the lock may take to leave the queue. That needs a request or
-/// two. If the store is slower or down, the call returns, and the queue is left in the background.
+/// How long an unsuccessful acquisition waits for its ticket (its place in the lock's queue) to be
+/// removed, which takes a request or two. If the store is slower than this or down, the call
+/// returns and the removal continues in the background.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The variable in which `leaselock run` tells its child which locks it runs under.
+/// The environment variable in which `leaselock run` tells its child which locks it's running
+/// under.
 const HELD_BY_OUTER_COMMANDS: &str = "LEASELOCK_HELD";
 
-/// The state that all handles of one opened store share.
+/// State shared by all handles to one open store.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) store: Arc<RecordStore>,
     pub(crate) url: String,
-    /// Starts tasks that no shutdown waits for.
+    /// Spawns tasks that a shutdown doesn't wait for.
     pub(crate) detached_tasks: Tasks,
     services: Arc<Services>,
     driver: Arc<Driver>,
-    /// The locks of the commands that this process runs under.
+    /// Locks held by the `leaselock run` commands that this process is running under.
     inherited: Vec<HeldLock>,
 }
 
@@ -70,10 +72,10 @@ impl Client {
         let services =
             Arc::new(Services::new(Arc::clone(&store), tasks.clone(), allows_late_renewals));
 
-        // A store that is verified from the start is never checked.
+        // A store that starts out verified never needs the store check.
         if !store.is_verified() {
-            // A refresh must never delay the end of a program, so a shutdown drops it. So does the
-            // drop of the services, which closes the channel.
+            // Refreshing the check must never delay program exit, so a shutdown cancels this task.
+            // Dropping `services` also cancels it, by closing the channel.
             let store = Arc::clone(&store);
             let mut closing = services.closing();
             tasks.spawn(async move {
@@ -99,7 +101,7 @@ impl Client {
         }
     }
 
-    /// A target for an exclusive lease that has its own renewals, and is not fair.
+    /// Returns a target for an exclusive lease that has its own renewals and isn't fair.
     pub(crate) fn target(self: &Arc<Self>, kind: Kind, name: impl Into<String>) -> LockTarget {
         let primitive = match kind {
             Kind::RwLock => Primitive::Writer,
@@ -116,23 +118,24 @@ impl Client {
         }
     }
 
-    /// The record of this kind and name. All handles of it share one machine.
+    /// Returns a handle to the named record. All handles to a record share one machine.
     ///
     /// # Errors
-    /// The name is invalid.
+    /// Fails if the name is invalid.
     pub(crate) fn record(&self, kind: Kind, name: &str) -> Result<RecordHandle> {
         self.driver.record(kind, name)
     }
 
-    /// Reads the record of this kind and name from the store, for display. It bypasses the machine
-    /// and writes nothing. An absent or corrupt record is no error, and is shown as such.
+    /// Reads a record from the store for display. This bypasses the machine and writes nothing. An
+    /// absent or corrupt record is reported in the result, not as an error.
     pub(crate) fn inspect<'a>(
         &'a self,
         kind: Kind,
         name: &'a str,
     ) -> BoxFuture<'a, Result<LockInfo>> {
         Box::pin(async move {
-            // A shutdown must not wait for retries, so it ends them. A single read still works afterwards.
+            // A shutdown cancels the retries below so that it doesn't have to wait for them. After
+            // a shutdown, we still allow a single attempt.
             if self.ensure_open().is_err() {
                 return self.try_inspect(kind, name).await;
             }
@@ -142,7 +145,7 @@ impl Client {
         })
     }
 
-    /// As [`inspect`](Self::inspect), without retries.
+    /// Like [`inspect`](Self::inspect), but doesn't retry.
     pub(crate) fn try_inspect<'a>(
         &'a self,
         kind: Kind,
@@ -155,8 +158,8 @@ impl Client {
         })
     }
 
-    /// Whether the hold of `name` with this token cannot end before the calling task returns, because
-    /// that task is a part of its work.
+    /// Whether the calling task is part of the work that holds `name` with this `token`. If so, the
+    /// hold can't end until the task returns.
     pub(crate) fn is_held_by_caller(&self, name: &str, token: FencingToken) -> bool {
         let scopes = Holding::enclosing();
         let in_scope = scopes.iter().flat_map(|scope| scope.still_held());
@@ -164,24 +167,24 @@ impl Client {
         held.any(|lock| lock.name == name && lock.token == token)
     }
 
-    /// The store's time if it costs no request, and otherwise our own.
+    /// Returns the store's time if it's available without a request, and the local time otherwise.
     pub(crate) fn time_for_readers(&self) -> BoxFuture<'_, Result<WallTime>> {
         let store = Arc::clone(&self.store);
         self.call(async move { Ok(store.time_for_readers(DEFAULT_REQUEST_TIMEOUT).await) }).boxed()
     }
 
-    /// Reads the selected records. Records stay after a release, so free locks are listed too.
+    /// Reads the selected records. This includes free locks, since records outlive a release.
     pub(crate) fn list(&self, selection: Selection) -> BoxStream<'static, Result<LockInfo>> {
         list::records(&self.services, selection)
     }
 
-    /// The names of the selected records, whether they are held or not. This reads no record.
+    /// Lists the names of the selected records, held or not, without reading the records.
     pub(crate) fn names(&self, selection: Selection) -> BoxStream<'static, Result<ListedName>> {
         list::names(&self.services, selection)
     }
 
-    /// The items that a new task sends, at most `capacity` ahead of the reader. The task ends when
-    /// the stream is dropped, or at a shutdown.
+    /// Spawns `task` and returns a stream of the items that it sends, buffering at most `capacity`
+    /// of them. The task is cancelled when the stream is dropped or a shutdown begins.
     pub(crate) fn stream<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
         &self,
         capacity: usize,
@@ -190,30 +193,31 @@ impl Client {
         list::stream_from_task(&self.services, capacity, task)
     }
 
-    /// Starts a task that a shutdown waits for.
+    /// Spawns a task that a shutdown waits for.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.services.spawn(task);
     }
 
-    /// As [`spawn`](Self::spawn), but runs the task on this thread up to its first wait. That is
-    /// faster for a caller that waits for the result.
+    /// Like [`spawn`](Self::spawn), but runs the task on this thread until it first yields. This is
+    /// faster when the caller is waiting for the result.
     pub(crate) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.services.spawn_inline(task);
     }
 
-    /// Runs `work` in a task of the library, and returns its result. The work runs to its end even
-    /// if the returned future is dropped (hazard H16).
+    /// Runs `work` in a library task and returns its result. The work runs to completion even if
+    /// the returned future is dropped (hazard H16).
     pub(crate) fn call<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> impl Future<Output = Result<T>> + Send {
-        // Without the box, the caller's future would contain the types of the whole storage layer, and
-        // two tools around it would exceed the compiler's limit on recursion.
+        // Box to erase the type. Otherwise the caller's future would contain the types of the whole
+        // storage layer, and nesting it in two of our primitives would exceed the compiler's
+        // recursion limit.
         self.services.call(work.boxed())
     }
 
-    /// As [`call`](Self::call), for work that only reads and waits. It is dropped together with the
-    /// returned future, or when a shutdown begins.
+    /// Like [`call`](Self::call), but cancels `work` when the returned future is dropped or a
+    /// shutdown begins. Only for work that does nothing but read and wait.
     pub(crate) fn call_cancellable<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
@@ -221,8 +225,8 @@ impl Client {
         self.services.call_cancellable(work.boxed())
     }
 
-    /// Sleeps in a task of the library, because the caller may have no timers. A shutdown ends it with
-    /// an error.
+    /// Sleeps until `time`, or returns an error when a shutdown begins. The sleep runs in a library
+    /// task, because the caller's executor may have no timers.
     pub(crate) fn sleep_until(&self, time: BootTime) -> BoxFuture<'_, Result<()>> {
         let clock = Arc::clone(&self.store.clock);
         let sleep = async move {
@@ -232,26 +236,26 @@ impl Client {
         self.call_cancellable(sleep).boxed()
     }
 
-    /// Refuses new work once a shutdown has begun, since the shutdown might not release what that
-    /// work acquires.
+    /// Checks that new work may start.
     ///
     /// # Errors
-    /// A shutdown has begun.
+    /// Fails once a shutdown has begun, because the shutdown might not release locks that new work
+    /// acquires.
     pub(crate) fn ensure_open(&self) -> Result<()> {
         self.services.ensure_open()
     }
 
-    /// Becomes true when a shutdown begins.
+    /// Returns a receiver whose value becomes `true` when a shutdown begins.
     pub(crate) fn closing(&self) -> watch::Receiver<bool> {
         self.services.closing()
     }
 
-    /// The backend of each guard of `name` whose lease has not ended.
+    /// Returns the backends of all guards for `name` whose leases are still live.
     pub(crate) fn leases_named(&self, name: &str) -> Vec<Arc<dyn LeaseBackend>> {
         self.services.guards.leases_named(name)
     }
 
-    /// The ids of the tickets that this process renews.
+    /// Returns the ids of the tickets that this process is renewing.
     pub(crate) fn tickets(&self) -> Vec<HolderId> {
         let held = self.record_uses().into_iter().filter(|record| record.is_held);
         let mut ids: Vec<_> = held.filter_map(|it| Some(key::ticket_at(&it.key)?.id)).collect();
@@ -259,7 +263,7 @@ impl Client {
         ids
     }
 
-    /// What this process is doing with each of its records.
+    /// Reports how this process is currently using each of its records.
     pub(crate) fn record_uses(&self) -> Vec<RecordUse> {
         self.driver.record_uses()
     }
@@ -267,37 +271,38 @@ impl Client {
     /// Refuses new work, cancels all acquisitions, releases all guards, and waits for the writes.
     ///
     /// # Cancel safety
-    /// Once the future has been polled, the shutdown goes on without it.
+    /// Once the future has been polled, dropping it doesn't stop the shutdown.
     pub(crate) fn shutdown(self: Arc<Self>) -> BoxFuture<'static, ShutdownReport> {
         Box::pin(async move {
-            // Acquisitions end first. Otherwise a release would hand its lock to one of them.
+            // Cancel acquisitions first, or a release could hand its lock off to one of them.
             self.services.begin_shutdown();
             self.driver.cancel_all_acquisitions();
 
-            // The task must be a detached one, or the shutdown would wait for itself.
+            // Use a detached task, or the shutdown would wait for itself.
             let (reply_to, report) = oneshot::channel();
             self.detached_tasks.clone().spawn(async move {
                 let _ = reply_to.send(self.release_and_flush().await);
             });
-            // There is no report if the runtime has dropped the task.
+            // There's no report if the runtime dropped the task.
             report.await.unwrap_or_default()
         })
     }
 
-    /// Releases all guards, and waits until the writes of this store are over, but for no longer
-    /// than [`SHUTDOWN_TIMEOUT`]. What has not been released by then is left to expire.
+    /// Releases all guards and waits up to [`SHUTDOWN_TIMEOUT`] for this store's writes to finish.
+    /// Leases that haven't been released by then are left to expire.
     async fn release_and_flush(&self) -> ShutdownReport {
         let mut report = ShutdownReport::default();
         let flushed = async {
-            // The program has not said that the work under these guards is over.
+            // Record these holds as interrupted: the program hasn't said that their work is
+            // finished.
             let cause = Explanation::interrupted("the store was shut down");
 
-            // A run of `once` keeps its key. We cannot stop its work, and the next caller would
-            // repeat that.
+            // Don't release the keys of `once` runs. We can't stop their work, and the next caller
+            // would repeat it.
             let is_lock = |kind| kind != Kind::Once;
             self.services.guards.release_all(cause, is_lock, &mut report).await;
 
-            // Guards that were dropped earlier and cancelled acquisitions may still be writing.
+            // Cancelled acquisitions and previously dropped guards may still have writes pending.
             self.services.wait_for_shutdown_tokens().await;
         };
 
@@ -308,33 +313,35 @@ impl Client {
     }
 }
 
-/// A lock, and the way in which a primitive wants to hold it.
+/// Identifies a lock and how a primitive wants to hold it.
 #[derive(Clone, Debug)]
 pub(crate) struct LockTarget {
     pub(crate) client: Arc<Client>,
     pub(crate) kind: Kind,
-    /// Decides which options are allowed. Several primitives use records of the same `kind`.
+    /// Determines which options are allowed. `kind` isn't enough, because several primitives share
+    /// one kind of record.
     pub(crate) primitive: Primitive,
     pub(crate) name: String,
     pub(crate) access: Access,
 }
 
 impl LockTarget {
-    /// The handle of this lock's machine, which all users of the name in this store share. This
-    /// sends no request.
+    /// Returns a handle to this lock's machine, which is shared by all users of the name in this
+    /// store. Sends no request.
     ///
     /// # Errors
-    /// The name is invalid.
+    /// Fails if the name is invalid.
     pub(crate) fn record(&self) -> Result<RecordHandle> {
         self.client.record(self.kind, &self.name)
     }
 
-    /// How the calling code holds this lock, if that keeps this request waiting. It sends no request.
+    /// If the calling code already holds this lock in a way that would block this acquisition,
+    /// returns how it holds the lock. Sends no request.
     pub(crate) fn nesting(&self) -> Option<Nesting> {
         Holding::nesting(&self.client.store, &self.name, self.kind, self.access.permits)
     }
 
-    /// Refuses a wait that could never end, because the calling code holds this lock.
+    /// Fails if `wait` has no deadline and would deadlock because the calling code holds this lock.
     pub(crate) fn refuse_endless_wait(&self, wait: Wait) -> Result<()> {
         if wait == Wait::Forever && self.nesting().is_some() {
             return Err(waits_for_itself(&self.name));
@@ -342,14 +349,15 @@ impl LockTarget {
         Ok(())
     }
 
-    /// The `wait` of a call that began at `called`, for its next step. The check of the store, which an
-    /// earlier step may have waited for, does not count.
+    /// Extends `wait` by the time spent on the store check since `called`, when the call began. A
+    /// call with several steps uses this before each later step, so that the check doesn't count
+    /// towards its timeout.
     pub(crate) fn wait_without_check(&self, wait: Wait, called: BootTime) -> Wait {
         wait.extended_by(self.client.store.check_time_since(called))
     }
 
-    /// As [`acquire`](Self::acquire), for a primitive that stores no results. A busy lock is an
-    /// error.
+    /// Like [`acquire`](Self::acquire), but treats a busy lock as an error. Only for primitives
+    /// that don't store results.
     pub(crate) fn guard<'a>(
         &'a self,
         options: &'a LockOptions,
@@ -361,13 +369,13 @@ impl LockTarget {
         })
     }
 
-    /// Acquires the lock under a new id.
+    /// Acquires the lock with a new holder id.
     ///
     /// # Errors
-    /// The name or the options are invalid, or the acquisition has failed.
+    /// Fails if the name or the options are invalid, or if the acquisition fails.
     ///
     /// # Cancel safety
-    /// Dropping the future cancels the acquisition, and what it has written is undone.
+    /// Dropping the future cancels the acquisition and undoes its writes.
     pub(crate) async fn acquire(
         &self,
         options: &LockOptions,
@@ -376,8 +384,8 @@ impl LockTarget {
         self.acquire_after_read(options, wait, false).await
     }
 
-    /// As [`acquire`](Self::acquire). With `has_just_read`, the caller promises that it has read the
-    /// record by [`RecordHandle::read`] a moment ago, and the acquisition begins with that snapshot.
+    /// Like [`acquire`](Self::acquire), but can start from the current snapshot. Set
+    /// `has_just_read` only if you called [`RecordHandle::read`] a moment ago.
     pub(crate) async fn acquire_after_read(
         &self,
         options: &LockOptions,
@@ -390,7 +398,7 @@ impl LockTarget {
         let start = || self.start_with_new_id(Arc::clone(&config), wait, has_just_read);
         let outcome = match &options.dead_if {
             None => start()?.reply().await,
-            // Boxed, so that this rare and large future does not enlarge every acquisition.
+            // Boxed so that this large, rarely used future doesn't bloat every acquisition.
             Some(dead_if) => Box::pin(dead_if.acquire(start, &config.owner, wait)).await,
         };
         if wait != Wait::Try && matches!(outcome, Ok(AcquireOutcome::Busy(..)) | Err(_)) {
@@ -399,10 +407,10 @@ impl LockTarget {
         outcome.inspect(telemetry::report_if_busy)
     }
 
-    /// Waits until the ticket of an acquisition that has just ended has left the queue.
+    /// After an unsuccessful acquisition, waits for its ticket to leave the queue.
     ///
-    /// A serverless function is frozen as soon as it returns. If its ticket were still in the queue,
-    /// those behind it would wait for a whole TTL, although the lock is free.
+    /// A serverless function is frozen as soon as it returns. If it left its ticket in the queue,
+    /// the waiters behind it would be blocked for a whole TTL even though the lock is free.
     async fn wait_for_withdrawal(&self) {
         let Ok(record) = self.record() else { return };
         let Some(flush) = record.flush_unused_tickets() else { return };
@@ -414,9 +422,10 @@ impl LockTarget {
         }
     }
 
-    /// Starts an acquisition that is no part of a quorum. Its id is random, because we recognise
-    /// our writes by it, and could otherwise take the entry of an earlier acquisition for this
-    /// one's.
+    /// Starts an acquisition that isn't part of a quorum.
+    ///
+    /// The id is random because we use it to recognise our own writes. With a reused id, we could
+    /// mistake an earlier acquisition's entry for this one's.
     fn start_with_new_id(
         &self,
         config: Arc<LeaseConfig>,
@@ -429,10 +438,11 @@ impl LockTarget {
         Ok(AcquireHandle::start(self.record()?, request, None))
     }
 
-    /// Gives an acquisition to the record's machine. No earlier acquisition may have used `id`.
+    /// Submits an acquisition to the record's machine. `id` must not have been used by any earlier
+    /// acquisition.
     ///
     /// # Errors
-    /// The name is invalid.
+    /// Fails if the name is invalid.
     pub(crate) fn start_acquire(
         &self,
         id: HolderId,
@@ -465,8 +475,8 @@ impl LockTarget {
         }
     }
 
-    /// Makes a guard for a detached lease. The caller has just renewed its `entry`, by an update
-    /// that was sent after `sent`.
+    /// Creates a guard for a detached lease. The caller must have just renewed `entry` with an
+    /// update, and `sent` must be a timestamp taken before that update was sent.
     pub(crate) async fn resume(
         &self,
         config: LeaseConfig,
@@ -477,9 +487,9 @@ impl LockTarget {
             id: entry.id,
             kind: self.kind,
             access: Access::EXCLUSIVE,
-            // A guard refuses to detach if its config allows a hand-off, as the default one does. A
-            // resumed lease is not handed off in any case, and has to be able to move on to yet
-            // another process.
+            // A guard refuses to detach if its config allows hand-offs, as the default config does.
+            // Turn them off: a resumed lease is never handed off anyway, and it must be able to
+            // move on to yet another process.
             config: Arc::new(LeaseConfig { local_handoff: false, ..config }),
             role: Role::Single,
             since: sent,
@@ -493,17 +503,17 @@ impl LockTarget {
                 guard.state.on_resumed();
                 Ok(guard)
             }
-            // This is defensive. The machine grants a resumed lease at once, and never finds it
+            // Defensive: the machine grants a resumed lease immediately, and never reports it as
             // busy or done.
             _ => Err(Error::new(ErrorKind::Internal, "a resumed lease has no guard")),
         }
     }
 
-    /// Writes what `decide` makes of the record, as [`RecordHandle::update`] does. Returns the
-    /// record if one was written.
+    /// Updates the record with the result of `decide`, like [`RecordHandle::update`]. Returns the
+    /// new record if one was written.
     ///
     /// # Errors
-    /// Those of an update, and a corrupt record.
+    /// Fails if the update fails or the record is corrupt.
     pub(crate) async fn rewrite(
         &self,
         update: Update,
@@ -512,7 +522,7 @@ impl LockTarget {
         self.record()?.rewrite(update, decide).await
     }
 
-    /// Validates the options, also against the primitive that the lease is for.
+    /// Validates `options`, including whether this primitive supports them, and returns the config.
     pub(crate) fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
         self.primitive.ensure_supports(options)?;
         if self.kind == Kind::Semaphore {
@@ -523,8 +533,8 @@ impl LockTarget {
     }
 }
 
-/// Refuses a semaphore's `limit` that the format of records does not allow, and a number of
-/// `permits` that could never be granted, which would block the queue.
+/// Validates a semaphore request. Rejects a `limit` that the record format doesn't allow, and a
+/// number of `permits` that could never be granted and so would block the queue.
 pub(crate) fn check_permits(permits: u32, limit: u32) -> Result<()> {
     let message = if !(1..=MAX_PERMITS).contains(&limit) {
         format!("a semaphore has 1 to {MAX_PERMITS} permits, not {limit}")

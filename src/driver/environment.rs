@@ -1,6 +1,8 @@
-//! Answers a machine's questions about the process in which it runs.
+//! Gives a machine access to the rest of the process: randomness, what we know about the store, and
+//! the state of our guards and tickets (places in a lock's queue).
 //!
-//! The machine asks while its record is locked, so nothing here may wait or drive a record.
+//! The machine calls these methods while its record is locked, so they must not block or drive a
+//! record.
 
 use proto::lease::LossReason;
 use proto::machine::{Environment, OpId, Snapshot, StoreProfile};
@@ -13,7 +15,7 @@ use crate::driver::attachments::Attachments;
 use crate::driver::services::Services;
 use crate::runtime::clock::{BootTime, ClockReading};
 
-/// The real [`Environment`], for one call into one machine.
+/// The production [`Environment`]. It lives for a single call into a machine.
 pub(super) struct DriverEnv<'a> {
     services: &'a Services,
     attachments: &'a mut Attachments,
@@ -36,22 +38,23 @@ impl Environment for DriverEnv<'_> {
 
     fn loss(&self, guard: OpId) -> Option<LossReason> {
         let state = self.attachments.guard(guard)?;
-        // A lease only notices its deadline when somebody makes it look at the clocks. Without
-        // this, the machine could renew or hand off a lease that has expired.
+        // A lease only detects its expiry when it's refreshed from the clocks. Without this, the
+        // machine could renew or hand off an expired lease.
         state.refresh();
         state.loss()
     }
 
     fn ticket_end(&self, ticket: HolderId) -> Option<BootTime> {
-        // `None` tells the machine that the ticket has ended for good, or is not ours. We forget
-        // our own tickets only after their end.
+        // `None` tells the machine that the ticket has ended permanently or isn't ours. That's
+        // accurate here, because we only forget our own tickets after they end.
         let state = self.services.ticket_leases.state(ticket)?;
-        // Writes that rely on the ticket may go on until the end of its validity.
+        // Writes that depend on the ticket are allowed until the end of its validity.
         if state.is_held() {
             Some(state.write_deadline())
         } else if state.is_live() {
-            // The ticket is overdue: we must not trust it now, but a late renewal may continue it.
-            // A time in the past says so, whereas `None` would give up everything under it.
+            // The ticket is overdue: we can't rely on it now, but a late renewal may revive it.
+            // Report a time in the past, because `None` would make the machine give up everything
+            // under the ticket.
             Some(BootTime::default())
         } else {
             None
@@ -70,7 +73,7 @@ impl Environment for DriverEnv<'_> {
     ) -> Result<Option<Record>> {
         match self.attachments.update_closure(op) {
             Some(decide) => decide(snapshot, now.wall),
-            // This is defensive: an update keeps its closure until it has been answered.
+            // Defensive: an update's closure stays registered until the update is answered.
             None => Ok(None),
         }
     }

@@ -1,13 +1,14 @@
-//! Performs the actions of a machine: sends their requests, and gives the responses back.
+//! Performs a machine's actions: sends the requests and feeds the responses back to the machine.
 //!
-//! Actions run in tasks of the library and never in a caller's future, so that no caller can
-//! abandon a write by dropping that future (hazard H16). A response usually leads to another
-//! action, as when a read is followed by a write. The same task then goes on with it, which saves a
-//! spawn.
+//! Actions run in library tasks, never in a caller's future, so a caller can't abandon a write by
+//! dropping its future (hazard H16). A response usually leads to another action, as when a read is
+//! followed by a write. The same task then performs that action too, which saves a spawn.
 //!
-//! The machine waits for the response to each read, write and query, and sends no other of that
-//! kind meanwhile. So each of them must be answered, even after a panic, or else the record be
-//! stopped.
+//! The machine has at most one read, one write and one query in flight, and waits for the response
+//! before it sends another of the same kind. Each of these must therefore get a response, even
+//! after a panic, or else the record must be stopped.
+//!
+//! Several actions concern *tickets*, the waiters' places in a lock's queue. See [`tickets`].
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -27,25 +28,26 @@ use crate::driver::{list, tickets};
 use crate::runtime::tasks::Spawn;
 use crate::storage::{OnAbsence, Priority};
 
-/// After this many actions, a task leaves the next one to a new task. A store in memory responds
-/// without ever yielding, so one busy record could otherwise keep the thread to itself. The value
-/// is a judgment call between that and the cost of a spawn.
+/// Number of actions after which a task passes the next one to a new task. An in-memory store
+/// responds without ever yielding, so one busy record could otherwise monopolise the thread. The
+/// value is a judgment call that balances this against the cost of a spawn.
 const ACTIONS_PER_TASK: usize = 16;
 
-/// How many tickets one query reads at a time. The first waiter after a crowd has hundreds to
-/// read, and the lock stands still meanwhile. More would be faster, but each needs a connection.
+/// Maximum number of concurrent ticket reads per query. The first waiter behind a crowd (a large
+/// group of holders, all under tickets) has hundreds to read, and the lock makes no progress until
+/// it's done. More would be faster, but each read needs a connection.
 const CONCURRENT_TICKET_READS: usize = 64;
 
-/// How long a listing of a queue may take. Nobody waits that long for it, but even a late one lets the
-/// next write admit waiters, and make later listings shorter.
+/// Timeout for listing a queue. Nothing waits this long for a listing, but a late result is still
+/// useful: it lets the next write admit waiters and shorten later listings.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts a task for `action` and for those that follow from it.
+/// Spawns a task that performs `action` and the actions that follow from it.
 pub(super) fn start(record: &RecordHandle, action: Action, spawn: Spawn) {
     let services = record.services();
 
-    // A shutdown waits for the writes that the machine still has. But the machine does not track
-    // this action, which has no response, so it needs a token of its own.
+    // A shutdown waits for the machine's pending writes. `RemoveTickets` has no response, so the
+    // machine doesn't track it, and it needs its own shutdown token.
     let shutdown_token = match action {
         Action::RemoveTickets(..) => Some(services.shutdown_token()),
         _ => None,
@@ -53,7 +55,7 @@ pub(super) fn start(record: &RecordHandle, action: Action, spawn: Spawn) {
 
     let mut stop_on_drop = StopOnDrop { record: Some(record.clone()) };
     let task = async move {
-        // It is always there, because only the next statement takes it away.
+        // Always `Some`, since only the `disarm` below clears it.
         if let Some(record) = &stop_on_drop.record {
             run(record, action).await;
         }
@@ -66,15 +68,15 @@ pub(super) fn start(record: &RecordHandle, action: Action, spawn: Spawn) {
     }
 }
 
-/// Stops a record whose task is dropped before its end, which happens when the runtime shuts down,
-/// or if the machine panics at a response. The machine and its callers would otherwise wait forever
-/// for the response.
+/// Stops the record if its task is dropped before completing. That happens when the runtime shuts
+/// down, or when the machine panics while handling a response. Otherwise the machine and its
+/// callers would wait forever for the response.
 struct StopOnDrop {
     record: Option<RecordHandle>,
 }
 
 impl StopOnDrop {
-    /// The task has run to its end and owes the machine no response, so the record may go on.
+    /// Called when the task has completed and owes the machine no response.
     fn disarm(&mut self) {
         self.record = None;
     }
@@ -91,7 +93,7 @@ impl Drop for StopOnDrop {
 /// Performs `action`, then the first action that follows from its response, and so on.
 async fn run(record: &RecordHandle, mut action: Action) {
     for _ in 0..ACTIONS_PER_TASK {
-        // The span is created inside the block, because the user's subscriber may panic too.
+        // Create the span inside the block, so that a panic in the user's subscriber is caught too.
         let performed = async {
             perform(record, &action)
                 .instrument(tracing::info_span!("record", lock = %record.name()))
@@ -101,11 +103,11 @@ async fn run(record: &RecordHandle, mut action: Action) {
             Ok(response) => response,
             Err(_panic) => failure_response(&action, "a request panicked"),
         };
-        // A removal of dead tickets has no response.
+        // `RemoveTickets` has no response.
         let Some(response) = response else { return };
 
-        // This task goes on with the first action, and the others get tasks of their own. A
-        // removal of tickets always goes through `start`, which makes a shutdown wait for it.
+        // Continue with the first action in this task, and spawn new tasks for the rest.
+        // `RemoveTickets` must always go through `start`, which makes a shutdown wait for it.
         let mut actions = record.handle_response(response).into_iter().peekable();
         let next = actions.next_if(|action| !matches!(action, Action::RemoveTickets(..)));
         for other in actions {
@@ -115,17 +117,19 @@ async fn run(record: &RecordHandle, mut action: Action) {
         let Some(next) = next else { return };
         action = next;
     }
-    // This task has had its share, and the machine already counts `action` as in flight.
+    // This task has reached its limit. The machine already counts `action` as in flight, so pass it
+    // to a new task.
     start(record, action, Spawn::Background);
 }
 
-/// Sends the requests of one action. Returns `None` for an action that has no response.
+/// Sends the requests for one action. Returns `None` if the action has no response.
 async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
-    // A record has one write in flight at a time. So while it has a lease, its next renewal may
-    // have to wait for any request of this record, and not only renewals are urgent.
+    // While the record has a lease, prioritise all of its reads and writes, not just renewals. A
+    // record has only one write in flight at a time, so the next renewal may have to wait for any
+    // of them.
     let priority = if record.has_lease_in_use() { Priority::Holder } else { Priority::Ordinary };
 
-    // Each future is boxed. Otherwise every task would be as large as the largest of them.
+    // Box each future, or every task would be as large as the largest of them.
     match action {
         Action::Read { if_none_match, doubts_bare_404, timeout } => {
             let read = send_read(record, if_none_match.as_ref(), *doubts_bare_404, *timeout);
@@ -156,8 +160,8 @@ async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
     }
 }
 
-/// Reads the record once for the machine. A failure goes into the response, since the machine
-/// decides whether to try again.
+/// Reads the record once. Errors are returned in the response, because the machine decides whether
+/// to retry.
 async fn send_read(
     record: &RecordHandle,
     if_none_match: Option<&Version>,
@@ -165,27 +169,28 @@ async fn send_read(
     timeout: Duration,
 ) -> Response {
     let store = record.store();
-    // The machine retries, so it is better to give up early on a connection that hangs.
+    // The machine will retry, so give up early on a hung connection.
     let timeout = store.read_attempt_timeout(timeout);
-    // If we have a version, the record has existed, and a 404 deserves suspicion (hazard H30). One
-    // that comes from a proxy would make a held lock look deleted.
+    // If we have a version, the record has existed, so be suspicious of a 404 (hazard H30). A 404
+    // from a proxy would make a held lock look deleted.
     let doubts_bare_404 = doubts_bare_404 || if_none_match.is_some();
     let on_absence = if doubts_bare_404 { OnAbsence::Act } else { OnAbsence::Create };
 
-    // The store's first read also fetches the cached result of its check, which saves the first
-    // acquisition a round trip.
+    // The first read from a store also prefetches the cached result of the store check, which saves
+    // the first acquisition a round trip.
     let read = store.read(record.key(), if_none_match, on_absence, timeout);
     Response::Read(store.with_cache_prefetch(timeout, read).await.map(Box::new))
 }
 
-/// Performs the machine's compare-and-swap. If it is applied, we also delete the record of a
-/// ticket that it has closed.
+/// Performs the machine's compare-and-swap. If the write closes a ticket and is applied, also
+/// deletes the ticket's record.
 async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
     let store = record.store();
     let key = record.key();
 
-    // A store that ignores conditions would let this write overwrite a holder (hazard H14). An
-    // acquisition has already waited for the full check, but an update or a resumed lease has not.
+    // On a store that ignores conditions, this write could overwrite a holder (hazard H14).
+    // Acquisitions have already waited for the full store check, but updates and resumed leases
+    // haven't.
     if let Err(error) = store.ensure_basic_check().await {
         return WriteOutcome::Failed(error);
     }
@@ -193,25 +198,25 @@ async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
     let outcome =
         store.compare_and_swap(key, write.expected.as_ref(), &write.record, write.policy).await;
 
-    // After any other outcome the write may not have happened, and a deletion could remove a ticket
-    // that is still open. If it has happened after all, the ticket's record merely stays.
+    // Delete only if the write was definitely applied, or we could remove a ticket that's still
+    // open. If an ambiguous write did succeed, the ticket's record is just left behind.
     if write.closes_ticket && matches!(outcome, WriteOutcome::Applied(_)) {
-        // No ticket's name is used twice, so the records would only pile up. The record of a lock
-        // has to stay, because it holds the counter of the tokens.
+        // Ticket names are never reused, so their records would only pile up. A lock's record, by
+        // contrast, must stay because it holds the token counter.
         store.delete(key, write.policy.request).await;
     }
     outcome
 }
 
-/// Answers a query, or fails when a shutdown begins. That cancels the acquisitions that asked, so
-/// the query would only send needless requests.
+/// Answers a query, or fails as soon as a shutdown begins. A shutdown cancels the acquisitions that
+/// made the query, so any further requests would be wasted.
 async fn answer_unless_closing(
     record: &RecordHandle,
     query: &Query,
     timeout: Duration,
 ) -> Result<QueryResult> {
-    // The cleanup of a cancelled acquisition may have to create the record, in order to invalidate
-    // an ambiguous write. So this query is still needed during a shutdown (hazard H2).
+    // This query is still needed during a shutdown: cleaning up a cancelled acquisition may have to
+    // create the record, in order to invalidate an ambiguous write (hazard H2).
     if matches!(query, Query::InitialToken(_)) {
         return answer(record, query, timeout).await;
     }
@@ -224,22 +229,23 @@ async fn answer_unless_closing(
     }
 }
 
-/// Finds out what the machine needs to know beyond its own record. Some answers take writes, to a
-/// probe object or to the record of a ticket.
+/// Fetches information that the machine needs from outside its own record. Some queries also write,
+/// to a probe object or a ticket's record.
 async fn answer(record: &RecordHandle, query: &Query, timeout: Duration) -> Result<QueryResult> {
     let store = record.store();
     match query {
         Query::CheckStore => {
-            // The check ignores the timeout, and outlasts the acquisition that asked for it.
-            // Otherwise callers with short timeouts would keep restarting it, and never get a lock.
+            // The store check ignores `timeout`, and keeps running after the acquisition that asked
+            // for it has ended. Otherwise callers with short timeouts would keep restarting it and
+            // never get a lock.
             store.ensure_verified().await?;
             Ok(QueryResult::StoreChecked)
         }
-        // A holder or a result looks expired by our wall clock, and the store's time may prove it.
-        // If that time is unknown, the machine just has to wait longer, so this cannot fail.
+        // A lease or stored result looks expired by our wall clock, and the store's time may prove
+        // it. This can't fail: if the time is unknown, the machine just waits longer.
         Query::StoreTime => Ok(QueryResult::StoreTime(store.fetch_time(timeout).await)),
-        // The record has to be created, and its tokens must start above those of any earlier record
-        // of this name.
+        // We're about to create the record, and its tokens must start above those of any earlier
+        // record with this name.
         Query::InitialToken(store_time) => {
             Ok(QueryResult::InitialToken(initial_token(store, *store_time, timeout).await?))
         }
@@ -247,8 +253,8 @@ async fn answer(record: &RecordHandle, query: &Query, timeout: Duration) -> Resu
             tickets::extend(record, ticket).await?;
             Ok(QueryResult::TicketExtended(ticket.id))
         }
-        // Holders or waiters of other processes are in our way. If their tickets have expired, the
-        // probes end them, so that the machine may safely remove the entries.
+        // We're blocked by holders or waiters in other processes. The probes end any of their
+        // tickets that have expired, so that the machine can safely remove the entries.
         Query::CheckTickets { tickets, store_clock } => {
             let checks = stream::iter(tickets.clone()).map(|ticket| {
                 let ttl = ticket.ttl;
@@ -263,8 +269,7 @@ async fn answer(record: &RecordHandle, query: &Query, timeout: Duration) -> Resu
     }
 }
 
-/// Reads a ticket of a holder or a waiter of `lock`, and ends it if it has
-/// expired.
+/// Reads the ticket of one of `lock`'s holders or waiters, and ends it if it has expired.
 async fn check_ticket(
     lock: &RecordHandle,
     ticket: Ticket,
@@ -272,7 +277,8 @@ async fn check_ticket(
 ) -> Result<(Ticket, TicketState)> {
     let record = lock.ticket(&ticket);
 
-    // A ticket is deleted as soon as its owner is done, so an earlier read says little about it.
+    // Always read. A ticket is deleted as soon as its owner is done, so an earlier read tells us
+    // little.
     let state = match probe.run(&record, Freshness::AlwaysRead).await? {
         Some(liveness) => TicketState::Open(liveness),
         None => match ticket::how_ended(record.snapshot().record()) {
@@ -286,13 +292,14 @@ async fn check_ticket(
     Ok((ticket, state))
 }
 
-/// The response for an action that got none from the store, as after a panic in the user's own
-/// store (hazard H31). The error is transient, so the machine will try again.
+/// Builds an error response for an action that got no response from the store, for example because
+/// the user's store implementation panicked (hazard H31). The error is transient, so the machine
+/// will retry.
 fn failure_response(action: &Action, reason: &str) -> Option<Response> {
     let error = Error::new(ErrorKind::Unavailable, reason);
     match action {
         Action::Read { .. } => Some(Response::Read(Err(error))),
-        // A panic may have come after the write was sent, so we cannot say that it has failed.
+        // The panic may have happened after the write was sent, so its outcome is unknown.
         Action::Write(_) => Some(Response::Write(WriteOutcome::Unknown(error))),
         Action::Query(..) => Some(Response::Query(Err(error))),
         Action::OpenTicket(ticket) => Some(Response::TicketOpened(ticket.id, Err(error))),

@@ -1,7 +1,9 @@
-//! The list of all guards of a store, except those of its tickets.
+//! Tracks all of a store's guards, except the internal guards of its tickets (places in a lock's
+//! queue).
 //!
-//! Guards belong to the program, but a shutdown and the news of a break have to reach them without
-//! its help. The list has only weak references, so dropping a guard works as if it were not listed.
+//! The program owns its guards, but a shutdown or a break must be able to reach them without the
+//! program's help. The list holds only weak references, so it doesn't affect what happens when a
+//! guard is dropped.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -24,12 +26,14 @@ use crate::runtime::tasks::Spawn;
 pub struct ShutdownReport {
     /// The number of guards whose locks were released.
     pub released: usize,
-    /// The number of guards whose release the store did not confirm within the 30 s of a shutdown,
-    /// or that were lost during it. Guards that were lost or dropped before their turn do not count.
+    /// The number of guards whose release wasn't confirmed by the store within the 30 s shutdown
+    /// timeout, or that were lost during the shutdown.
+    ///
+    /// Doesn't include guards that were lost or dropped before the shutdown reached them.
     pub unconfirmed: usize,
 }
 
-/// The guards in the order of their creation. Some of them may have ended.
+/// The guards in creation order, including some that may have ended.
 #[derive(Debug, Default)]
 pub(super) struct GuardList {
     guards: Mutex<Vec<ListedGuard>>,
@@ -43,7 +47,7 @@ struct ListedGuard {
 }
 
 impl GuardList {
-    /// Makes a guard, and lists it, so that a shutdown can release it.
+    /// Creates a guard and adds it to the list, so that a shutdown can release it.
     pub(super) fn new_guard(
         &self,
         kind: Kind,
@@ -52,8 +56,8 @@ impl GuardList {
     ) -> LockGuard {
         let mut guards = self.guards.lock();
 
-        // Dropped guards are only removed when the list would have to grow. We then leave as much
-        // room as is in use, or a nearly full list would be scanned for each new guard.
+        // Prune dropped guards only when the list is full. Then reserve as much spare capacity as
+        // is in use, or a nearly full list would be rescanned for every new guard.
         if guards.len() == guards.capacity() {
             guards.retain(|guard| guard.backend.strong_count() > 0);
             let in_use = guards.len();
@@ -68,7 +72,7 @@ impl GuardList {
         LockGuard::new(state, backend)
     }
 
-    /// The backend of each guard of `name` whose lease has not ended.
+    /// Returns the backends of all guards for `name` whose leases are still live.
     pub(super) fn leases_named(&self, name: &str) -> Vec<Arc<dyn LeaseBackend>> {
         let mut leases = Vec::new();
         for guard in self.copy() {
@@ -83,9 +87,11 @@ impl GuardList {
         leases
     }
 
-    /// Lets the records of the broken guards under `ticket` notice their breaks. They have no timers.
+    /// Wakes the records of any broken guards under `ticket`, so that their machines notice the
+    /// breaks. Those records have no timer to wake them.
     pub(super) fn wake_broken(&self, ticket: &Arc<LeaseState>) {
-        // One record may have a thousand of them, and looks at all whenever it is woken.
+        // Wake each record only once. It may have a thousand guards, and checks all of them on
+        // every wake-up.
         let mut woken = BTreeSet::new();
         for guard in self.copy() {
             let Some(state) = guard.state.upgrade() else { continue };
@@ -94,7 +100,8 @@ impl GuardList {
             }
             state.refresh();
 
-            // A ticket that has ended keeps no entry alive.
+            // There's no need to wake the record if the ticket has ended, since it no longer keeps
+            // the entry alive.
             if state.is_broken()
                 && ticket.is_live()
                 && let Some(backend) = guard.backend.upgrade()
@@ -105,23 +112,23 @@ impl GuardList {
         }
     }
 
-    /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes. The
-    /// history gets `cause` for each that has no mark of its own.
+    /// Concurrently releases all guards whose kind `is_chosen` accepts, and waits for the outcomes.
+    /// `cause` is recorded in the history for each guard that hasn't already been marked.
     ///
     /// # Cancel safety
-    /// The releases go on without the future. `report` is right at any time, because a release
-    /// counts as unconfirmed until the store has confirmed it.
+    /// The releases continue if the future is dropped. `report` is accurate at every point, because
+    /// a release counts as unconfirmed until the store confirms it.
     pub(super) async fn release_all(
         &self,
         cause: Explanation,
         is_chosen: impl Fn(Kind) -> bool,
         report: &mut ShutdownReport,
     ) {
-        // Every guard must stop trusting its lease before any release is sent, because the next
-        // holder may start as soon as that is applied.
+        // Invalidate every guard before sending any release, because the next holder may start as
+        // soon as a release is applied.
         let mut ended = Vec::new();
         for guard in self.copy() {
-            // If its state or its backend is gone, the guard was dropped or detached, and is not
+            // If the state or the backend is gone, the guard was dropped or detached, and isn't
             // ours to release.
             let Some(state) = guard.state.upgrade() else { continue };
             if !is_chosen(guard.kind) {
@@ -129,7 +136,7 @@ impl GuardList {
             }
             let Some(backend) = guard.backend.upgrade() else { continue };
             state.mark_by_default(cause.clone());
-            // We ask first, because work may return early as soon as its lease has ended.
+            // Get the explanation before ending the lease, which may make the work return early.
             let kind = ReleaseKind::after(state.explanation());
             let beginning = state.begin_release();
             ended.push((state, backend, kind, beginning));
@@ -147,15 +154,16 @@ impl GuardList {
                 BeginRelease::AlreadyReleased => {}
                 BeginRelease::Lost(_) => {
                     if state.acknowledge_break() {
-                        // A broken guard is lost, and does not count. But its entry is still in the
-                        // record, and waiters would have to wait for it to expire (hazard H47). We
-                        // need no outcome for the report. A shutdown still waits for this write, as
-                        // for all that a record has left.
+                        // A broken guard is already lost, so it isn't counted in the report and we
+                        // need no reply. But its entry is still in the record, so release it, or
+                        // waiters would have to wait for it to expire (hazard H47). The shutdown
+                        // still waits for this write, as it does for all of a record's pending
+                        // writes.
                         let release = GuardCommand::Release(kind, None);
                         backend.submit(release, Spawn::Background);
                     } else {
-                        // An overdue guard is only lost now. Unless its record hears of that, the
-                        // guard's ticket goes on being renewed.
+                        // An overdue guard has only just become lost. Tell its record, or the
+                        // guard's ticket would keep being renewed.
                         backend.handle_loss();
                     }
                 }
@@ -164,8 +172,9 @@ impl GuardList {
 
         report.unconfirmed += replies.len();
         while let Some(outcome) = replies.next().await {
-            // Otherwise the store has not confirmed it or has failed, the lease was lost meanwhile,
-            // or the record has closed the channel without a reply.
+            // Every other result stays unconfirmed: the store failed or didn't confirm the release,
+            // the lease was lost in the meantime, or the record closed the channel without
+            // replying.
             if matches!(outcome, Ok(Ok(ReleaseOutcome::Released))) {
                 report.unconfirmed -= 1;
                 report.released += 1;
@@ -173,8 +182,8 @@ impl GuardList {
         }
     }
 
-    /// The list must be unlocked while we call a backend. That call may grant the lock to a waiter,
-    /// and listing the new guard would deadlock.
+    /// Copies the list, so that it isn't locked while we call a backend. Such a call may grant the
+    /// lock to a waiter, and adding the new guard to the list would deadlock.
     fn copy(&self) -> Vec<ListedGuard> {
         self.guards.lock().clone()
     }

@@ -1,8 +1,10 @@
-//! Listings of records and of their names, for [`Listing`](crate::Listing).
+//! Lists records and record names, for [`Listing`](crate::Listing). Also lists a lock's queue, in
+//! which each waiter has a *ticket*.
 //!
-//! A task of the library lists and reads, and sends the results to the caller's stream. That task
-//! can end early, by a shutdown or a panic, and a closed channel would then look like a complete
-//! listing. So the task marks the real end with a message. Without it, the stream ends in an error.
+//! A library task does the listing and reading, and sends the results to the caller's stream. A
+//! shutdown or a panic can end that task early, and the closed channel would look like a complete
+//! listing. So the task sends an explicit end marker, and the stream ends with an error if the
+//! marker is missing.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -27,35 +29,36 @@ use crate::inspect::{ListedName, LockInfo, LockState};
 use crate::storage::key;
 use crate::storage::{ListedRecord, OnAbsence, OnOutage, RecordStore};
 
-/// How many tickets of one record we read at a time.
+/// Maximum number of concurrent ticket reads per record.
 const CONCURRENT_TICKET_READS: usize = 16;
 
-/// A record, or the error of the store's listing.
+/// One item from the store's listing.
 type Listed = Result<ListedRecord>;
 
-/// Which records a listing is about.
+/// Selects the records to include in a listing.
 #[derive(Clone, Debug)]
 pub(crate) struct Selection {
-    /// What their names start with.
+    /// Only include records whose names start with this.
     pub(crate) prefix: String,
-    /// How long ago they were last written at most.
+    /// Only include records last written at most this long ago.
     pub(crate) since: Option<Duration>,
 }
 
-/// What the task of a listing sends.
+/// A message from the listing task to the caller's stream.
 enum Message<T> {
     Item(Result<T>),
     End,
 }
 
-/// Reads the selected records. Records stay after a release, so free locks are listed too.
+/// Reads the selected records. This includes free locks, since records outlive a release.
 pub(super) fn records(
     services: &Arc<Services>,
     selection: Selection,
 ) -> BoxStream<'static, Result<LockInfo>> {
     let store = Arc::clone(&services.store);
-    // Once a read has failed for good, the listing is incomplete anyway. If each of the others tolerated the
-    // outage anew, a large store would take hours to report it.
+    // Once one read has exhausted its retries, the listing is incomplete anyway, so stop retrying.
+    // If every remaining read retried through the outage, a large store would take hours to report
+    // it.
     let has_given_up = Arc::new(AtomicBool::new(false));
     let records = listing(services, selection, move |listed| {
         let store = Arc::clone(&store);
@@ -71,11 +74,12 @@ pub(super) fn records(
             result
         }
     });
-    // Such a record was deleted after it was listed, and a later listing would not have it either.
+    // Skip records that were deleted after being listed. A later listing wouldn't include them
+    // either.
     records.try_filter(|info| ready(info.state != LockState::Absent)).boxed()
 }
 
-/// The names of the selected records. This reads none of them.
+/// Lists the names of the selected records, without reading the records.
 pub(super) fn names(
     services: &Arc<Services>,
     selection: Selection,
@@ -83,8 +87,8 @@ pub(super) fn names(
     listing(services, selection, |listed| ready(listed.map(ListedName::from_listed)))
 }
 
-/// Reads one record for display. A corrupt record is no error, but is shown as unreadable, so that
-/// an operator can find it in a listing.
+/// Reads one record for display. A corrupt record is reported as unreadable rather than as an
+/// error, so that an operator can find it in a listing.
 pub(crate) async fn read(
     store: Arc<RecordStore>,
     name: String,
@@ -93,15 +97,17 @@ pub(crate) async fn read(
 ) -> Result<LockInfo> {
     let mut read = read_record(&store, &key, on_outage).await?;
     store.count_inspection();
-    // A reader may have no right to write, so we do not create an object to learn the store's time.
-    // Even so, a directory needs a temporary file for it, which we spare the many free locks.
+    // The caller may not have write permission, so don't create an object to learn the store's
+    // time. A directory store needs a temporary file even for this, so skip it for the many locks
+    // that are free.
     let mut store_time = None;
     if read.record.as_deref().is_some_and(can_expire) {
         store_time = store.time_without_request(read.now, DEFAULT_REQUEST_TIMEOUT).await;
     }
 
-    // Waiters are not in the record, and holders in a crowd leave it without a write. A reader that
-    // may not list sees the record as it is.
+    // The record alone can be misleading: it doesn't contain the waiters, and holders in a crowd
+    // (more than four holders) release by deleting their tickets, without writing to it. A caller
+    // without permission to list just sees the record as stored.
     let mut listing = None;
     let mut gone = BTreeSet::new();
     if let Some(record) = read.record.clone()
@@ -113,8 +119,8 @@ pub(crate) async fn read(
             listing = Some(Listing::new(listed, record.token));
         }
     }
-    // A holder also deletes its ticket once it has a lease of its own. Only an entry that is still
-    // under the ticket afterwards has ended.
+    // A holder also deletes its ticket when it switches to a lease of its own, so read the record
+    // again. An entry has ended only if it's still under the deleted ticket.
     if !gone.is_empty() {
         read = read_record(&store, &key, on_outage).await?;
     }
@@ -123,7 +129,7 @@ pub(crate) async fn read(
         let (error, _salvaged) = *corruption;
         return Ok(LockInfo::unreadable(&name, &error));
     }
-    // The lock has never been used, or its record was deleted, perhaps since it was listed.
+    // The lock has never been used, or its record was deleted, possibly after being listed.
     let Some(record) = read.record else { return Ok(LockInfo::absent(&name)) };
 
     let mut record = Arc::unwrap_or_clone(record);
@@ -148,19 +154,21 @@ async fn read_record(store: &RecordStore, key: &Path, on_outage: OnOutage) -> Re
     store.retrier().read(on_outage, read).await
 }
 
-/// Whether what we show of `record` may depend on the store's time.
+/// Whether the displayed state of `record` may depend on the store's time.
 fn can_expire(record: &Record) -> bool {
     !record.holders.is_empty() || record.done.is_some() || record.wanted_since.is_some()
 }
 
-/// Whether `record` gives a reason to list its queue.
+/// Whether `record` shows a waiter or a holder under a ticket, so that its queue is worth listing.
 fn mentions_tickets(record: &Record) -> bool {
     let has_holder_under_ticket = record.holders.iter().any(|entry| entry.ticket.is_some());
     record.wanted_since.is_some() || has_holder_under_ticket
 }
 
-/// The tickets of the holders in `record` that no longer exist. We read each one that is not among
-/// the `listed`, or a listing that is out of date would make a held lock look free.
+/// Returns the ids of the holders' tickets in `record` that no longer exist.
+///
+/// Each ticket that's missing from `listed` is read to confirm that it's gone. Otherwise an
+/// out-of-date listing would make a held lock look free.
 async fn deleted_tickets(
     store: &RecordStore,
     key: &Path,
@@ -178,7 +186,7 @@ async fn deleted_tickets(
         let read = || store.read(&key, None, OnAbsence::Act, DEFAULT_REQUEST_TIMEOUT);
         match store.retrier().read(on_outage, read).await {
             Ok(read) => Ok(if read.version.is_none() { Some(ticket.id) } else { None }),
-            // A reader that may only read records sees the holder as the record has it.
+            // A caller that may only read records sees the holder as stored in the record.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(None),
             Err(error) => Err(error),
         }
@@ -187,8 +195,8 @@ async fn deleted_tickets(
     reads.try_filter_map(|id| ready(Ok(id))).try_collect().await
 }
 
-/// Lists the queue of the lock at `key`, for a caller that has just read its `record`. A listing that
-/// fails counts as empty.
+/// Lists the queue of the lock at `key`, treating a failed listing as empty. The caller must have
+/// just read the lock's `record`.
 pub(crate) async fn queue_or_empty(
     store: &RecordStore,
     key: &Path,
@@ -201,12 +209,13 @@ pub(crate) async fn queue_or_empty(
     listing
 }
 
-/// Lists the queue of the lock at `key`, and works out for how long each ticket has not been
-/// renewed. Tickets from before the time `from` may be left out. `store_time` is what the caller has
-/// learned of the store's clock.
+/// Lists the queue of the lock at `key`, along with the time since each ticket was last renewed.
+///
+/// Tickets from before `from` may be omitted. `store_time` is the caller's reading of the store's
+/// clock, if it has one.
 ///
 /// # Errors
-/// The listing failed.
+/// Fails if the listing request fails.
 pub(crate) async fn tickets(
     store: &RecordStore,
     key: &Path,
@@ -215,13 +224,14 @@ pub(crate) async fn tickets(
     timeout: Duration,
 ) -> Result<Vec<ListedTicket>> {
     let tickets = store.list_tickets(key, from, timeout).await?;
-    // Most listings are empty, and a directory would need a file to tell its time.
+    // Most listings are empty. Return early, since a directory store would have to create a file to
+    // get its time.
     if tickets.is_empty() {
         return Ok(Vec::new());
     }
 
-    // Our own clock is no measure, because one that is ahead would pass over every waiter. If the
-    // store does not tell its time, it is at least that of the latest write in the listing.
+    // Don't use the local clock: if it were ahead, every waiter would look expired and be skipped.
+    // If the store's time is unknown, use the latest write in the listing as a lower bound.
     let known = store_time.and_then(|time| time.extrapolate_to(store.clock.now().boot));
     let now = match store.time_without_request(known, timeout).await {
         Some(time) => Some(time.at_least),
@@ -235,10 +245,11 @@ pub(crate) async fn tickets(
     Ok(tickets.into_iter().map(with_age).collect())
 }
 
-/// The items that a new task sends, at most `capacity` ahead of the reader.
+/// Spawns `task` and returns a stream of the items that it sends, buffering at most `capacity` of
+/// them.
 ///
-/// The task ends when the stream is dropped. It also ends when a shutdown begins, which would
-/// otherwise wait for a reader that may never come.
+/// The task is cancelled when the stream is dropped. It's also cancelled when a shutdown begins, or
+/// the shutdown could be stuck waiting for a stream that is never read.
 pub(super) fn stream_from_task<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
     services: &Arc<Services>,
     capacity: usize,
@@ -247,8 +258,8 @@ pub(super) fn stream_from_task<T: Send + 'static, F: Future<Output = ()> + Send 
     let (sender, mut receiver) = mpsc::channel(capacity);
     let work = task(sender.clone());
 
-    // The stream may outlive all handles of its store. The task keeps the services alive, since
-    // their end would close the channel of `closing`, and look like a shutdown.
+    // The stream may outlive every handle to its store. Keep `services` alive, because dropping it
+    // would close the `closing` channel, which looks like a shutdown.
     let kept_services = Arc::clone(services);
     services.spawn(async move {
         let mut closing = kept_services.closing();
@@ -263,7 +274,8 @@ pub(super) fn stream_from_task<T: Send + 'static, F: Future<Output = ()> + Send 
     stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed()
 }
 
-/// Starts a task that lists the records, and returns what `to_item` makes of each.
+/// Spawns a task that lists the selected records, and returns a stream of them mapped through
+/// `to_item`.
 fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     services: &Arc<Services>,
     selection: Selection,
@@ -272,15 +284,15 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     let store = Arc::clone(&services.store);
     let closing = services.closing();
 
-    // This many records are being read, or wait for the caller.
+    // The maximum number of records that are being read or are buffered for the caller.
     let read_ahead = store.concurrent_records();
     let messages = stream_from_task(services, read_ahead, |sender| async move {
         send_all(select(&store, selection), to_item, sender).await;
     });
 
-    // The stream stops at `Message::End`, so it only gets here if the task has not sent that.
+    // The stream stops at `Message::End`, so this is only reached if the task never sent it.
     let incomplete = stream::once(async move {
-        // Without a shutdown, the task has panicked or its runtime has gone.
+        // If there was no shutdown, the task panicked or its runtime is gone.
         let error = if *closing.borrow() {
             shut_down()
         } else {
@@ -296,14 +308,14 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     until_end.boxed()
 }
 
-/// Lists the store once, and keeps the selected records.
+/// Lists the store once, keeping only the records that match `selection`.
 fn select(store: &RecordStore, selection: Selection) -> BoxStream<'static, Listed> {
-    // A listing does not tell the store's time, and nothing is decided by this comparison, so our
-    // own clock is good enough.
+    // A listing doesn't report the store's time. The local clock is good enough here, because this
+    // comparison only filters the output.
     let earliest = selection.since.map(|since| store.clock.now().wall.minus(since));
 
     let records = store.list_records(&selection.prefix).try_filter(move |record| {
-        // A record without a time may be recent, so we keep it.
+        // Keep a record that has no timestamp, since it may be recent.
         let is_recent = match (earliest, record.last_modified()) {
             (Some(earliest), Some(written)) => written >= earliest,
             _ => true,
@@ -319,7 +331,7 @@ async fn send_all<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'sta
     to_item: impl Fn(Listed) -> F + Send + 'static,
     sender: mpsc::Sender<Message<T>>,
 ) {
-    // We reserve room in the channel before each read. If we waited for room afterwards, a slow
+    // Reserve channel capacity before each read. If we waited for capacity afterwards, a slow
     // caller would keep us from polling the other reads in flight, and they would time out.
     let reserving = sender.clone();
     listed

@@ -1,26 +1,27 @@
-//! Runs the [machine](proto::machine) of each record: gives it the time, performs its actions, and
-//! delivers its events to callers and guards. What to write to a record is the machine's decision.
+//! Runs each record's [state machine](proto::machine). The driver supplies the time, performs the
+//! machine's actions, and delivers its events to callers and guards. The machine alone decides what
+//! to write.
 //!
-//! A record has no task of its own. Its machine sits behind a mutex, and the thread that has an
-//! input for it *drives* it: that thread locks the record, applies the input, collects the actions
-//! that follow, unlocks, and starts a task for them. The response to an action is the next input. A
-//! hand-off between two tasks of this process therefore needs no third thread, and a held lock
-//! costs only an entry in the timer.
+//! A record has no task of its own. Its machine sits behind a mutex, and whichever thread has an
+//! input for it *drives* it: the thread locks the record, applies the input, collects the resulting
+//! actions, unlocks the record, and spawns tasks for those actions. Each response becomes the next
+//! input. As a result, a hand-off between two tasks in this process needs no third thread, and a
+//! held lock costs only a timer entry.
 //!
-//! **Invariant.** No request is sent, no task runs and no guard is dropped while a record is
-//! locked. Each of these can drive the same record again, and would deadlock.
+//! **Invariant.** While a record is locked, no request is sent, no task runs and no guard is
+//! dropped. Any of these can drive the same record again, which would deadlock.
 //!
-//! Each file imports only files that are further down in this list:
+//! Each file imports only from files further down this list:
 //!
-//! - [`client`] has what the rest of the library calls.
+//! - [`client`] is the interface to the rest of the library.
 //! - [`execute`] sends the requests for the machine's actions.
-//! - [`tickets`], [`dead_if`], [`ticket_probe`] and [`acquire`] are operations that take several
-//!   requests.
-//! - [`record`] is the core: it drives the machines. It reaches `execute` only through a callback
-//!   that `client` supplies.
-//! - [`environment`] and [`attachments`] are what surrounds one machine.
-//! - [`list`], [`timer`] and [`services`] serve a whole store, and know no machine.
-//! - The other files are small parts of those.
+//! - [`tickets`], [`dead_if`], [`ticket_probe`] and [`acquire`] implement operations that take
+//!   several requests.
+//! - [`record`] is the core, which drives the machines. It calls `execute` only through a callback
+//!   supplied by `client`.
+//! - [`environment`] and [`attachments`] connect a machine to its callers, guards and tickets.
+//! - [`list`], [`timer`] and [`services`] serve a whole store, and don't depend on any machine.
+//! - The remaining files are small helpers for these.
 
 mod acquire;
 mod attachments;

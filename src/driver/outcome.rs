@@ -1,4 +1,4 @@
-//! How an acquisition ends for its caller.
+//! The outcome of an acquisition, as returned to its caller.
 
 use proto::machine::Snapshot;
 use proto::record::OnceResult;
@@ -7,38 +7,38 @@ use proto::types::error::{Error, ErrorKind, Result};
 use crate::lease::guard::LockGuard;
 use crate::runtime::clock::BootTime;
 
-/// The result of an acquisition that has not failed.
+/// The result of an acquisition that ended without an error.
 #[derive(Debug)]
 pub(crate) enum AcquireOutcome {
     Acquired(LockGuard),
-    /// It did not get the lock. See [`Reply::Busy`](proto::machine::Reply::Busy).
+    /// The lock wasn't acquired. See [`Reply::Busy`](proto::machine::Reply::Busy).
     Busy(Box<Snapshot>, Option<BootTime>),
-    /// The work that was to run under the lease has a result already.
+    /// The work that was to run under the lease already has a stored result.
     Done(Box<OnceResult>),
 }
 
 impl AcquireOutcome {
-    /// The guard, for a primitive that stores no results.
+    /// Extracts the guard. Only for primitives that don't store results.
     ///
     /// # Errors
-    /// The lock is busy. The error calls it `name`.
+    /// Fails if the lock was busy. The error refers to the lock as `name`.
     pub(crate) fn into_guard(self, name: &str) -> Result<LockGuard> {
         match self {
             Self::Acquired(guard) => Ok(guard),
             Self::Busy(snapshot, _) => Err(Error::busy(*snapshot.info(name))),
-            // This is defensive: only the acquisitions of `once` end in a result.
+            // Defensive: only `once` acquisitions can return a stored result.
             Self::Done(_) => Err(Error::new(ErrorKind::Internal, "a lock has a result")),
         }
     }
 
-    /// Undoes an acquisition whose caller went away before it received the guard.
+    /// Undoes an acquisition whose caller went away before receiving the guard. Does nothing for
+    /// the other outcomes, which hold no lease.
     ///
-    /// Dropping the guard would release the lock too, but the history would then show an ordinary
-    /// hold. That would hide from the next holder how the last real hold has ended. The other
-    /// outcomes hold nothing, so they leave nothing to undo.
+    /// Simply dropping the guard would also release the lock, but the history would then show an
+    /// ordinary hold. The next holder would no longer see how the last real hold ended.
     pub(super) fn abandon(self) {
         if let Self::Acquired(guard) = self {
-            // The call starts the release. Its future would only report the outcome.
+            // The release starts immediately. The future only reports its outcome.
             let outcome = guard.abandon();
             drop(outcome);
         }

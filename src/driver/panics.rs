@@ -1,23 +1,25 @@
-//! Survives panics in code of the user.
+//! Helpers for recovering from panics in user code.
 //!
-//! The store, the clock, the `tracing` subscriber and the metrics recorder may all be the user's.
-//! If a panic in one of them unwound through the driver, the next renewal would never be scheduled,
+//! The user may supply the store, the clock, the `tracing` subscriber and the metrics recorder. If
+//! a panic in one of these unwound through the driver, the next renewal would never be scheduled,
 //! or a caller would never get its reply (hazard H31).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// After this many panics in a row we give up, because the cause is evidently permanent: the
-/// runtime is shutting down, or the clock is broken. Without a limit, such a cause would keep a
-/// thread busy forever. The value is a judgment call.
+/// Number of consecutive panics after which we give up. By then the cause is evidently permanent
+/// (the runtime is shutting down, or the clock is broken), and retrying would spin a thread
+/// forever. The exact value is a judgment call.
 pub(super) const MAX_PANICS: u32 = 8;
 
-/// Runs `work`, and returns `None` if it panics. We assert unwind safety, because a lease whose
-/// renewals stopped would be worse than a step that is repeated after it was half done.
+/// Runs `work`, returning `None` if it panics.
+///
+/// We assert unwind safety because repeating a half-finished step does less harm than leaving a
+/// lease without renewals.
 pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(work)).ok()
 }
 
-/// Runs `work` until it returns without a panic. Returns `None` after [`MAX_PANICS`] panics.
+/// Retries `work` until it returns without panicking. Returns `None` after [`MAX_PANICS`] panics.
 pub(super) fn retry_on_panic<T>(mut work: impl FnMut() -> T) -> Option<T> {
     for _ in 0..MAX_PANICS {
         if let Some(output) = catch_panic(&mut work) {

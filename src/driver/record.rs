@@ -1,21 +1,24 @@
-//! The core of the driver: locks a record, gives its machine an input, and carries out what
-//! follows.
+//! The core of the driver: locks a record, feeds an input to its machine, and acts on the output.
 //!
-//! Every input takes the same path, whether it is a caller's request, a guard's command, the
-//! store's response or a deadline:
+//! An input can be a caller's request, a guard's command, a response from the store or a deadline.
+//! All of them take the same path:
 //!
-//! 1. [`RecordHandle::drive`] locks the record, and passes a [`LockedRecord`] to a closure, which
-//!    gives the input to the machine.
-//! 2. [`LockedRecord::advance`] polls the machine until it has nothing more to do. It collects the
-//!    machine's actions, delivers its events, and sets the record's deadline in the timer.
-//! 3. The record is unlocked. Only now does the *deferred* work run: replying to callers, spawning
-//!    tasks, and dropping guards or tickets. Any of it may drive this record again, and would
-//!    deadlock under the lock.
-//! 4. A task is started for each action. The store's response comes back to step 1.
+//! 1. [`RecordHandle::drive`] locks the record and passes a [`LockedRecord`] to a closure, which
+//!    feeds the input to the machine.
+//! 2. [`LockedRecord::advance`] polls the machine until it's idle. It collects the machine's
+//!    actions, delivers its events, and sets the record's deadline in the timer.
+//! 3. The record is unlocked, and the *deferred* work runs: replying to callers, spawning tasks,
+//!    and dropping guards or tickets. Any of this may drive the record again, so it would deadlock
+//!    if it ran under the lock.
+//! 4. A task is spawned for each action. The store's response re-enters at step 1.
 //!
-//! The types here refer to each other in a circle, which is why they share a file. The [`Driver`]
-//! finds a record by name and has it in its timer, a [`RecordHandle`] points back to the driver, a
-//! locked record makes guards, and a guard's [`RecordBackend`] drives its record.
+//! A *ticket* is a waiter's place in a lock's queue. It's a lease with a record of its own, and is
+//! driven in the same way. A holder *under a ticket* renews that ticket instead of its entry in the
+//! lock's record. See the vocabulary in ARCHITECTURE.md.
+//!
+//! The types here share a file because they refer to each other in a cycle. The [`Driver`] looks up
+//! records by name and keeps them in its timer, a [`RecordHandle`] points back to the driver, a
+//! locked record creates guards, and a guard's [`RecordBackend`] drives its record.
 
 use std::fmt;
 use std::sync::Arc;
@@ -51,11 +54,11 @@ use crate::runtime::tasks::Spawn;
 use crate::storage::key;
 use crate::storage::{OnAbsence, RecordStore};
 
-/// Starts a task that performs an action, and gives the response to the record. It is a callback
-/// because performing an action may drive other records, such as that of a ticket.
+/// Spawns a task that performs an action and feeds the response back to the record. This is a
+/// callback because performing an action may drive other records, such as a ticket's.
 pub(super) type StartAction = fn(&RecordHandle, Action, Spawn);
 
-/// The records of one opened store.
+/// Owns the records of one open store, and the timer that wakes them.
 #[derive(Debug)]
 pub(super) struct Driver {
     services: Arc<Services>,
@@ -74,10 +77,10 @@ impl Driver {
         }
     }
 
-    /// The record of this kind and name. All handles of it share one machine.
+    /// Returns a handle to the named record. All handles to a record share one machine.
     ///
     /// # Errors
-    /// The name is invalid.
+    /// Fails if the name is invalid.
     pub(super) fn record(self: &Arc<Self>, kind: Kind, name: &str) -> Result<RecordHandle> {
         let mut slots = self.slots.lock();
         let slot = match slots.get(kind, name) {
@@ -90,17 +93,17 @@ impl Driver {
         Ok(RecordHandle { driver: Arc::clone(self), slot })
     }
 
-    /// What this process is doing with each of its records.
+    /// Reports how this process is currently using each of its records.
     pub(super) fn record_uses(&self) -> Vec<RecordUse> {
         let slots = self.slots.lock().all();
         slots.iter().map(|slot| slot.current_use()).collect()
     }
 
-    /// Ends the pending acquisitions of all records, because a shutdown has begun. Each caller gets
-    /// an error that says so.
+    /// Cancels the pending acquisitions on all records. Called when a shutdown begins, and each
+    /// caller gets a shutdown error.
     pub(super) fn cancel_all_acquisitions(self: &Arc<Self>) {
         let mut slots = self.slots.lock().all();
-        // The cache's order differs from run to run, and a simulation has to repeat exactly.
+        // The cache's order varies between runs, so sort to keep simulations deterministic.
         slots.sort_unstable_by_key(|slot| slot.id);
 
         for slot in slots {
@@ -114,25 +117,25 @@ impl Driver {
     }
 }
 
-/// What a process is doing with one record. A fake store decides by it whether to skip time.
+/// How this process is using one record. The fake store uses this to decide whether to skip time.
 #[derive(Debug, Default)]
 pub(crate) struct RecordUse {
     pub(crate) key: Path,
     pub(crate) is_held: bool,
-    /// Somebody waits for an acquisition, a release or another operation of a guard.
+    /// A caller is waiting for an acquisition, a release or another guard operation.
     pub(crate) has_waiting_call: bool,
-    /// An acquisition waits for the lock, and will give up at a deadline.
+    /// An acquisition with a deadline is waiting for the lock.
     pub(crate) has_wait_with_deadline: bool,
 }
 
-/// All that this process has of one record.
+/// This process's state for one record.
 struct Slot {
     id: SlotId,
     name: Arc<str>,
     key: Path,
     state: Mutex<SlotState>,
-    /// Whether this is a ticket of ours that we have deleted. A deletion bypasses the machine, whose
-    /// snapshot therefore still shows a holder.
+    /// Whether this is one of our own tickets and we've deleted it. Deletions bypass the machine,
+    /// so its snapshot still shows a holder.
     is_deleted: AtomicBool,
 }
 
@@ -163,7 +166,8 @@ impl Evictable for Slot {
         let SlotState::Active(active) = &*self.state.lock() else { return EvictionCost::SavedRead };
         let snapshot = active.machine.snapshot();
 
-        // An unreadable record counts as held, and an unreadable ticket also ends by being watched.
+        // A corrupt record counts as held. A corrupt ticket also expires only after we've observed
+        // it for long enough, so that observation is worth keeping.
         let shows_holder = snapshot.holder().is_some() || snapshot.corruption().is_some();
         if shows_holder && !self.is_deleted.load(Ordering::Relaxed) {
             EvictionCost::ObservedHolder
@@ -183,7 +187,7 @@ impl fmt::Debug for Slot {
 
 enum SlotState {
     Active(Box<ActiveRecord>),
-    /// No task can run for the record any more, and it ignores all inputs. This is final.
+    /// No more tasks can run for the record, and it ignores all inputs. This state is final.
     Stopped,
 }
 
@@ -192,7 +196,8 @@ struct ActiveRecord {
     attachments: Attachments,
 }
 
-/// One record of an opened store. While a handle exists, the record's machine is not evicted.
+/// A handle to one record in an open store. The record's machine isn't evicted while a handle
+/// exists.
 #[derive(Clone)]
 pub(crate) struct RecordHandle {
     driver: Arc<Driver>,
@@ -216,7 +221,7 @@ impl RecordHandle {
         &self.slot.key
     }
 
-    /// The record of a ticket in this record's queue.
+    /// Returns a handle to the record of `ticket`, which is in this lock's queue.
     pub(crate) fn ticket(&self, ticket: &Ticket) -> Self {
         let name = ticket.id.to_string();
         let mut slots = self.driver.slots.lock();
@@ -230,19 +235,20 @@ impl RecordHandle {
         Self { driver: Arc::clone(&self.driver), slot }
     }
 
-    /// Notes that we have deleted the ticket of this record, so that nobody has to watch it any more.
+    /// Called on a ticket's record after we delete the ticket, so that the cache no longer treats
+    /// it as having a holder to observe.
     pub(super) fn on_ticket_deleted(&self) {
         self.slot.is_deleted.store(true, Ordering::Relaxed);
     }
 
-    /// Runs `input` on the locked record, and starts the actions that follow from it. Returns what
-    /// `input` has returned, or `None` if the record has stopped.
+    /// Locks the record, runs `input` on it, and starts the resulting actions. Returns the result
+    /// of `input`, or `None` if the record has stopped.
     pub(super) fn drive<T>(
         &self,
         spawn: Spawn,
         input: impl FnOnce(&mut LockedRecord<'_>) -> T,
     ) -> Option<T> {
-        // A fake store must not skip time between the input and the start of its requests.
+        // Keep a fake store from skipping time between the input and the start of its requests.
         let _working = self.services().detached_tasks.begin_work();
         let (output, actions) = self.apply_input(input)?;
         for action in actions {
@@ -251,27 +257,28 @@ impl RecordHandle {
         Some(output)
     }
 
-    /// Gives the machine a response, and returns the actions that follow. The caller must perform
-    /// them all, because the machine already counts them as in flight.
+    /// Feeds a response to the machine and returns the resulting actions. The caller must perform
+    /// all of them, because the machine already counts them as in flight.
     pub(super) fn handle_response(&self, response: Response) -> Vec<Action> {
         match self.apply_input(|locked| locked.handle_response(response)) {
             Some(((), actions)) => actions,
-            // The record has stopped, and nobody waits for the response any more.
+            // The record has stopped, so nothing is waiting for the response.
             None => Vec::new(),
         }
     }
 
-    /// As [`drive`](Self::drive), but returns the actions instead of starting them.
+    /// Like [`drive`](Self::drive), but returns the actions instead of starting them.
     fn apply_input<T>(
         &self,
         input: impl FnOnce(&mut LockedRecord<'_>) -> T,
     ) -> Option<(T, Vec<Action>)> {
         let mut state = self.slot.state.lock();
 
-        // We read the clock under the lock. Otherwise two threads could pass their timestamps in
-        // the wrong order, and time would run backwards for the machine. If the user's clock keeps
-        // panicking, no lease can be renewed or timed, so we stop the record. `stop` locks it
-        // again.
+        // Read the clock under the lock. Otherwise two threads could deliver their timestamps out
+        // of order, and the machine would see time go backwards.
+        //
+        // If the user's clock keeps panicking, we can't renew or time any lease, so stop the
+        // record. Unlock it first, because `stop` takes the lock again.
         let Some(now) = retry_on_panic(|| self.store().clock.now()) else {
             drop(state);
             self.stop();
@@ -281,23 +288,22 @@ impl RecordHandle {
         let SlotState::Active(active) = &mut *state else { return None };
         let mut locked = LockedRecord::new(self, active, now);
         let output = input(&mut locked);
-        // Unlike `input`, which must reach the machine only once and whose panic goes to our
-        // caller, advancing is safe to repeat. It calls code of the user. If a panic there ended
-        // it, the record might be left without a deadline, and its lease would never be renewed
-        // (hazard H31).
+        // `advance` calls user code and is safe to repeat, so retry it after a panic. Otherwise the
+        // record could be left without a deadline, and its lease would never be renewed (hazard
+        // H31). `input` isn't retried: it must reach the machine only once, so its panics propagate
+        // to our caller.
         let output = retry_on_panic(|| locked.advance()).map(|()| output);
         let LockedRecord { actions, deferred, .. } = locked;
 
         drop(state);
 
-        // A panic in one piece of work must not cost another caller its reply.
+        // Catch each panic separately, so that one can't cost another caller its reply.
         for work in deferred {
             catch_panic(work);
         }
 
-        // Without an output, advancing has panicked every time. The record may have no deadline
-        // then, so we stop it and drop its actions, or its guards would rely on renewals that never
-        // come.
+        // `None` means that every attempt to advance panicked, so the record may have no deadline.
+        // Stop it and discard its actions, or its guards would rely on renewals that never come.
         match output {
             Some(output) => Some((output, actions)),
             None => {
@@ -307,14 +313,15 @@ impl RecordHandle {
         }
     }
 
-    /// Ends the record for good, because its runtime has shut down or its inputs keep panicking.
+    /// Stops the record permanently. Called when its runtime has shut down or its inputs keep
+    /// panicking.
     ///
-    /// Its guards are told, since a lease that nothing renews must not seem held. Its callers find
-    /// their channels closed. The next user of the name gets a new machine.
+    /// Its guards are marked as lost, since a lease that nothing renews must not appear held. Its
+    /// callers see their reply channels close. The next user of the name gets a new machine.
     pub(super) fn stop(&self) {
-        // The old state is dropped at the end of this function, when the record is unlocked.
+        // `state` is dropped at the end of this function, after the record has been unlocked.
         let state = std::mem::replace(&mut *self.slot.state.lock(), SlotState::Stopped);
-        // If the record had stopped already, all of the following has been done.
+        // Nothing more to do if the record was already stopped.
         let SlotState::Active(active) = &state else { return };
 
         self.driver.slots.lock().remove(&self.slot.name, &self.slot);
@@ -326,12 +333,13 @@ impl RecordHandle {
         }
     }
 
-    /// Lets the machine notice what has changed around it: the time, or the state of its guards.
+    /// Polls the machine with no input, so that it notices changes in the time or its guards'
+    /// state.
     fn wake(&self) {
         self.drive(Spawn::Background, |_| {});
     }
 
-    /// Whether the machine holds a lease that it is not yet releasing.
+    /// Whether the machine holds a lease that it hasn't started to release.
     pub(super) fn has_lease_in_use(&self) -> bool {
         match &*self.slot.state.lock() {
             SlotState::Active(active) => active.machine.has_lease_in_use(),
@@ -339,21 +347,22 @@ impl RecordHandle {
         }
     }
 
-    /// The latest version of the record that the machine has seen. This sends no request. For a
-    /// record that has stopped, it is the snapshot that knows nothing.
+    /// Returns the machine's latest view of the record, without sending a request. Returns an
+    /// unknown snapshot if the record has stopped.
     pub(crate) fn snapshot(&self) -> Snapshot {
         self.drive(Spawn::Background, |locked| locked.machine.snapshot().clone())
             .unwrap_or_default()
     }
 
-    /// Waits until this process has removed from the store what it no longer uses of this record:
-    /// the tickets and entries of cancelled acquisitions, and the entries of dropped guards.
+    /// Waits until this process has removed its leftovers for this record from the store: the
+    /// tickets and entries of cancelled acquisitions, and the entries of dropped guards.
     pub(crate) fn flush(&self) -> BoxFuture<'_, ()> {
         self.wait_until(|machine| !machine.is_giving_back()).boxed()
     }
 
-    /// A wait for the end of the tickets that are unused now, or `None` if there are none. Unlike a
-    /// [`flush`](Self::flush), it does not last longer if other tasks keep giving up or releasing.
+    /// Returns a future that completes once the currently unused tickets are gone, or `None` if
+    /// there are none. Unlike [`flush`](Self::flush), the wait isn't prolonged by other tasks that
+    /// later give up or release.
     pub(super) fn flush_unused_tickets(&self) -> Option<impl Future<Output = ()>> {
         let unused: Vec<_> =
             self.drive(Spawn::Background, |locked| locked.machine.unused_tickets().collect())?;
@@ -371,16 +380,16 @@ impl RecordHandle {
         let (done, is_done) = oneshot::channel();
         let flush = Flush { is_over: Box::new(is_over), done };
         self.drive(Spawn::Background, |locked| locked.attachments.add_flush(flush));
-        // The channel also closes if the record has stopped, which leaves nothing to wait for.
+        // The channel also closes if the record stops, in which case there's nothing to wait for.
         let _ = is_done.await;
     }
 
-    /// Writes what `decide` makes of the record, and decides again after each conflict. If `decide`
-    /// returns `None`, nothing is written. It runs while the record is locked.
+    /// Performs a read-modify-write. `decide` returns the new record, or `None` to write nothing.
+    /// It runs while the record is locked, and is called again after each conflict.
     ///
     /// # Errors
-    /// Those of `decide` and of the store. A write may have been applied all the same, even one
-    /// that was followed by a conflict.
+    /// Returns errors from `decide` and from the store. A write may have been applied despite the
+    /// error, even a write that was followed by a conflict.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the update.
@@ -397,8 +406,8 @@ impl RecordHandle {
         reply.await.unwrap_or_else(|_| Err(ended_early()))
     }
 
-    /// As [`update`](Self::update), but a corrupt record is an error, so that `decide` cannot take
-    /// it for an absent one and overwrite it. Returns the record if one was written.
+    /// Like [`update`](Self::update), but fails on a corrupt record, so that `decide` can't mistake
+    /// it for an absent one and overwrite it. Returns the new record if one was written.
     pub(crate) async fn rewrite(
         &self,
         update: Update,
@@ -411,20 +420,21 @@ impl RecordHandle {
         Ok(written.map(|(record, _sent)| Arc::unwrap_or_clone(record)))
     }
 
-    /// The latest version of the record that this process has seen, without a request.
+    /// Returns the latest version of the record that this process has seen. Sends no request.
     pub(crate) fn last_seen(&self) -> Option<Arc<Record>> {
         self.drive(Spawn::Background, |locked| locked.machine.snapshot().shared_record().cloned())?
     }
 
-    /// Reads the record through the machine, as an update that writes nothing. Unless `update`
-    /// needs a fresh read, the machine may answer from its snapshot without a request. A corrupt
-    /// record is no error here, and shows in the snapshot.
+    /// Reads the record through the machine, as an update that writes nothing.
+    ///
+    /// Unless `update` requires a fresh read, the machine may answer from its snapshot without a
+    /// request. A corrupt record is reported in the snapshot, not as an error.
     pub(crate) async fn read(&self, update: Update) -> Result<Snapshot> {
         Ok(self.update(update, |_, _| Ok(None)).await?.snapshot)
     }
 
-    /// Writes `record` over the version of `expected`. Returns false if there is another version,
-    /// for which the caller's decision may not hold.
+    /// Writes `record` if the stored version still matches `expected`. Returns `false` if the
+    /// version has changed, since the caller's decision may no longer apply.
     pub(crate) async fn replace(
         &self,
         expected: &Snapshot,
@@ -436,17 +446,18 @@ impl RecordHandle {
             Ok(if current.has_version(version.as_ref()) { Some(record.clone()) } else { None })
         };
 
-        // The caller has just read the record, and the compare-and-swap fails if that is stale.
+        // Skip the read. The caller has just read the record, and the compare-and-swap fails if
+        // that version is out of date.
         let update = Update { needs_fresh_read: false, ..update };
         Ok(self.update(update, decide).await?.sent.is_some())
     }
 
-    /// Brings an observer's own `snapshot` up to date, with a conditional read. This bypasses the
-    /// machine, where acquisitions and a shutdown would have to wait for it.
+    /// Refreshes an observer's own `snapshot` with a conditional read. This bypasses the machine,
+    /// so that acquisitions and shutdowns don't have to wait for the read.
     pub(crate) async fn poll(&self, snapshot: &mut Snapshot, timeout: Duration) -> Result<()> {
         let version = snapshot.version_for_conditional_read();
-        // A record that we have seen is rarely deleted, so its absence deserves more suspicion
-        // (hazard H30). The observer would report a free lock.
+        // Existing records are rarely deleted, so be stricter about a 404 for one that we've
+        // already seen (hazard H30). A false 404 would make the observer report a free lock.
         let on_absence = if version.is_some() { OnAbsence::Act } else { OnAbsence::Report };
 
         let read = self.store().read(self.key(), version, on_absence, timeout).await?;
@@ -454,18 +465,19 @@ impl RecordHandle {
         Ok(())
     }
 
-    /// Reads the record from the store, for an operator.
+    /// Reads the record from the store, on behalf of an operator.
     pub(crate) async fn load(&self) -> Result<Snapshot> {
         self.read(Update::DEFAULT).await
     }
 
-    /// Writes `record` over the version of `expected`. Returns false if there is another version,
-    /// and the caller then has to load the record and decide again.
+    /// Writes `record` if the stored version still matches `expected`. Returns `false` if the
+    /// version has changed; the caller must then reload the record and decide again.
     pub(crate) async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool> {
         self.replace(expected, record.clone(), Update::DEFAULT).await
     }
 
-    /// Pauses after this many transient `failures` in a row. Returns false if it is time to give up.
+    /// Sleeps for the backoff delay after `failures` consecutive transient errors. Returns `false`,
+    /// without sleeping, if the caller should give up.
     pub(crate) async fn back_off(&self, failures: u32) -> bool {
         if failures >= MAX_ATTEMPTS {
             return false;
@@ -497,21 +509,21 @@ impl fmt::Debug for RecordHandle {
     }
 }
 
-/// A record while its mutex is held, for the duration of one input.
+/// Exclusive access to a record while its mutex is held. Lives for a single input.
 pub(super) struct LockedRecord<'a> {
     record: &'a RecordHandle,
     machine: &'a mut RecordMachine,
     attachments: &'a mut Attachments,
-    /// The time of the input. It stands still while the record is locked.
+    /// The time of the input. It isn't updated while the record is locked.
     now: ClockReading,
-    /// False if the input cannot have changed what the machine does next.
+    /// `false` if the input can't have affected what the machine does next.
     needs_advance: bool,
     actions: Vec<Action>,
-    /// What has to happen after the unlock, in this order.
+    /// Work to run, in order, after the record is unlocked.
     deferred: Vec<Box<dyn FnOnce()>>,
 }
 
-// Access and inputs.
+// Accessors and inputs.
 impl<'a> LockedRecord<'a> {
     fn new(record: &'a RecordHandle, active: &'a mut ActiveRecord, now: ClockReading) -> Self {
         Self {
@@ -533,7 +545,7 @@ impl<'a> LockedRecord<'a> {
         self.attachments
     }
 
-    /// Calls a method of the machine that needs a [`Context`].
+    /// Calls `call` with the machine and a [`Context`] for this input.
     fn with_machine<T>(
         &mut self,
         call: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T,
@@ -555,16 +567,17 @@ impl<'a> LockedRecord<'a> {
         });
     }
 
-    /// Gives the machine an acquisition. With a `resumed` entry, it continues that detached lease.
-    /// Returns `None` if a shutdown has begun.
+    /// Submits an acquisition to the machine. If `resumed` is set, the acquisition resumes the
+    /// detached lease with that entry. Returns `None` if a shutdown has begun.
     pub(super) fn begin_acquisition(
         &mut self,
         request: AcquireRequest,
         resumed: Option<&HolderEntry>,
         reply_to: oneshot::Sender<Result<AcquireOutcome>>,
     ) -> Option<OpId> {
-        // A shutdown first sets its flag, and then locks each record to cancel its acquisitions. We
-        // check under the same lock, so either we see the flag or the shutdown sees us.
+        // A shutdown sets its flag and then locks each record to cancel its acquisitions. We check
+        // the flag under the same lock, so either we see the flag or the shutdown sees this
+        // acquisition.
         self.record.services().ensure_open().ok()?;
 
         let has_no_deadline = request.wait == Wait::Forever;
@@ -574,23 +587,26 @@ impl<'a> LockedRecord<'a> {
         };
         self.attachments.add_caller(op, Caller::Acquire(reply_to));
 
-        // This is the common case when many tasks share a lock, and it needs neither a request nor
-        // a timer. An acquisition with a deadline does need the timer, or it would never time out.
-        // The first waiter of a hand-off queue does need a poll, which decides whether it has to
-        // contend at the store. Skipping the poll only saves time.
+        // Fast path for the common case of many tasks sharing a lock: an acquisition that queues
+        // behind another local waiter needs no request and no timer, so skip the poll. This is only
+        // an optimisation, and doesn't apply to:
+        // - an acquisition with a deadline, which needs the timer in order to time out;
+        // - the first waiter in a hand-off queue, which needs a poll to decide whether to contend
+        //   at the store.
         if has_no_deadline && self.machine.is_queued_behind_another(op) {
             self.needs_advance = false;
         }
         Some(op)
     }
 
-    /// Ends an acquisition. The machine undoes its writes. If it has been answered already, no
-    /// caller is bound and nothing happens: a guard may be on its way, and whoever ends up with
-    /// that guard releases the lock.
+    /// Cancels an acquisition, and has the machine undo its writes.
+    ///
+    /// Does nothing if the acquisition was already answered. A guard may then be in transit to the
+    /// caller, and whoever ends up with that guard releases the lock.
     pub(super) fn cancel_acquisition(&mut self, op: OpId) {
         if let Some(Caller::Acquire(reply_to)) = self.attachments.take_caller(op) {
             self.with_machine(|machine, cx| machine.cancel(op, cx));
-            // A caller that still listens has not cancelled itself, so the cause is a shutdown.
+            // If the caller is still listening, it didn't cancel, so the cause must be a shutdown.
             self.defer_reply(reply_to, Err(shut_down()));
         }
     }
@@ -599,11 +615,13 @@ impl<'a> LockedRecord<'a> {
         self.with_machine(|machine, cx| machine.handle_response(response, cx));
     }
 
-    /// Returns the channel for the machine's reply to a confirmation of `guard`.
+    /// Extends a confirmation of `guard` to cover its ticket, if it has one. Returns the channel
+    /// that the machine should reply on.
     ///
-    /// The machine only confirms that the entry is in the record. Under a ticket that proves too
-    /// little, because the entry is worthless once the ticket has ended. So we confirm the ticket
-    /// afterwards. It never opens again, so if it is open then, it was when the entry was read.
+    /// The machine confirms only that the entry is in the record. That isn't enough for an entry
+    /// under a ticket, which is worthless once the ticket has ended, so we confirm the ticket
+    /// afterwards. A ticket never reopens: if it's open then, it was also open when the entry was
+    /// read.
     fn chain_ticket_confirmation(
         &mut self,
         guard: OpId,
@@ -618,9 +636,9 @@ impl<'a> LockedRecord<'a> {
         let confirm_both = async move {
             let result = match entry_reply.await {
                 Ok(Ok(())) => ticket.guard.confirm().await,
-                // The entry is not confirmed, so the ticket makes no difference.
+                // The entry wasn't confirmed, so there's no point in checking the ticket.
                 Ok(Err(error)) => Err(error),
-                // The machine no longer has the lease. We close the guard's channel likewise.
+                // The machine no longer has the lease. Pass that on by closing the guard's channel.
                 Err(_closed) => return,
             };
             let _ = reply_to.send(result);
@@ -634,21 +652,20 @@ impl<'a> LockedRecord<'a> {
 
 // Polling the machine.
 impl LockedRecord<'_> {
-    /// Collects all actions that the machine has now, and arranges for it to be woken again.
+    /// Polls the machine until it's idle, collecting its actions, and schedules its next wake-up.
     fn advance(&mut self) {
         if !self.needs_advance {
             return;
         }
 
-        // Events are delivered before each poll, because the machine asks the guards whether they
-        // still trust their leases. A guard that had not heard of its renewal might say no.
+        // Deliver events before each poll. The machine asks the guards whether they still trust
+        // their leases, and a guard that hadn't been told of its renewal might say no.
         self.deliver_events();
         let timeout = loop {
             let (action, timeout) =
                 self.with_machine(|machine, cx| (machine.poll_action(cx), cx.poll_timeout()));
-            // A poll returns at most one action, so we poll until there is none. A timeout that is
-            // already due means that the machine has more to do now. It would otherwise have to
-            // wait for the timer's task.
+            // Each poll returns at most one action, so keep polling until there are none. Also poll
+            // again if the timeout is already due, rather than leave that work to the timer task.
             let is_idle = action.is_none() && timeout.is_none_or(|time| time > self.now.boot);
             self.actions.extend(action);
             self.deliver_events();
@@ -663,7 +680,7 @@ impl LockedRecord<'_> {
         self.finish_flushes();
     }
 
-    /// Lets the callers of [`RecordHandle::wait_until`] go on whose condition holds.
+    /// Wakes each caller of [`RecordHandle::wait_until`] whose condition now holds.
     fn finish_flushes(&mut self) {
         let flushes = self.attachments.take_finished_flushes(self.machine);
         if !flushes.is_empty() {
@@ -671,36 +688,37 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Asks the timer to wake this record at the machine's timeout, or when a guard next changes
-    /// by the passing of time, whichever comes first.
+    /// Schedules a wake-up at the machine's timeout or the next time-based change in a guard's
+    /// state, whichever comes first.
     fn update_deadline(&mut self, machine_timeout: Option<BootTime>) {
-        // A guard that has ended needs no timer, and neither does one that only ends with its
-        // ticket, whose own record has one.
+        // Skip guards that have ended, and guards that only end with their ticket. The ticket's
+        // record has its own timer entry.
         let timed_guards = self.attachments.guards().filter(|guard| guard.changes_by_time());
         let guard_events = timed_guards.map(|guard| guard.next_event());
-        // An acquisition must learn that its ticket or the runtime has ended, even if it has no
-        // timeout. With any deadline, the timer wakes us at each of its periodic clock checks, and
-        // stops us if its task is dropped.
+        // Even an acquisition with no timeout must find out if its ticket or the runtime ends. A
+        // deadline of `NEVER` keeps the record in the timer, which wakes it at every periodic clock
+        // check, and stops it if the timer task is dropped.
         let periodic = if self.machine.has_acquisitions() { Some(NEVER) } else { None };
         let wanted = guard_events.chain(machine_timeout).chain(periodic).min();
 
-        // Waking too early is harmless, so an earlier deadline stays, which spares each hand-off
-        // the timer's mutex. But one that has passed must move, or the timer would fire it forever.
+        // Waking early is harmless, so keep an earlier deadline. That avoids taking the timer's
+        // mutex on every hand-off. A deadline in the past must be moved, though, or the timer would
+        // fire it forever.
         let current = self.attachments.deadline();
         let is_early_enough = match (current, wanted) {
             (Some(current), Some(wanted)) => self.now.boot < current && current <= wanted,
-            // A first deadline has to be set. One that is no longer wanted has to go, or the timer
-            // would keep the record in memory.
+            // A new deadline must be set. An unneeded one must be removed, or the timer would keep
+            // the record in memory.
             _ => false,
         };
-        // Equal ones leave nothing to change, as for a record that has no deadline and wants none.
+        // `current == wanted` includes the case where there's no deadline and none is needed.
         if is_early_enough || current == wanted {
             return;
         }
 
         self.attachments.set_deadline(wanted);
         let driver = &self.record.driver;
-        // The timer's task ends when it has no deadlines, and ours would then never fire.
+        // The timer task exits when it has no deadlines, so we may have to start a new one.
         if driver.timer.reschedule(self.record, current, wanted) == NewTask::Needed {
             let timer = Arc::clone(&driver.timer);
             let services = Arc::clone(&driver.services);
@@ -708,9 +726,9 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Lets go of the tickets and the shutdown token if the machine no longer needs them.
+    /// Drops the ticket handles and the shutdown token once the machine no longer needs them.
     fn release_unused(&mut self) {
-        // A handle that we kept would keep an idle ticket open, and renewed, forever.
+        // Keeping the handle would keep an idle ticket open and renewing forever.
         while let Some(ticket) =
             self.attachments.take_unused_ticket(|ticket| self.machine.uses_ticket(ticket))
         {
@@ -718,8 +736,8 @@ impl LockedRecord<'_> {
         }
         self.attachments.shrink();
 
-        // A program may exit right after its shutdown, so that has to wait for our last writes. The
-        // token is dropped last, after the deferred work above has begun to release the tickets.
+        // A program may exit right after a shutdown, so the shutdown must wait for our last writes.
+        // Drop the token last, after the deferred drops above have started to release the tickets.
         if self.machine.has_unflushed_writes() {
             self.attachments.hold_shutdown_token(|| self.record.services().shutdown_token());
         } else if let Some(token) = self.attachments.take_shutdown_token() {
@@ -730,14 +748,14 @@ impl LockedRecord<'_> {
 
 // Delivering the machine's events.
 impl LockedRecord<'_> {
-    /// Passes all events that the machine has collected to the callers and guards that they
-    /// concern.
+    /// Delivers all of the machine's pending events to the relevant callers and guards.
     fn deliver_events(&mut self) {
         for event in self.machine.take_events() {
             match event {
                 Event::Reply(op, reply) => self.deliver_reply(op, reply),
-                // Guards read the user's clock, and log. The events have left the machine, so a
-                // panic that ended this loop would lose the rest of them (hazard H31).
+                // Guards call user code (the clock and the logger), which may panic. We've already
+                // taken the events from the machine, so unwinding out of this loop would lose the
+                // remaining ones (hazard H31).
                 event => {
                     retry_on_panic(|| self.deliver_notification(&event));
                 }
@@ -745,23 +763,24 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Delivers an event that nobody is waiting for. It is safe to repeat after a panic.
-    /// An event for a guard that is not bound is dropped.
+    /// Delivers an event other than a reply. Events for unregistered guards are dropped. Safe to
+    /// repeat after a panic.
     fn deliver_notification(&mut self, event: &Event) {
         match event {
             Event::Renewed(guard, sent) => self.on_renewed(*guard, *sent),
-            // The lease goes on until its deadline. The guard only keeps the error, to explain a
-            // later loss.
+            // The lease still lasts until its deadline. The guard just stores the error, to explain
+            // a later loss.
             Event::RenewalFailed(guard, error) => {
                 if let Some(state) = self.attachments.guard(*guard) {
                     state.on_renewal_failed(error);
                 }
             }
-            // The entry has been broken, taken over or deleted, or has expired. A guard that was
-            // not told would go on trusting its lease until its own deadline.
+            // The entry was broken, taken over or deleted, or it expired. Tell the guard, which
+            // would otherwise trust its lease until its own deadline.
             Event::Lost(guard, reason) => {
-                // Contenders delete a ticket when they remove its entries. The user must not be sent
-                // to look for a program that deletes records.
+                // Contenders delete a ticket when they remove its entries, so report a deleted
+                // ticket as a takeover. `RecordDeleted` would send the user looking for a program
+                // that deletes records.
                 let is_ticket = key::kind_of(self.record.key()) == Kind::Ticket;
                 let reason = match reason {
                     LossReason::RecordDeleted if is_ticket => LossReason::TakenOver { by: None },
@@ -771,19 +790,19 @@ impl LockedRecord<'_> {
                     state.end(reason);
                 }
             }
-            // The machine has forgotten the guard, after a release, a hand-off, a loss or a detach.
-            // Its binding would otherwise stay forever.
+            // The machine stopped tracking the guard after a release, hand-off, loss or detach.
+            // Unregister it, or it would leak.
             Event::Ended(guard) => self.attachments.remove_guard(*guard),
-            // Each new snapshot says since when somebody has waited, so that a holder can find out
-            // that it should make way.
+            // Each new snapshot reports since when the lock has had a waiter, so that a holder can
+            // tell when to make way.
             Event::WaitersSeen(since) => {
                 for state in self.attachments.guards() {
                     state.on_waiters_seen(*since);
                 }
             }
-            // This is the record of our ticket, and it lists broken entries under that ticket.
-            // Their guards never read their own records, so they learn of the break only from the
-            // ticket's state (hazard H48).
+            // This record is one of our tickets, and it lists the broken entries under that ticket.
+            // The guards of those entries never read their locks' records, so the ticket's state is
+            // their only way to learn of the break (hazard H48).
             Event::BreaksSeen(breaks) => {
                 for state in self.attachments.guards().cloned().collect::<Vec<_>>() {
                     state.on_breaks_seen(breaks);
@@ -792,63 +811,63 @@ impl LockedRecord<'_> {
                 }
             }
             Event::TookOver(rule) => telemetry::report_takeover(self.record.name(), *rule),
-            // Acquisitions keep retrying, so their callers would see no sign of it. The machine
-            // reports each outage once.
+            // Acquisitions keep retrying, so without this warning their callers would see no sign
+            // of the outage. The machine reports each outage once.
             Event::Outage(error) => {
                 tracing::warn!(error = %error.message(), "the store is not responding: retrying");
             }
-            // `deliver_events` handles these.
+            // Handled in `deliver_events`.
             Event::Reply(..) => {}
         }
     }
 
-    /// Extends the lease of `guard` from the time at which the renewal was `sent`. The store may
-    /// have applied it at any moment after that, so a later start could outlast a takeover. A lease
-    /// for which no guard is bound has nobody to tell.
+    /// Extends the lease of `guard`, measured from when the renewal was `sent`. Does nothing if the
+    /// guard isn't registered.
+    ///
+    /// The store may have applied the renewal at any time after `sent`, so a lease measured from a
+    /// later point could outlast a takeover.
     fn on_renewed(&mut self, guard: OpId, sent: ClockReading) {
         let Some(state) = self.attachments.guard(guard) else { return };
-        // A store that may have begun to ignore conditions can have let a late renewal overwrite a
-        // takeover. An overdue lease therefore stays so until the store has passed a new check
+        // If the store has started ignoring conditions, a late renewal may have overwritten a
+        // takeover. So an overdue lease stays overdue until the store passes a new store check
         // (hazard H52).
         if self.record.store().is_verified() || state.is_held() {
             state.extend(sent);
         }
     }
 
-    /// Turns the machine's reply to `op` into what its caller expects, and sends that once the
-    /// record is unlocked. A grant becomes a guard here.
+    /// Converts the machine's reply to `op` into the type that its caller expects, and sends it
+    /// once the record is unlocked. This is where a grant becomes a guard.
     fn deliver_reply(&mut self, op: OpId, reply: Result<Reply>) {
-        // This is defensive: a caller stays bound until it is answered or has cancelled.
+        // Defensive: a caller stays registered until it's answered or cancels.
         let Some(caller) = self.attachments.take_caller(op) else { return };
 
         match (caller, reply) {
             (Caller::Acquire(reply_to), Ok(Reply::Granted(grant))) => {
                 let outcome = AcquireOutcome::Acquired(self.new_guard(op, grant));
                 self.defer(move || {
-                    // If the caller has gone meanwhile, the guard comes back to us unused.
-                    // Abandoning it releases the lock, and notes in the history that nobody has
-                    // used it.
+                    // If the caller has gone, `send` returns the guard to us. Abandon it, which
+                    // releases the lock and marks the hold as unused in the history.
                     if let Err(Ok(unused)) = reply_to.send(Ok(outcome)) {
                         unused.abandon();
                     }
                 });
             }
-            // The caller may wait no longer, or this was a quorum's vote that did not succeed. That
-            // is no error here, because some callers go on with the snapshot.
+            // The caller can't wait any longer, or this was an unsuccessful quorum vote. We don't
+            // turn this into an error yet, because some callers need the snapshot.
             (Caller::Acquire(reply_to), Ok(Reply::Busy(snapshot, until))) => {
                 self.defer_reply(reply_to, Ok(AcquireOutcome::Busy(snapshot, until)));
             }
-            // The work of a `once` has a result already, so there is no lease to take.
+            // The `once` work already has a result, so there's no lease to acquire.
             (Caller::Acquire(reply_to), Ok(Reply::Done(result))) => {
                 self.defer_reply(reply_to, Ok(AcquireOutcome::Done(result)));
             }
             (Caller::Acquire(reply_to), Err(error)) => self.defer_reply(reply_to, Err(error)),
 
-            // The guard only needs to know whether its operation has succeeded.
+            // The guard only needs to know whether its operation succeeded.
             (Caller::LeaseOp(reply_to), reply) => self.defer_reply(reply_to, reply.map(|_| ())),
 
-            // Unlike the other replies, that to a release is also logged, since it may have no
-            // caller.
+            // A release may have no caller, so unlike other operations, its failures are logged.
             (Caller::Release(reply_to), Ok(Reply::Released(outcome))) => {
                 self.finish_release(reply_to, Ok(outcome));
             }
@@ -859,20 +878,20 @@ impl LockedRecord<'_> {
             }
             (Caller::Update(_, reply_to), Err(error)) => self.defer_reply(reply_to, Err(error)),
 
-            // The reply is of another kind than the operation, which would be a bug in the machine.
-            // The caller then finds its channel closed.
+            // The reply doesn't match the operation, which would be a bug in the machine. The
+            // caller sees its channel close.
             (_, Ok(reply)) => debug_assert!(false, "no such caller waits for {reply:?}"),
         }
     }
 
-    /// Logs a release that went wrong, and replies to its caller. The release of a dropped guard
-    /// has no caller, and the log is then the only sign of its failure.
+    /// Logs a release that failed or wasn't confirmed, and replies to the caller, if any. A dropped
+    /// guard's release has no caller, so the log is the only sign of its failure.
     fn finish_release(&mut self, reply_to: ReleaseReply, outcome: Result<ReleaseOutcome>) {
         let name = self.record.name();
         let outcome = match outcome {
-            // Only a loss says something about the work, which was protected to its end otherwise. A
-            // caller that got the store's refusal as an error would take finished work for failed,
-            // and might repeat it.
+            // Only a loss is returned as an error. In every other case the lock protected the work
+            // until it finished. If we returned the store's refusal, the caller would treat
+            // finished work as failed, and might repeat it.
             Err(error) if error.kind() != ErrorKind::Lost => {
                 catch_panic(|| telemetry::report_refused_release(name, &error));
                 Ok(ReleaseOutcome::Unconfirmed)
@@ -889,8 +908,7 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Makes the guard for the acquisition `op`, and binds it, so that the machine's events reach
-    /// it.
+    /// Creates the guard for acquisition `op`, and registers it to receive the machine's events.
     fn new_guard(&mut self, op: OpId, grant: Grant) -> LockGuard {
         let Grant {
             request,
@@ -908,13 +926,13 @@ impl LockedRecord<'_> {
         let name = Arc::clone(record.name());
         let clock = Arc::clone(&record.store().clock);
         let mut state = LeaseState::new(name, request.id, token, self.now, &request.config, clock);
-        // An entry under a ticket is valid for as long as that ticket. A guard that did not know
-        // would expire after one TTL, and would not notice the ticket's end. The attachments do have
-        // the ticket, because `release_unused` keeps it while the machine uses it.
+        // An entry under a ticket lasts as long as the ticket does. Link the guard to the ticket,
+        // or it would expire after one TTL and wouldn't notice the ticket ending. The lookup
+        // succeeds because `release_unused` keeps a ticket while the machine uses it.
         if let Some(ticket) = ticket.and_then(|id| self.attachments.ticket(id)) {
             state = state.under_ticket(Arc::clone(&ticket.state));
         }
-        // A ticket gets late renewals from the first guard under it.
+        // Late renewals are enabled on a ticket only when the first guard is created under it.
         let is_ticket = request.kind == Kind::Ticket;
         if record.services().allows_late_renewals && !is_ticket {
             state = state.with_late_renewals();
@@ -929,7 +947,7 @@ impl LockedRecord<'_> {
         let state = Arc::new(state.with_entry(entry, valid_from, renewals, previous));
         self.attachments.add_guard(op, Arc::clone(&state));
 
-        // A panic here would leave the machine renewing a lease for which no guard exists.
+        // An uncaught panic here would leave the machine renewing a lease that has no guard.
         catch_panic(|| telemetry::report_acquired(record.name(), &request, entry, token, self.now));
         if let Some(current) = self.machine.snapshot().record() {
             catch_panic(|| telemetry::report_if_resized(record.name(), &request, current));
@@ -945,9 +963,10 @@ impl LockedRecord<'_> {
         };
         let backend = Arc::new(backend);
 
-        // A shutdown releases every listed guard. But only the machine of a ticket's lock knows
-        // whether the ticket may go. If the release of its holder has failed, it has to expire, or
-        // the next holder would not learn that this hold has ended badly.
+        // Keep tickets out of the guard list, because a shutdown releases the guards in it. Only
+        // the lock's machine knows whether a ticket may be removed. If the holder's release failed,
+        // the ticket must be left to expire, or the next holder wouldn't learn that the hold ended
+        // badly.
         if is_ticket {
             return LockGuard::new(state, backend);
         }
@@ -955,7 +974,7 @@ impl LockedRecord<'_> {
     }
 }
 
-/// Carries the commands of one guard to its record's machine.
+/// Forwards one guard's commands to its record's machine.
 #[derive(Debug)]
 struct RecordBackend {
     record: RecordHandle,
@@ -963,10 +982,10 @@ struct RecordBackend {
     kind: Kind,
     /// The mode in which the lock was acquired.
     mode: Mode,
-    /// Another process can only resume a plain lock's entry that is this guard's alone: not one
-    /// that ends with our ticket, and not one that several guards use in turn.
+    /// Whether another process could resume this lease. That requires a plain lock whose entry
+    /// belongs to this guard alone: it isn't under our ticket, and can't be handed off.
     can_detach: bool,
-    /// Whether the machine has been given this guard's release.
+    /// Whether this guard's release has been submitted to the machine.
     has_released: AtomicBool,
 }
 
@@ -989,8 +1008,8 @@ impl LeaseBackend for RecordBackend {
                 }
             };
 
-            // Without an id, the machine no longer has the lease, which has been lost or released.
-            // Dropping the caller then closes its channel, which tells the guard so.
+            // `None` means that the machine no longer has the lease, because it was lost or
+            // released. Dropping `caller` closes its channel, which tells the guard.
             if let Some(op) = op {
                 locked.attachments.add_caller(op, caller);
             }
@@ -998,7 +1017,7 @@ impl LeaseBackend for RecordBackend {
     }
 
     fn handle_loss(&self) {
-        // The machine asks its guards for losses whenever it is polled.
+        // The machine checks its guards for losses on every poll.
         self.record.wake();
     }
 
@@ -1016,16 +1035,16 @@ impl LeaseBackend for RecordBackend {
 }
 
 impl Drop for RecordBackend {
-    /// A guard that was detached, or lost other than by a break, submits no release. The machine
-    /// must forget it all the same, or it would keep renewing a detached lease.
+    /// Makes the machine forget a guard that submitted no release, because it was detached or was
+    /// lost other than by a break. Otherwise the machine would keep renewing a detached lease.
     fn drop(&mut self) {
-        // The machine forgets the lease when its release is over, and `detach` would do nothing.
-        // Returning only saves driving the record twice for every release.
+        // The machine forgets a released lease by itself, so `detach` would be a no-op. Returning
+        // early just avoids driving the record twice for every release.
         if *self.has_released.get_mut() {
             return;
         }
-        // The machine has to learn of a loss first. It may then have to remove the entry, which a
-        // ticket would keep alive, whereas `detach` leaves the entry in the record (hazard H36).
+        // Report any loss first. The machine may need to remove the entry, which a ticket would
+        // keep alive, whereas `detach` leaves the entry in the record (hazard H36).
         self.handle_loss();
         self.record.drive(Spawn::Background, |locked| locked.machine.detach(self.guard));
     }

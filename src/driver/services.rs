@@ -1,9 +1,12 @@
-//! What all records of one opened store share: the store itself, the tasks, the shutdown, and the
-//! lists of guards and tickets. Nothing here knows a record's machine.
+//! State shared by all records of one open store: the store itself, the task spawner, the shutdown
+//! signals, and the lists of guards and tickets (places in a lock's queue). Nothing here depends on
+//! a record's machine.
 //!
-//! A shutdown has two signals. `closing` goes from the shutdown to everybody else, and says that no
-//! new work may begin. A [`ShutdownToken`] goes the other way: while one exists, some write still
-//! has to finish, and the shutdown waits.
+//! A shutdown uses one signal in each direction:
+//!
+//! - `closing` tells the rest of the library that no new work may start.
+//! - A [`ShutdownToken`] tells the shutdown that a write has yet to finish. The shutdown waits
+//!   while any token exists.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,22 +26,22 @@ use crate::storage::RecordStore;
 #[derive(Debug)]
 pub(super) struct Services {
     pub(super) store: Arc<RecordStore>,
-    /// Starts tasks that no shutdown waits for.
+    /// Spawns tasks that a shutdown doesn't wait for.
     pub(super) detached_tasks: Tasks,
     pub(super) guards: GuardList,
     pub(super) ticket_leases: TicketLeases,
     /// Set once the store has let us delete a ticket.
     pub(super) may_delete_tickets: OnceCell<()>,
-    /// Whether leases become overdue at their deadlines, instead of lost.
+    /// Whether a lease that reaches its deadline becomes overdue instead of lost.
     pub(super) allows_late_renewals: bool,
     closing: watch::Sender<bool>,
-    /// Each [`ShutdownToken`] is a receiver of this channel, on which nothing is ever sent.
+    /// Each [`ShutdownToken`] holds a receiver for this channel. Nothing is ever sent on it.
     shutdown_tokens: watch::Sender<()>,
     last_config: Mutex<Option<CachedConfig>>,
     trusts_store_clock: AtomicBool,
 }
 
-/// Keeps a shutdown waiting until it is dropped.
+/// Makes a shutdown wait until this token is dropped.
 #[derive(Debug)]
 pub(super) struct ShutdownToken {
     _receiver: watch::Receiver<()>,
@@ -66,8 +69,8 @@ impl Services {
         }
     }
 
-    /// Whether no acquisition has ever turned the option `store_clock` off. Work that is done on no
-    /// caller's behalf goes by this.
+    /// Returns `true` unless an acquisition has ever turned off the `store_clock` option. Used by
+    /// background work, which has no caller to take the option from.
     pub(super) fn trusts_store_clock(&self) -> bool {
         self.trusts_store_clock.load(Ordering::Relaxed)
     }
@@ -76,7 +79,7 @@ impl Services {
         self.trusts_store_clock.store(false, Ordering::Relaxed);
     }
 
-    /// What this process has learned about the store so far.
+    /// Returns what this process has learned about the store so far.
     pub(super) fn store_profile(&self) -> StoreProfile {
         StoreProfile {
             round_trip: self.store.round_trip(),
@@ -86,13 +89,14 @@ impl Services {
         }
     }
 
-    /// Validates `options`. We remember the last result, because thousands of acquisitions and
-    /// guards usually have the same options, and can then share one config.
+    /// Validates `options` and returns the resulting config. The last result is cached, because
+    /// thousands of acquisitions and guards usually have the same options and can share one config.
     ///
     /// # Errors
-    /// As [`LockOptions::check`].
+    /// Same as [`LockOptions::check`].
     pub(super) fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
-        // We must not keep the user's function, and all that it refers to, after its acquisition.
+        // Don't cache a `dead_if` callback. It and everything it captures must not outlive the
+        // acquisition.
         if options.dead_if.is_some() {
             return options.check().map(Arc::new);
         }
@@ -109,24 +113,25 @@ impl Services {
         Ok(config)
     }
 
-    /// Starts a task that a shutdown waits for.
+    /// Spawns a task that a shutdown waits for.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.detached_tasks.spawn(self.with_shutdown_token(task));
     }
 
-    /// As [`spawn`](Self::spawn), but runs the task on this thread up to its first wait.
+    /// Like [`spawn`](Self::spawn), but runs the task on this thread until it first yields.
     pub(super) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.detached_tasks.spawn_inline(self.with_shutdown_token(task));
     }
 
-    /// Wraps `task`, so that a shutdown waits until it has finished or has been dropped.
+    /// Wraps `task` so that a shutdown waits until it finishes or is dropped.
     fn with_shutdown_token<F: Future<Output = ()>>(
         &self,
         task: F,
     ) -> impl Future<Output = ()> + use<F> {
-        // We take the token now, so that a shutdown also waits for a task that has not run yet.
+        // Take the token now, so that a shutdown also waits for a task that hasn't been polled yet.
         let token = self.shutdown_token();
-        // Unboxed, the task would take its memory twice: as a capture, and while it is awaited.
+        // Without the box, the future would store `task` twice: as a capture, and while awaiting
+        // it.
         let task = Box::pin(task);
         async move {
             task.await;
@@ -134,10 +139,10 @@ impl Services {
         }
     }
 
-    /// Runs `work` in a task of the library, and returns its result.
+    /// Runs `work` in a library task and returns its result.
     ///
     /// # Cancel safety
-    /// The work runs to its end even if the future is dropped (hazard H16).
+    /// The work runs to completion even if the future is dropped (hazard H16).
     pub(super) async fn call<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
@@ -147,13 +152,13 @@ impl Services {
             // The caller may have stopped waiting.
             let _ = reply_to.send(work.await);
         });
-        // There is no reply if the work has panicked, or if the runtime has shut down and dropped
-        // the task.
+        // There's no reply if the work panicked, or the runtime shut down and dropped the task.
         reply.await.unwrap_or_else(|_| Err(ended_early()))
     }
 
-    /// As [`call`](Self::call), for work that only reads and waits, perhaps forever. It is dropped
-    /// when the caller drops the future, or when a shutdown begins, which it would otherwise block.
+    /// Like [`call`](Self::call), but for work that only reads and waits, possibly forever. The
+    /// work is cancelled when the caller drops the future. It's also cancelled when a shutdown
+    /// begins, so that it can't block the shutdown.
     pub(super) async fn call_cancellable<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
@@ -161,8 +166,8 @@ impl Services {
         let (_dropped_with_caller, caller_gone) = oneshot::channel::<()>();
         let mut closing = self.closing();
         let work = async move {
-            // The work comes last, so that it is not polled again once it should end. If the caller
-            // has gone, nobody reads the error, and any will do.
+            // Poll `work` last, so that it isn't polled again after being cancelled. If the caller
+            // is gone, the error is never read, so its kind doesn't matter.
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
@@ -173,32 +178,33 @@ impl Services {
         self.call(work).await
     }
 
-    /// Makes `ensure_open` fail from now on, and wakes the tasks that watch `closing`. It releases
-    /// nothing and waits for nothing, and cannot be undone.
+    /// Makes `ensure_open` fail from now on, and wakes the tasks that are watching `closing`. This
+    /// can't be undone. It doesn't release any locks or wait for anything.
     pub(super) fn begin_shutdown(&self) {
         self.closing.send_replace(true);
     }
 
-    /// Refuses new work once a shutdown has begun. A lock that was acquired after the shutdown has
-    /// released the guards would stay taken when the program exits.
+    /// Checks that new work may start.
     ///
     /// # Errors
-    /// A shutdown has begun.
+    /// Fails once a shutdown has begun. A lock acquired after the shutdown had released the guards
+    /// would still be held when the program exits.
     pub(super) fn ensure_open(&self) -> Result<()> {
         if *self.closing.borrow() { Err(shut_down()) } else { Ok(()) }
     }
 
-    /// Becomes true when a shutdown begins.
+    /// Returns a receiver whose value becomes `true` when a shutdown begins.
     pub(super) fn closing(&self) -> watch::Receiver<bool> {
         self.closing.subscribe()
     }
 
-    /// Makes a shutdown wait until the token is dropped, or until the shutdown's own timeout.
+    /// Returns a token that makes a shutdown wait until it's dropped, or until the shutdown times
+    /// out.
     pub(super) fn shutdown_token(&self) -> ShutdownToken {
         ShutdownToken { _receiver: self.shutdown_tokens.subscribe() }
     }
 
-    /// Waits until no [`ShutdownToken`] is left.
+    /// Waits until every [`ShutdownToken`] has been dropped.
     pub(super) async fn wait_for_shutdown_tokens(&self) {
         self.shutdown_tokens.closed().await;
     }

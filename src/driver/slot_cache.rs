@@ -1,9 +1,11 @@
-//! Finds the state of a record by its name.
+//! A cache of per-record state, keyed by name.
 //!
-//! A *slot* holds the machine of one record. All users of a name must get the same slot, because
-//! two machines for one record would race with each other's writes, and could not hand a lease off.
-//! A slot that nobody uses is *idle*. A program may use millions of names once each, so we keep only
-//! the idle slots that were used last, and the more of them, the more they are [worth](EvictionCost).
+//! A *slot* holds one record's machine. All users of a name must get the same slot: two machines
+//! for one record would race with each other's writes, and couldn't hand off a lease.
+//!
+//! A slot with no users is *idle*. A program may use millions of names once each, so we keep only
+//! the most recently used idle slots. Each [`EvictionCost`] has its own limit, and the costlier a
+//! slot is to lose, the higher the limit.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -11,23 +13,26 @@ use std::sync::Arc;
 
 use proto::record::Kind;
 
-/// The least number of new names from one eviction to the next.
+/// Minimum number of insertions between evictions.
 const EVICTION_INTERVAL: usize = 64;
 
-/// What we would lose with an idle slot.
+/// What we lose by evicting an idle slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EvictionCost {
-    /// The key is done. Its result may have 64 KiB, and the next caller reads the record anyway.
+    /// The key is done. Its stored result can be up to 64 KiB, and the next caller reads the record
+    /// anyway.
     StoredResult,
     /// The snapshot can save the next acquisition a read.
     SavedRead,
-    /// The machine knows since when a holder has not renewed. Without the store's clock, a caller that
-    /// does not wait can only take over if its next try finds that observation.
+    /// The machine knows how long a holder has gone without renewing. Without the store's clock, a
+    /// caller that doesn't wait can take over only if this observation survives until its next
+    /// attempt.
     ObservedHolder,
 }
 
 impl EvictionCost {
-    /// How many such slots survive an eviction. `docs/reference/limits.md` has these numbers too.
+    /// Returns how many idle slots with this cost survive an eviction. Keep these numbers in sync
+    /// with `docs/reference/limits.md`.
     fn slots_to_keep(self) -> usize {
         match self {
             Self::StoredResult => 16,
@@ -37,22 +42,23 @@ impl EvictionCost {
     }
 }
 
-/// A slot as the cache sees it.
+/// The cache's interface to a slot.
 pub(super) trait Evictable {
-    /// The cache only asks this of an idle slot, which nobody else can have locked.
+    /// Only called on an idle slot, so no other thread can have it locked.
     fn eviction_cost(&self) -> EvictionCost;
 }
 
-/// Numbers the slots of a store in the order of their creation. Wherever we visit several slots we
-/// do so in this order, since that of a hash map would keep a simulation from repeating.
+/// Identifies a slot within a store. Ids increase in creation order, and we always process slots in
+/// this order, because hash map order would make simulations nondeterministic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SlotId(u64);
 
-/// The slots of one store. Equal names mean the same record only within a namespace.
+/// The slots of one store. Tickets (places in a lock's queue) and locks have separate namespaces,
+/// so the same name can refer to a different record in each.
 #[derive(Debug)]
 pub(super) struct SlotCache<S> {
     tickets: Namespace<S>,
-    /// All other kinds, which share the keys of locks.
+    /// All kinds other than tickets. They use the same object keys as locks.
     locks: Namespace<S>,
     last_id: SlotId,
 }
@@ -60,7 +66,7 @@ pub(super) struct SlotCache<S> {
 #[derive(Debug)]
 struct Namespace<S> {
     slots: HashMap<Arc<str>, Entry<S>>,
-    /// How often a slot has been asked for or added. This dates the entries.
+    /// Counts lookup hits and insertions. Serves as the logical clock for `last_use`.
     uses: u64,
     names_until_eviction: usize,
 }
@@ -76,12 +82,13 @@ impl<S: Evictable> SlotCache<S> {
         Self { tickets: Namespace::new(), locks: Namespace::new(), last_id: SlotId::default() }
     }
 
-    /// The slot for this name. `None` if the name is new, or if its slot was evicted or removed.
+    /// Returns the slot for `name`, or `None` if the name is new or its slot was evicted or
+    /// removed.
     pub(super) fn get(&mut self, kind: Kind, name: &str) -> Option<Arc<S>> {
         self.namespace(kind).get(name)
     }
 
-    /// Adds the slot that `create` makes, for a name that has none.
+    /// Creates a slot with `create` and inserts it. `name` must not already have a slot.
     pub(super) fn insert(
         &mut self,
         kind: Kind,
@@ -96,8 +103,9 @@ impl<S: Evictable> SlotCache<S> {
         slot
     }
 
-    /// Removes this very slot. Another one of the same name, in whichever namespace, stays: it may
-    /// be in use, and the next user of its name would get a second machine for that record.
+    /// Removes exactly this `slot`, leaving any other slot with the same name in either namespace.
+    /// That other slot may be in use, and removing it would give the next user of its name a second
+    /// machine for the record.
     pub(super) fn remove(&mut self, name: &str, slot: &Arc<S>) {
         for namespace in [&mut self.tickets, &mut self.locks] {
             if namespace.slots.get(name).is_some_and(|entry| Arc::ptr_eq(&entry.slot, slot)) {
@@ -106,15 +114,15 @@ impl<S: Evictable> SlotCache<S> {
         }
     }
 
-    /// All slots, in no particular order.
+    /// Returns all slots, in no particular order.
     pub(super) fn all(&self) -> Vec<Arc<S>> {
         let namespaces = [&self.tickets, &self.locks];
         let entries = namespaces.into_iter().flat_map(|namespace| namespace.slots.values());
         entries.map(|entry| Arc::clone(&entry.slot)).collect()
     }
 
-    /// The slots among which `kind` looks for a name. A ticket has keys of its own. All
-    /// other kinds use the same key for a name, so they have to share its machine too.
+    /// Returns the namespace for `kind`. Tickets have their own object keys. All other kinds map a
+    /// name to the same key, so they must also share its machine.
     fn namespace(&mut self, kind: Kind) -> &mut Namespace<S> {
         match kind {
             Kind::Ticket => &mut self.tickets,
@@ -146,21 +154,21 @@ impl<S: Evictable> Namespace<S> {
         debug_assert!(replaced.is_none(), "a record has only one slot");
     }
 
-    /// Drops the idle slots of which there are too many. That only loses what their machines have
-    /// learned, so the next acquisition of such a name begins with a read.
+    /// Evicts the least recently used idle slots over each limit. This only loses what their
+    /// machines had learned, so the next acquisition of such a name starts with a read.
     fn evict(&mut self) {
         let mut idle = Vec::new();
         for (name, entry) in &self.slots {
-            // Every acquisition, guard, request and timer entry has a reference to its slot. If ours is
-            // the only one, the slot is idle, and nobody can get another without asking us. To evict
-            // any other would give its record a second machine.
+            // Every acquisition, guard, request and timer entry holds a reference to its slot. If
+            // ours is the only one, the slot is idle, and a new reference can only come from this
+            // cache. Evicting a slot in use would give its record a second machine.
             if Arc::strong_count(&entry.slot) == 1 {
                 idle.push((entry.slot.eviction_cost(), Reverse(entry.last_use), Arc::clone(name)));
             }
         }
 
-        // An eviction visits every slot. With a fixed interval, each new name would cost the more, the
-        // more locks the process holds.
+        // An eviction scans every slot, so scale the interval with the number in use. With a fixed
+        // interval, the cost per insertion would grow with the number of locks held.
         let in_use = self.slots.len() - idle.len();
         self.names_until_eviction = EVICTION_INTERVAL + in_use / 8;
 
@@ -190,7 +198,7 @@ mod tests {
         cache.insert(kind, name, |id, _| (id, EvictionCost::SavedRead))
     }
 
-    /// Adds idle slots that are called `EvictionCost-0`, `EvictionCost-1` and so on.
+    /// Inserts `count` idle slots named after their cost: `SavedRead-0`, `SavedRead-1` and so on.
     fn insert_idle(cache: &mut SlotCache<TestSlot>, eviction_cost: EvictionCost, count: usize) {
         for number in 0..count {
             cache.insert(Kind::Lock, &format!("{eviction_cost:?}-{number}"), |id, _| {

@@ -1,7 +1,8 @@
-//! The logs and metrics of acquisitions and releases.
+//! Logs and metrics for acquisitions and releases.
 //!
-//! The subscriber and the recorder are code of the user, and may panic (hazard H31). Tickets are
-//! leases too, but a program does not ask for them as locks, so they are not counted as such.
+//! The `tracing` subscriber and the metrics recorder are user code, and may panic (hazard H31).
+//! Tickets (places in a lock's queue) are leases too, but the program didn't ask for them, so they
+//! aren't counted as acquired locks.
 
 use proto::machine::AcquireRequest;
 use proto::protocol::expiry::ExpiryRule;
@@ -13,19 +14,20 @@ use proto::types::token::FencingToken;
 use crate::driver::outcome::AcquireOutcome;
 use crate::runtime::clock::ClockReading;
 
-/// Counts an attempt to acquire.
+/// Counts an acquisition attempt.
 pub(super) fn report_attempt() {
     metrics::counter!("leaselock_acquire_attempts_total").increment(1);
 }
 
-/// Counts an acquisition that has ended because the lock was busy.
+/// Counts `outcome` if the acquisition ended because the lock was busy.
 pub(super) fn report_if_busy(outcome: &AcquireOutcome) {
     if matches!(outcome, AcquireOutcome::Busy(..)) {
         metrics::counter!("leaselock_busy_total").increment(1);
     }
 }
 
-/// Reports that `request` has got a lease, whose entry in the record has the id `entry`.
+/// Reports that `request` was granted a lease. `entry` is the id of the lease's entry in the
+/// record.
 pub(super) fn report_acquired(
     lock: &str,
     request: &AcquireRequest,
@@ -38,8 +40,8 @@ pub(super) fn report_acquired(
         metrics::histogram!("leaselock_wait_seconds").record(now.since(request.since));
     }
 
-    // After a hand-off, the entry still has the id of an earlier request. There can be thousands of
-    // hand-offs a second, so they are counted instead of logged.
+    // After a hand-off, the entry still has an earlier request's id. There can be thousands of
+    // hand-offs per second, so count them instead of logging them.
     if entry == request.id {
         tracing::info!(%lock, %token, holder = %request.id, "acquired");
     } else {
@@ -47,8 +49,9 @@ pub(super) fn report_acquired(
     }
 }
 
-/// Warns if `request` has got permits of a semaphore whose limit is no longer the one that it
-/// expects. A user who goes back to an earlier number would otherwise believe that it applies.
+/// Warns if `request` was granted permits on a semaphore that has been resized from the limit that
+/// the request expects. Otherwise a user who goes back to an earlier limit would think that it was
+/// in effect.
 pub(super) fn report_if_resized(lock: &str, request: &AcquireRequest, record: &Record) {
     let (expected, limit) = (request.access.limit, record.limit);
     if record.former_limits.contains(&expected) {
@@ -59,20 +62,20 @@ pub(super) fn report_if_resized(lock: &str, request: &AcquireRequest, record: &R
     }
 }
 
-/// Reports that we have replaced a holder whose lease had expired. `rule` says how we knew that.
+/// Reports that we replaced a holder whose lease had expired. `rule` is how we proved the expiry.
 pub(super) fn report_takeover(lock: &str, rule: ExpiryRule) {
     tracing::info!(%lock, rule = rule.as_str(), "took over an expired lease");
     metrics::counter!("leaselock_takeovers_total", "rule" => rule.as_str()).increment(1);
 }
 
-/// Logs a release whose outcome the store has left open. If the guard was dropped, nobody else would
-/// ever learn of it.
+/// Logs a release that the store didn't confirm. If the guard was dropped, this is the only sign of
+/// the problem.
 pub(super) fn report_unconfirmed_release(lock: &str) {
     tracing::warn!(%lock, "the release is not confirmed");
 }
 
-/// Logs why the store has refused a release. No call returns this error, so the command and the
-/// package for Node.js print it, and rely on the name of the target.
+/// Logs why the store refused a release. No API call returns this error, so the CLI and the Node.js
+/// package print it from the log. Both depend on the target name.
 pub(super) fn report_refused_release(lock: &str, error: &Error) {
     tracing::warn!(
         target: "leaselock::release",

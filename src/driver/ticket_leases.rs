@@ -1,6 +1,7 @@
-//! The leases of the tickets that this process has open on one store.
+//! Tracks the leases of the tickets that this process has open in one store.
 //!
-//! A ticket is a lease on a record of its own, so it has a machine and a guard like any lock.
+//! A ticket is a waiter's place in a lock's queue. It's a lease on a record of its own, so it has a
+//! machine and a guard like any lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +12,8 @@ use crate::lease::guard::LockGuard;
 use crate::lease::state::LeaseState;
 use crate::runtime::mutex::Mutex;
 
-/// An open ticket. Dropping it releases the ticket, so each record that relies on the ticket
-/// keeps an `Arc` of it.
+/// An open ticket. Dropping the handle releases the ticket, so each record that depends on the
+/// ticket keeps an `Arc` to it.
 #[derive(Debug)]
 pub(crate) struct TicketHandle {
     pub(crate) id: HolderId,
@@ -22,26 +23,26 @@ pub(crate) struct TicketHandle {
 
 #[derive(Debug, Default)]
 pub(super) struct TicketLeases {
-    /// The leases of all tickets. Unlike a handle, these keep no ticket open.
+    /// The lease state of each ticket. Unlike a handle, this doesn't keep the ticket open.
     states: Mutex<BTreeMap<HolderId, Arc<LeaseState>>>,
 }
 
 impl TicketLeases {
-    /// Notes a ticket that has just been opened, and forgets those that have ended.
+    /// Registers a newly opened ticket, and prunes the ones that have ended.
     pub(super) fn register(&self, id: HolderId, guard: LockGuard) -> Arc<TicketHandle> {
         let state = Arc::clone(&guard.state);
 
         let mut states = self.states.lock();
-        // Nothing else removes them, so the map would grow with each ticket. An overdue ticket is
-        // still live and stays: without it, the machines would give up the locks under it.
+        // This is the only place where tickets are removed from the map. An overdue ticket is still
+        // live and must stay, or the machines would give up the locks held under it.
         states.retain(|_, state| state.is_live());
         states.insert(id, Arc::clone(&state));
 
         Arc::new(TicketHandle { id, state, guard })
     }
 
-    /// The lease of one of our tickets. It may have ended. `None` for a ticket of another
-    /// process, and for an ended one that we have forgotten.
+    /// Returns the lease state of one of our tickets, which may have ended. Returns `None` for
+    /// another process's ticket, or for an ended ticket that has been pruned.
     pub(super) fn state(&self, id: HolderId) -> Option<Arc<LeaseState>> {
         self.states.lock().get(&id).cloned()
     }

@@ -1,7 +1,9 @@
-//! Checks the tickets of other processes.
+//! Checks whether other processes' tickets are still live.
 //!
-//! A waiter has no entry, and an entry under a ticket has no renewals of its own. To learn whether
-//! their owner is alive, a contender looks at the ticket's record, with a [`TicketProbe`].
+//! A ticket is a waiter's place in a lock's queue, and is a lease with its own record. The lock's
+//! record can't show whether a ticket's owner is alive: a waiter has no entry there, and a holder
+//! under a ticket renews only the ticket. So a contender reads the ticket's record, using a
+//! [`TicketProbe`].
 
 use std::time::Duration;
 
@@ -16,71 +18,73 @@ use crate::driver::record::RecordHandle;
 use crate::driver::store_time::fetch_store_time;
 use crate::runtime::clock::{BootTime, ClockReading};
 
-/// Finds out whether the ticket of another owner is alive, and ends it if it has expired.
+/// Checks whether another owner's ticket is live, and ends it if it has expired.
 pub(crate) struct TicketProbe<'a> {
-    /// The lock that the owner holds or waits for. It is only used in messages.
+    /// The name of the lock that the owner holds or is waiting for. Only used in messages.
     pub(crate) lock: &'a str,
-    /// The TTL in the ticket's name, which stands in if its record is corrupt.
+    /// The TTL from the ticket's name, used as a fallback if its record is corrupt.
     pub(crate) ttl: Duration,
-    /// Whether the store's clock may prove an expiry.
+    /// Whether the store's clock may be used to prove expiry.
     pub(crate) store_clock: bool,
-    /// The timeout of each request.
+    /// The timeout for each request.
     pub(crate) timeout: Duration,
 }
 
 /// Whether a probe has to read the ticket's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// For a caller that needs the ticket's current record.
+    /// Always read, because the caller needs the ticket's current record.
     AlwaysRead,
-    /// It sends no request if an earlier read still answers the question.
+    /// Skip the read if an earlier one is still conclusive.
     MayBeCached,
 }
 
 impl TicketProbe<'_> {
-    /// Checks the ticket's `record`. Returns `None` if the ticket has ended, now or before.
+    /// Checks the ticket's `record`. Returns `None` if the ticket had already ended or this call
+    /// ended it.
     ///
     /// # Errors
-    /// The store does not answer, or a newer version of the library may have written the record.
+    /// Fails if the store doesn't respond, or if the record can't be parsed and may have been
+    /// written by a newer version of the library.
     pub(crate) async fn run(
         &self,
         record: &RecordHandle,
         freshness: Freshness,
     ) -> Result<Option<TicketLiveness>> {
-        // An unknown or corrupt snapshot has no record, which would look like an ended ticket. The
-        // caller would then take a lock from an owner that may be alive.
+        // Don't use an unknown or corrupt snapshot. It has no record, so the ticket would appear to
+        // have ended, and the caller would take the lock from an owner that may be alive.
         let cached = record.snapshot();
         let is_usable = !cached.is_unknown() && cached.corruption().is_none();
 
         if freshness == Freshness::MayBeCached && is_usable {
             let now = record.store().clock.now();
             match self.status(record, &cached, now) {
-                // The end of a ticket is final, however old the snapshot is.
+                // A ticket never reopens, so the snapshot's age doesn't matter.
                 TicketStatus::Ended | TicketStatus::Closed => return Ok(None),
                 TicketStatus::Open(Expiry::AliveUntil(until)) => {
-                    // An old "alive" is safe, since it can only delay a takeover. But once the next
-                    // renewal is due, only a read can tell whether it has come. Without one we
-                    // would keep reporting the same `renewed_by`, which has passed.
+                    // A cached "alive" is safe, since it can only delay a takeover. But once the
+                    // next renewal is due, we have to read to see whether it happened. Otherwise
+                    // we'd keep reporting the same `renewed_by`, which is now in the past.
                     let liveness = self.liveness(&cached, until);
                     if now.boot < liveness.renewed_by {
                         return Ok(Some(liveness));
                     }
                 }
-                // The ticket may well have been renewed since our snapshot, so we have to read it.
-                // And even if not, it has to be ended before anybody may take its locks.
+                // The ticket may have been renewed since our snapshot, so we have to read it. Even
+                // if it wasn't, it must be ended before its locks can be taken over.
                 TicketStatus::Open(Expiry::Expired(_)) => {}
             }
         }
         self.read_and_check(record).await
     }
 
-    /// Reads the ticket's record, and ends the ticket if it has expired. The result is that of
+    /// Reads the ticket's record, and ends the ticket if it has expired. Returns the same as
     /// [`run`](Self::run).
     async fn read_and_check(&self, record: &RecordHandle) -> Result<Option<TicketLiveness>> {
         let update = Update {
             needs_fresh_read: true,
-            // An absent record means that the ticket has ended, which frees its locks. So we must
-            // not believe a 404 that comes from a proxy (hazard H30).
+            // An absent record means that the ticket has ended, which frees its locks, so we must
+            // not trust a 404 from a proxy (hazard H30).
             doubts_bare_404: true,
             may_take_priority: false,
             request_timeout: self.timeout,
@@ -91,8 +95,8 @@ impl TicketProbe<'_> {
         loop {
             let mut snapshot = record.read(update).await?;
             self.substitute_if_corrupt(record, &mut snapshot)?;
-            // The store's time can prove an expiry at once. Without it, we have to see the entry
-            // unchanged for a whole TTL. The user may have forbidden us to trust that clock.
+            // The store's time can prove expiry immediately, unless the user has turned that off.
+            // Without it, we have to observe the entry unchanged for a whole TTL.
             if self.store_clock {
                 fetch_store_time(store, &mut snapshot, self.timeout).await;
             }
@@ -106,72 +110,78 @@ impl TicketProbe<'_> {
                 TicketStatus::Open(Expiry::Expired(_)) => {}
             }
 
-            // It is not enough to know that the ticket has expired. A renewal may still be in
-            // flight, and would revive it after we have taken its lock. Our write makes that
-            // renewal fail (hazard H25). If the record has changed instead, we check it again. An
-            // open ticket always has a record, so the `continue` is merely defensive.
+            // Knowing that the ticket has expired isn't enough: a renewal still in flight could
+            // revive it after we take over its lock. So write to the ticket, which makes that
+            // renewal fail (hazard H25). If the record changes first, loop and check it again.
+            //
+            // The `continue` is defensive, since an open ticket always has a record.
             let Some(expired) = snapshot.record() else { continue };
             let ended = ticket::end(expired, now.wall);
             if record.replace(&snapshot, ended, update).await? {
                 tracing::info!(lock = %self.lock, ticket = %record.name(), "ended an expired ticket");
-                // The ticket stays for now. An entry under a missing ticket counts as given up in
-                // good order, so the lock's writer deletes it once the history shows the crash.
+                // Don't delete the ticket yet, because an entry under a missing ticket counts as
+                // cleanly released. Whoever writes the lock's record deletes the ticket once the
+                // history shows the crash.
                 return Ok(None);
             }
         }
     }
 
-    /// Whether the ticket in `snapshot` has ended, has expired, or may still be alive at `now`.
+    /// Returns whether the ticket in `snapshot` has ended, has expired, or may still be live at
+    /// `now`.
     fn status(
         &self,
         record: &RecordHandle,
         snapshot: &Snapshot,
         now: ClockReading,
     ) -> TicketStatus {
-        // Without a margin, the store's time is not used as evidence, even if the snapshot has it.
+        // With no margin, the store's time isn't used as evidence, even if the snapshot has it.
         let margin = if self.store_clock { Some(record.store().time_margin()) } else { None };
         // The entry in a ticket's record is never under another ticket.
         let no_tickets = TicketStatuses::new();
         ticket::status(snapshot.record(), &snapshot.evidence(now, margin, &no_tickets))
     }
 
-    /// Describes a ticket that may be alive `until` then. Its `renewed_by` is when a living owner
-    /// should have renewed it again, so that another read is worth its cost.
+    /// Describes a ticket that may be live until `until`. `renewed_by` is when its owner, if alive,
+    /// should have renewed it again, and so when another read becomes worthwhile.
     fn liveness(&self, snapshot: &Snapshot, until: BootTime) -> TicketLiveness {
-        // Without a hint in the entry, we assume the default interval between renewals.
+        // If the entry has no hint, assume the default renewal interval.
         let interval = snapshot.holder().and_then(HolderEntry::renews_in).unwrap_or(self.ttl / 3);
         TicketLiveness { until, renewed_by: snapshot.last_seen().plus(interval) }
     }
 
-    /// Treats a corrupt record as a ticket that is open, but that nobody renews (hazard H10).
+    /// Treats a corrupt record as an open ticket that is never renewed (hazard H10).
     ///
-    /// Its owner may still trust its last renewal, so the ticket must not count as ended at once.
-    /// But the owner cannot renew a corrupt record, so it does expire after a TTL.
+    /// The owner may still trust its last renewal, so the ticket must not count as ended
+    /// immediately. But the owner can't renew a corrupt record, so the ticket expires after one
+    /// TTL.
     ///
     /// # Errors
-    /// The record may be valid for a newer version of the library, whose owner can renew it.
+    /// Fails if the record may be valid for a newer version of the library, in which case its owner
+    /// can still renew it.
     fn substitute_if_corrupt(&self, record: &RecordHandle, snapshot: &mut Snapshot) -> Result<()> {
         let Some((error, _salvaged)) = snapshot.corruption() else { return Ok(()) };
         let key = record.key();
-        // To end such a ticket after a TTL could take the locks of an owner that is alive.
+        // Ending this ticket after a TTL could take locks away from an owner that is alive.
         if error.may_be_newer {
             return Err(unreadable_ticket(self.lock, key, error.clone()));
         }
 
-        // We warn at the first read of this version, and not at every poll.
+        // Warn only on the first read of this version, not on every poll.
         if snapshot.first_seen() == snapshot.last_seen() {
             tracing::warn!(lock = %self.lock, %key, %error, "a ticket's record is corrupt");
         }
 
         // The placeholder's entry counts as unchanged since we first saw the corrupt object. Only
-        // its age matters, and not its id.
+        // that age matters, so any id will do.
         let any_id = HolderId::from_random(0);
         snapshot.substitute(ticket::placeholder(any_id, self.ttl, record.store().clock.now().wall));
         Ok(())
     }
 }
 
-/// The error for an unparseable record of a ticket whose owner holds `lock` or waits for it.
+/// Builds the error for a ticket record that can't be parsed. `lock` is the lock that the ticket's
+/// owner holds or is waiting for.
 pub(crate) fn unreadable_ticket(lock: &str, key: &Path, error: RecordError) -> Error {
     let message = format!(
         "{key} cannot be parsed, the record of a ticket that holds {lock:?} or waits for it"

@@ -1,9 +1,15 @@
-//! Opens, extends, closes and removes the tickets in the queue of a lock.
+//! Opens, extends, closes and removes tickets.
+//!
+//! A *ticket* is a waiter's place in a lock's queue. Any process can *admit* the waiter by adding a
+//! holder entry to the lock's record. That entry is *under* the ticket, and lasts as long as the
+//! ticket does. See the vocabulary in ARCHITECTURE.md.
 //!
 //! A ticket is a lease whose record is in the queue's folder, so it has a machine and a guard like
-//! any lock. It differs in three ways. Others can find it by a listing before its owner knows that
-//! it exists. Its TTL is short until a holder needs a longer one. And its owner ends it by a plain
-//! deletion, which needs no version.
+//! any lock. It differs from a lock in three ways:
+//!
+//! - Other processes can find it in a listing before its owner knows that it was created.
+//! - Its TTL is short until a holder needs a longer one.
+//! - Its owner ends it with an unconditional delete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,20 +31,20 @@ use crate::lease::options::LockOptions;
 use crate::runtime::tasks::Spawn;
 use crate::storage::key;
 
-/// For how long a shutdown waits for the deletion of a ticket that has been closed by a write. It is in
-/// nobody's way, and only stays until it is pruned.
+/// How long a shutdown waits for the deletion of a ticket that was already closed by a write. Such
+/// a ticket blocks no one, and just remains until it's pruned.
 const DELETE_TIMEOUT_AT_SHUTDOWN: Duration = Duration::from_secs(2);
 
-/// Creates `ticket` in the queue of `lock`. It is renewed until it is [closed](close).
+/// Creates `ticket` in the queue of `lock`, and keeps renewing it until it's [closed](close).
 ///
 /// # Errors
-/// The ticket must not be used, but its object may exist.
+/// After an error, the ticket must not be used, but its object may exist.
 pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     let store = lock.store();
     let record = lock.ticket(ticket);
 
-    // Credentials may allow writes but no deletions. Each ticket would then hold up the queue until
-    // it expires, so we try a deletion before our first creation.
+    // Our credentials may allow writes but not deletes. Every ticket would then block the queue
+    // until it expired, so test a delete before creating our first ticket.
     let is_worth_it =
         lock.drive(Spawn::Background, |locked| locked.machine().should_test_deletion(ticket));
     if is_worth_it == Some(true) {
@@ -48,12 +54,14 @@ pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     let began = store.clock.now();
     let handle = create(record, ticket).await?;
 
-    // Others may have admitted the ticket before we knew that it exists. After a whole TTL they may
-    // have ended it too, and our last attempt would have opened it again. They would go on believing
-    // that it has ended, and remove its entry at any moment. And from half a TTL on, the ticket was
-    // renewed before it had a guard, so that renewal would count for a broken entry (hazard H48).
+    // Other processes may have admitted the ticket before we knew that it existed, which makes a
+    // slow creation unsafe:
+    // - After a whole TTL, they may also have ended it, and our last attempt would have reopened
+    //   it. They'd still consider it ended, and could remove its entry at any moment.
+    // - After half a TTL, the ticket was renewed before it had a guard, so that renewal would count
+    //   even for an entry that had been broken (hazard H48).
     let is_in_time = store.clock.now().since(began) < until_first_renewal(ticket.waiting_ttl());
-    // The record keeps the handle in both cases, so that `close` finds it.
+    // Keep the handle either way, so that `close` can find it.
     lock.drive(Spawn::Background, |locked| locked.attachments().keep_ticket(handle));
     if !is_in_time {
         let message = format!("the store took too long to create a ticket for {:?}", lock.name());
@@ -62,7 +70,7 @@ pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     Ok(())
 }
 
-/// Acquires the lease of `ticket` in its `record`, which nobody has used before.
+/// Acquires the lease for `ticket` on its `record`, which has never been used before.
 async fn create(record: RecordHandle, ticket: &Ticket) -> Result<Arc<TicketHandle>> {
     let services = Arc::clone(record.services());
     let store = &services.store;
@@ -85,15 +93,16 @@ async fn create(record: RecordHandle, ticket: &Ticket) -> Result<Arc<TicketHandl
     Ok(services.ticket_leases.register(ticket.id, guard))
 }
 
-/// Renews our `ticket` with the whole TTL in its name.
+/// Renews our `ticket` with the full TTL from its name, instead of the shorter waiting TTL.
 ///
-/// We go by the short TTL until the store has acknowledged the long one. Others go by the version that
-/// they end, so an extension that is applied without our knowing only makes them wait longer.
+/// We keep using the short TTL until the store acknowledges the long one. Other processes use the
+/// TTL in the version that they end, so an extension that's applied without our knowledge only
+/// makes them wait longer.
 ///
 /// # Errors
-/// No guard may rely on the longer TTL, although the ticket may have it.
+/// After an error, no guard may rely on the longer TTL, although it may have been applied.
 pub(super) async fn extend(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
-    // This is transient for the acquisition, which takes another ticket.
+    // Report a lost ticket as a transient error, so that the acquisition opens another.
     let lost = || {
         let message = format!("the ticket for {:?} ended before its hold began", lock.name());
         Error::new(ErrorKind::Unavailable, message)
@@ -110,48 +119,51 @@ pub(super) async fn extend(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     Ok(())
 }
 
-/// The handle of our `ticket`. `None` if its creation has failed, or it has been closed.
+/// Returns the handle for our `ticket`, or `None` if its creation failed or it has been closed.
 fn own_handle(lock: &RecordHandle, ticket: &Ticket) -> Option<Arc<TicketHandle>> {
     lock.drive(Spawn::Background, |locked| locked.attachments().ticket(ticket.id).cloned())?
 }
 
-/// Deletes a ticket like this one that has never existed. With the name of `ticket` itself, a copy of
-/// the request could arrive after the creation, and end an entry that we still rely on.
+/// Tests whether we may delete tickets, by deleting one like `ticket` that has never existed.
+///
+/// We can't use the name of `ticket` itself: a delayed copy of the delete could arrive after the
+/// ticket is created, and end an entry that we still rely on.
 async fn try_deletion(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     let store = lock.store();
     let unused = ticket.with_id(HolderId::from_random(store.rng.bits()));
     let key = key::ticket_key(&store.prefix, lock.key(), &unused);
     match store.delete_ticket(&key, request_allowance(ticket.waiting_ttl())).await {
-        // A store that is only busy must not cost us our place. We can close a ticket without it.
+        // Don't lose our place in the queue just because the store is busy. We can still close a
+        // ticket without deleting it.
         Err(error) if error.is_transient() => Ok(()),
         result => result,
     }
 }
 
-/// Stops renewing one of our tickets, and deletes it if `deletes` says so. Returns whether it has
-/// ended, by that deletion or by a write in its place.
+/// Stops renewing one of our tickets, and deletes it if `deletes` is set. Returns whether the
+/// ticket was ended, either by the delete or by the fallback write.
 pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -> bool {
     let store = lock.store();
     let record = lock.ticket(ticket);
 
     match own_handle(lock, ticket) {
         Some(handle) => {
-            // Some servers take the update of a missing object for a creation, so a renewal that
-            // arrived after the deletion would bring the ticket back. This waits for one in flight,
-            // and only fails if the ticket is lost, which ends its renewals too.
+            // Wait for any renewal in flight. Some servers treat an update of a missing object as a
+            // create, so a renewal that arrived after the delete would resurrect the ticket. This
+            // only fails if the ticket is lost, which also stops its renewals.
             let _ = handle.guard.execute(LeaseOp::StopRenewals).await;
-            // This ends the guard without a write, so that dropping it releases nothing.
+            // End the guard without a write, so that dropping it doesn't send a release.
             handle.state.begin_release();
         }
-        // The creation has failed. Its cleanup may still be writing, for the same reason.
+        // The creation failed, but its cleanup may still be writing. Wait, for the same reason.
         None => record.flush().await,
     }
     if !deletes {
         return false;
     }
 
-    // If the ticket stayed open, it would hold up the queue. After its TTL, others can tell that it
-    // is dead.
+    // An open ticket blocks the queue, so keep trying until it's about to expire. After its TTL,
+    // other processes can tell that it's dead.
     let deadline = store.clock.now().boot.plus(holder_validity(ticket.ttl));
     let timeout = request_allowance(ticket.ttl);
     let mut backoff = store.backoff();
@@ -161,7 +173,8 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
             return true;
         };
 
-        // Stores limit and permit deletions apart from writes, so a write may well succeed.
+        // Stores have separate rate limits and permissions for deletes and writes, so a write may
+        // still succeed.
         if close_by_write(&record, timeout).await.is_ok() {
             if error.is_transient() {
                 lock.services().spawn(keep_deleting(record, ticket.waiting_ttl()));
@@ -178,7 +191,7 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
     }
 }
 
-/// Ends our ticket in its `record`, unless it has ended or is gone.
+/// Closes our ticket by writing to its `record`, unless it has already ended or been deleted.
 async fn close_by_write(record: &RecordHandle, timeout: Duration) -> Result<()> {
     let update = Update {
         request_timeout: timeout,
@@ -194,7 +207,7 @@ async fn close_by_write(record: &RecordHandle, timeout: Duration) -> Result<()> 
     Ok(())
 }
 
-/// Repeats the deletion of our closed ticket at `record`. After its `ttl`, we leave it to a pruner.
+/// Retries deleting our closed ticket at `record`. Gives up after `ttl`, leaving it to be pruned.
 async fn keep_deleting(record: RecordHandle, ttl: Duration) {
     let store = record.store();
     let began = store.clock.now();
@@ -215,26 +228,27 @@ async fn keep_deleting(record: RecordHandle, ttl: Duration) {
     }
 }
 
-/// Deletes the ticket at `record` in the background, which a read has just found closed. It only
-/// still exists if its owner could not delete it.
+/// Deletes the ticket at `record` in the background. Called when a read has just found it closed,
+/// in which case it still exists only if its owner couldn't delete it.
 pub(super) fn remove_closed(record: &RecordHandle, timeout: Duration) {
     let Some(version) = record.snapshot().version().cloned() else { return };
     let services = record.services();
     let record = record.clone();
     services.spawn(async move {
-        // After a failure it stays for the next process that finds it.
+        // If this fails, the next process to find the ticket will try again.
         let _ = record.store().delete_ended_ticket(record.key(), &version, timeout).await;
     });
 }
 
-/// Ends and deletes the `ticket` of a process that somebody knows to be dead, without waiting for its
-/// expiry. It would otherwise seem to wait again as soon as the history has forgotten its turn.
+/// Ends and deletes the `ticket` of a process that is known to be dead, without waiting for it to
+/// expire. If the ticket stayed, it would look like a waiter again once its turn dropped out of the
+/// lock's history.
 ///
-/// The record `lock` must have shown no entry under the ticket since that
-/// death. The crash of such a holder would otherwise look like an orderly end.
+/// The caller must have seen, after the process died, that the record `lock` has no entry under the
+/// ticket. Otherwise a holder's crash would look like a clean release.
 ///
 /// # Errors
-/// The ticket may still exist. It expires by itself.
+/// After an error, the ticket may still exist. It will expire by itself.
 pub(crate) async fn remove_vouched(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     let record = lock.ticket(ticket);
 
@@ -248,16 +262,18 @@ pub(crate) async fn remove_vouched(lock: &RecordHandle, ticket: &Ticket) -> Resu
     }
 }
 
-/// As [`remove_vouched`], for a holder whose entry has just been removed. A failure is only logged,
-/// because the lock is free, and repeating the call would find nothing to do.
+/// Like [`remove_vouched`], for a holder whose entry was just removed. A failure is only logged,
+/// because the lock is already free, and repeating the operation would find nothing to do.
 pub(crate) async fn remove_with_entry(lock: &RecordHandle, ticket: &Ticket) {
     if let Err(error) = remove_vouched(lock, ticket).await {
         tracing::warn!(%error, "a ticket was not deleted, and may delay others until it expires");
     }
 }
 
-/// One attempt of [`remove_vouched`]. The write comes first, because the owner may be alive after
-/// all, and some stores would take its renewal of a deleted ticket for a creation.
+/// Makes one attempt at [`remove_vouched`].
+///
+/// The ticket is ended with a write before it's deleted. The owner may be alive after all, and some
+/// stores would treat its renewal of a deleted ticket as a create.
 async fn end_and_delete(record: &RecordHandle) -> Result<()> {
     let store = record.store();
     let key = record.key();
@@ -275,8 +291,8 @@ async fn end_and_delete(record: &RecordHandle) -> Result<()> {
     Err(too_many_conflicts(key.as_ref()))
 }
 
-/// Ends those `tickets` of other processes that have expired, and deletes them. If any of that
-/// fails, the ticket stays for the next process that finds it in a listing.
+/// Ends and deletes any of `tickets` that have expired. The tickets belong to other processes. On
+/// failure, a ticket is left for the next process that finds it in a listing.
 pub(crate) async fn remove_dead(lock: &RecordHandle, tickets: &[Ticket], timeout: Duration) {
     join_all(tickets.iter().map(|ticket| remove_if_dead(lock, ticket, timeout))).await;
 }
@@ -288,8 +304,9 @@ async fn remove_if_dead(lock: &RecordHandle, ticket: &Ticket, timeout: Duration)
         return Ok(());
     }
 
-    // The listing proves nothing. If the owner is alive, a deletion would end its entry unnoticed.
-    // It may have been admitted since our snapshot, so ending its ticket can be a takeover.
+    // Probe the ticket first, because a listing doesn't prove that it has expired. If the owner is
+    // alive, a delete would end its entry without it noticing. The owner may also have been
+    // admitted since our snapshot, so ending its ticket can amount to a takeover.
     let store_clock = lock.services().trusts_store_clock();
     let probe = TicketProbe { lock: lock.name(), ttl: ticket.ttl, store_clock, timeout };
     if probe.run(&record, Freshness::MayBeCached).await?.is_some() {

@@ -1,12 +1,12 @@
-//! One task for each store wakes the records whose deadline has come.
+//! A timer that wakes records at their deadlines, using one task per store.
 //!
-//! A record has at most one deadline. The timer does not remove a deadline when it fires: the
-//! record moves or clears it while it is being woken. So a wake-up that ends in a panic is simply
-//! repeated (hazard H31).
+//! Each record has at most one deadline. The timer doesn't remove a deadline when it fires.
+//! Instead, the record moves or clears it while handling the wake-up, so a wake-up that panics is
+//! simply repeated (hazard H31).
 //!
-//! A sleep does not notice a suspend or a jump of the wall clock, and either can end a lease
-//! (hazards H7, H8). Every [`CLOCK_CHECK_INTERVAL`] the task therefore makes a *clock check*, in
-//! which it wakes all its records, whether they are due or not.
+//! A sleep doesn't notice a suspend or a wall clock jump, and either can end a lease (hazards H7,
+//! H8). So every [`CLOCK_CHECK_INTERVAL`], the task performs a *clock check*: it wakes all of its
+//! records, whether they're due or not.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -22,14 +22,14 @@ use crate::driver::slot_cache::SlotId;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
 use crate::runtime::mutex::Mutex;
 
-/// A record, as the timer sees it.
+/// The timer's interface to a record.
 pub(super) trait Timed: Clone + Send + Sync + 'static {
     fn id(&self) -> SlotId;
 
-    /// Its deadline has come, or this is a clock check.
+    /// Called when the record's deadline is due, and at every clock check.
     fn on_timer(&self);
 
-    /// The timer's task is gone, so no deadline will ever fire.
+    /// Called when the timer task is gone, which means that no deadline will ever fire.
     fn on_timer_lost(&self);
 }
 
@@ -43,12 +43,12 @@ pub(super) struct Timer<R> {
 #[derive(Debug)]
 struct Schedule<R> {
     deadlines: BTreeMap<(BootTime, SlotId), R>,
-    /// When the task wakes up next. `None` while there is no task.
+    /// When the task will next wake up. `None` if no task is running.
     task_wakes_at: Option<BootTime>,
 }
 
-/// Whether the caller of [`Timer::reschedule`] has to call [`Timer::start_task`]. The timer cannot
-/// do that itself, because the caller's record is locked.
+/// Whether the caller of [`Timer::reschedule`] must call [`Timer::start_task`]. `reschedule` can't
+/// start the task itself, because the caller's record is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(super) enum NewTask {
@@ -56,7 +56,7 @@ pub(super) enum NewTask {
     NotNeeded,
 }
 
-/// Why the task has woken up.
+/// Why the task woke up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Round {
     Deadlines,
@@ -68,7 +68,7 @@ impl<R: Timed> Timer<R> {
         Self { schedule: Mutex::new(Schedule::new()), earlier_deadline: Notify::new() }
     }
 
-    /// Moves the deadline of `record`. `None` stands for no deadline.
+    /// Replaces the deadline `from` with `to` for `record`. `None` means no deadline.
     pub(super) fn reschedule(
         &self,
         record: &R,
@@ -79,29 +79,29 @@ impl<R: Timed> Timer<R> {
         if let Some(from) = from {
             schedule.deadlines.remove(&(from, record.id()));
         }
-        // The task need not hear of a removal. At worst it wakes once for nothing, and it ends by
-        // itself at a clock check that finds no deadline.
+        // There's no need to notify the task of a removal. At worst it wakes once for nothing, and
+        // it exits by itself when a clock check finds no deadlines.
         let Some(to) = to else { return NewTask::NotNeeded };
         schedule.deadlines.insert((to, record.id()), record.clone());
 
         match schedule.task_wakes_at {
-            // The task wakes in time, and finds the new deadline then.
+            // The task will wake in time to see the new deadline.
             Some(wakes_at) if wakes_at <= to => NewTask::NotNeeded,
-            // The task would sleep past the new deadline, and a renewal could come too late.
+            // Wake the task, or it would sleep past the new deadline and a renewal could be late.
             Some(_) => {
                 self.earlier_deadline.notify_one();
                 schedule.task_wakes_at = Some(to);
                 NewTask::NotNeeded
             }
             None => {
-                // From now on the task counts as running, so that nobody starts a second one.
+                // Mark the task as running now, so that another caller doesn't start a second one.
                 schedule.task_wakes_at = Some(to);
                 NewTask::Needed
             }
         }
     }
 
-    /// Starts the task, which runs until a clock check finds no deadline.
+    /// Spawns the timer task, which runs until a clock check finds no deadlines.
     pub(super) fn start_task(self: Arc<Self>, services: &Arc<Services>) {
         let mut task = TimerTask {
             timer: self,
@@ -111,8 +111,8 @@ impl<R: Timed> Timer<R> {
         };
         services.detached_tasks.spawn(async move {
             let mut panics_in_a_row = 0;
-            // A round calls code of the user, and is repeated if that panics. If it keeps doing so
-            // we give up, and the drop of `task` stops all records that have a deadline.
+            // A round calls user code, so retry it after a panic. If it keeps panicking we give up,
+            // and dropping `task` stops every record that has a deadline.
             while panics_in_a_row < MAX_PANICS && !task.has_finished {
                 match AssertUnwindSafe(task.fire_and_sleep()).catch_unwind().await {
                     Ok(()) => panics_in_a_row = 0,
@@ -129,27 +129,28 @@ impl<R: Timed> Timer<R> {
             Round::ClockCheck => NEVER,
         };
 
-        // A woken record reschedules itself, which would deadlock if the schedule were still
-        // locked.
+        // Unlock the schedule before waking records. They reschedule themselves, which would
+        // otherwise deadlock.
         let due = self.schedule.lock().due_by(until);
         for record in due {
             record.on_timer();
         }
     }
 
-    /// Decides and notes when the task wakes up next. `None` means that it has to end.
+    /// Computes and stores the task's next wake-up time. Returns `None` if the task must exit.
     ///
-    /// Both happen under one lock. Otherwise a deadline that is added in between would count on a
-    /// task that is about to end, or to sleep past it.
+    /// Both steps happen under one lock. Otherwise a deadline added in between could rely on a task
+    /// that's about to exit or to sleep past it.
     fn next_wakeup(&self, round: Round, next_clock_check: BootTime) -> Option<BootTime> {
         let mut schedule = self.schedule.lock();
         schedule.task_wakes_at = match (schedule.earliest(), round) {
-            // A distant deadline must not put off the clock check, or a lease that has ended during
-            // a suspend would go unnoticed until then.
+            // Never sleep past the next clock check, or a lease that ended during a suspend would
+            // go unnoticed until a distant deadline.
             (Some(deadline), _) => Some(deadline.min(next_clock_check)),
-            // The task outlasts the gap between two short holds, so that each needs no new task.
+            // Keep running until the next clock check, so that a series of short holds can share
+            // one task.
             (None, Round::Deadlines) => Some(next_clock_check),
-            // Nothing is left to wake. A task that went on would keep an unused store alive.
+            // Nothing is left to wake. Exit, or the task would keep an unused store alive.
             (None, Round::ClockCheck) => None,
         };
         schedule.task_wakes_at
@@ -165,8 +166,8 @@ impl<R: Clone> Schedule<R> {
         self.deadlines.keys().next().map(|(deadline, _)| *deadline)
     }
 
-    /// The records whose deadline is at or before `time`, earliest first. They stay in the
-    /// schedule, so that a wake-up which panics is repeated.
+    /// Returns the records whose deadline is at or before `time`, earliest first. They stay in the
+    /// schedule, so that a wake-up that panics is repeated.
     fn due_by(&self, time: BootTime) -> Vec<R> {
         let due = self.deadlines.iter().take_while(|((deadline, _), _)| *deadline <= time);
         due.map(|(_, record)| record.clone()).collect()
@@ -178,12 +179,12 @@ struct TimerTask<R: Timed> {
     services: Arc<Services>,
     /// `None` before the first round.
     next_clock_check: Option<BootTime>,
-    /// Whether it has ended in order, with no deadline left.
+    /// Whether the task exited normally, with no deadlines left.
     has_finished: bool,
 }
 
 impl<R: Timed> TimerTask<R> {
-    /// Wakes the records that are due, and sleeps until the next one is.
+    /// Runs one round: wakes the records that are due, then sleeps until the next wake-up.
     async fn fire_and_sleep(&mut self) {
         let clock = &self.services.store.clock;
         let now = clock.now().boot;
@@ -191,7 +192,8 @@ impl<R: Timed> TimerTask<R> {
         let (round, next_clock_check) = match self.next_clock_check {
             Some(check) if now < check => (Round::Deadlines, check),
             Some(_) => (Round::ClockCheck, now.plus(CLOCK_CHECK_INTERVAL)),
-            // The first round only schedules a check. Its records have just looked at the clocks.
+            // The first round only schedules a clock check, since its records have just read the
+            // clocks.
             None => (Round::Deadlines, now.plus(CLOCK_CHECK_INTERVAL)),
         };
         self.next_clock_check = Some(next_clock_check);
@@ -202,8 +204,8 @@ impl<R: Timed> TimerTask<R> {
             self.has_finished = true;
             return;
         };
-        // Either way, the next round looks at the schedule again. The order is fixed so that a
-        // simulation repeats exactly.
+        // In either case, the next round re-reads the schedule. `biased` keeps simulations
+        // deterministic.
         tokio::select! {
             biased;
             () = self.timer.earlier_deadline.notified() => {}
@@ -213,11 +215,12 @@ impl<R: Timed> TimerTask<R> {
 }
 
 impl<R: Timed> Drop for TimerTask<R> {
-    /// A task ends early after too many panics, or when its runtime shuts down, perhaps before it
-    /// has ever run. Its records must learn of that, or their waiters would wait forever.
+    /// Notifies the records if the task ends early, since their waiters would otherwise wait
+    /// forever. That happens after too many panics, or when the runtime shuts down, possibly before
+    /// the task has ever run.
     fn drop(&mut self) {
-        // After an orderly end, any deadline in the schedule belongs to a new task. We would stop
-        // records that are being served.
+        // After a normal exit, any deadlines in the schedule belong to a new task, so we must not
+        // stop their records.
         if self.has_finished {
             return;
         }

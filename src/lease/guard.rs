@@ -1,19 +1,23 @@
-//! [`LockGuard`]: what a program has in its hands while it holds a lock.
+//! [`LockGuard`], the value that a program keeps while it holds a lock.
 //!
-//! A guard joins two things. Its *state* knows from the clocks whether the lease is held, so
-//! questions such as [`is_held`](LockGuard::is_held) need no request. Its *backend* executes the
-//! commands that do need one, such as a renewal or the release, in a task of the library.
+//! A guard has two parts. Its *state* uses the clocks to tell whether the lease is held, so methods
+//! such as [`is_held`](LockGuard::is_held) need no request. Its *backend* runs the commands that do
+//! need a request, such as renewing and releasing, in a library task.
 //!
-//! A lease is *live* until it is released or lost, and both ends are final. A live lease is
-//! normally also *held*. The exception is a lease with late renewals: after its deadline it is
-//! *overdue*, which means live but not held, until a renewal succeeds.
+//! A lease is *live* until it's released or lost, and both of those are final. A live lease is
+//! normally also *held*. The exception is a lease with late renewals: after its deadline it's
+//! *overdue* (live but not held) until a renewal succeeds.
 //!
-//! A guard that has lost its lease sends no release, unless an operator has *broken* the lease. A
-//! broken entry stays in the record to keep others out until the work has stopped, so the guard
-//! still releases it (hazard H47). After any other loss, an entry that is still in the record is
-//! left to expire, or the backend removes it without being asked. It does so under a *ticket*,
-//! whose renewals would keep the entry alive forever (hazard H36), and for the remaining members of
-//! a quorum.
+//! A guard that has lost its lease sends no release, unless an operator *broke* the lease. A broken
+//! entry stays in the record to keep other holders out until the work has stopped, so the guard
+//! still has to release it (hazard H47).
+//!
+//! After any other loss, an entry that's still in the record is left to expire, except in two cases
+//! where the backend removes it by itself:
+//!
+//! - The entry is under a *ticket*, the holder's place in the lock's queue, which is renewed
+//!   instead of the entry. Those renewals would keep the entry alive forever (hazard H36).
+//! - The entry is one of the remaining members of a quorum.
 
 use std::fmt;
 use std::pin::pin;
@@ -36,34 +40,36 @@ use crate::runtime::tasks::Spawn;
 #[cfg(feature = "schedule")]
 use crate::schedule::Period;
 
-/// An RAII guard for a lock, which is held while [`is_held`](Self::is_held) returns true.
+/// An RAII guard for a lock. The lock is held while [`is_held`](Self::is_held) returns `true`.
 ///
-/// The library renews the lease in the background. If that fails, the guard reports the loss
-/// *before* another process can take over: [`is_held`](Self::is_held) returns false,
-/// [`lost`](Self::lost) completes, and [`run`](Self::run) drops its work.
+/// The library renews the lease in the background, so you don't need a renewal task of your own. If
+/// it can't renew the lease, the guard reports the loss *before* another process can take over:
+/// [`is_held`](Self::is_held) returns `false`, [`lost`](Self::lost) completes, and
+/// [`run`](Self::run) drops its work.
 ///
-/// **A guard cannot** stop a process that was paused between a check and its next write.
-/// [`fence`](Self::fence) makes an object store refuse such late writes. Send other services the
-/// [`token`](Self::token), and have them reject smaller ones.
+/// **A guard can't stop a late write** from a process that was frozen between checking the guard
+/// and writing. Use [`fence`](Self::fence) to make an object store reject such writes. For other
+/// services, send the [`token`](Self::token) with each write, and have the service reject smaller
+/// tokens.
 ///
-/// **A deleted or replaced record** lets a second holder in, and the guard learns of it only from
-/// its next request to that record. That is usually the next renewal. But a reader or a permit
-/// among more than four holders renews its ticket in the lock's queue instead. It stays held until
-/// the release, unless you call [`confirm`](Self::confirm).
+/// **Deleting or replacing the lock's record lets a second holder in.** The guard only finds out on
+/// its next request to that record, which is usually the next renewal. However, when a lock has
+/// more than four readers or permit holders, they renew their tickets (their places in the lock's
+/// queue) instead of the record. Such a guard keeps reporting the lock as held until it's released,
+/// unless you call [`confirm`](Self::confirm).
 ///
-/// Tasks share a guard in an `Arc`. The last clone releases the lock. You need no task of your own
-/// for renewals.
+/// To share a guard between tasks, wrap it in an `Arc`. Dropping the last clone releases the lock.
 ///
-/// Dropping the guard releases the lock in the background, in and outside a runtime. A process that
-/// exits immediately may leave the lock to expire. To be sure, call [`release`](Self::release), or
-/// [`Store::shutdown`](crate::Store::shutdown) before the exit.
+/// Dropping the guard releases the lock in the background, whether or not you're inside a runtime.
+/// If the process exits immediately afterwards, the lock may be left to expire. To avoid that, call
+/// [`release`](Self::release) or [`Store::shutdown`](crate::Store::shutdown) before exiting.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
     pub(crate) state: Arc<LeaseState>,
     pub(crate) backend: Arc<dyn LeaseBackend>,
-    /// The outcome of a release that has left the guard alive, for those who ask again.
+    /// The outcome of a release that didn't consume the guard, kept for later release calls.
     shared_release: OnceLock<SharedRelease>,
-    /// Of a scheduled run: its period, and how many before it have had no success.
+    /// For a scheduled run: its period, and the number of missed periods just before it.
     #[cfg(feature = "schedule")]
     period: Option<Box<(Period, u32)>>,
 }
@@ -96,25 +102,30 @@ impl LockGuard {
         self.period = Some(Box::new((period, missed)));
     }
 
-    /// The period for which the work of [`Store::once_per`](crate::Store::once_per) runs. It stays
-    /// the same if the work lasts beyond its end. `None` for every other guard.
+    /// Returns the period that this run of [`Store::once_per`](crate::Store::once_per) is for, or
+    /// `None` for any other guard.
     ///
-    /// This method needs the feature `schedule`.
+    /// The result doesn't change if the work runs past the end of the period.
+    ///
+    /// Requires the `schedule` feature.
     #[cfg(feature = "schedule")]
     pub fn period(&self) -> Option<&Period> {
         self.period.as_deref().map(|(period, _)| period)
     }
 
-    /// How many consecutive periods had no success just before [this one](Self::period), whether
-    /// their runs failed or nobody called. It is 0 without a schedule.
+    /// Returns the number of consecutive periods just before [this one](Self::period) that had no
+    /// successful run.
     ///
-    /// This method needs the feature `schedule`.
+    /// A period counts whether its runs failed or it was never attempted. Returns 0 if the guard
+    /// has no schedule.
+    ///
+    /// Requires the `schedule` feature.
     #[cfg(feature = "schedule")]
     pub fn missed_periods(&self) -> u32 {
         self.period.as_deref().map_or(0, |(_, missed)| *missed)
     }
 
-    /// The lock's name.
+    /// Returns the lock's name.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -129,7 +140,8 @@ impl LockGuard {
         &self.state.name
     }
 
-    /// The fencing token of this acquisition: larger than that of every earlier one.
+    /// Returns this acquisition's fencing token, which is larger than that of every earlier
+    /// acquisition.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -146,8 +158,10 @@ impl LockGuard {
         self.state.token
     }
 
-    /// The id of this acquisition. After a hand-off, the record still shows the id of the earlier
-    /// holder whose entry this guard inherited.
+    /// Returns this acquisition's id.
+    ///
+    /// After a hand-off within this process, the guard inherits an earlier holder's entry, so the
+    /// record still shows that holder's id.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -163,9 +177,11 @@ impl LockGuard {
         self.state.id
     }
 
-    /// Whether the lock is held now, by this process's clocks and without a request. After the
-    /// first false, it stays false, except with [late
-    /// renewals](crate::StoreBuilder::late_renewals). Does not allocate.
+    /// Returns whether the lock is currently held.
+    ///
+    /// This uses the process's own clocks, and doesn't send a request or allocate. Once it returns
+    /// `false`, it never returns `true` again, unless [late
+    /// renewals](crate::StoreBuilder::late_renewals) are enabled.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -203,15 +219,17 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// As [`run`](Self::run).
+    /// Returns the same errors as [`run`](Self::run).
     pub fn check(&self) -> Result<()> {
-        // The phase chooses the error. It is `ShutDown` if the lease was released, and `Lost` if it
-        // was lost or is overdue.
+        // The error is `ShutDown` if the lease was released, and `Lost` if it was lost or is
+        // overdue.
         if self.is_held() { Ok(()) } else { Err(not_held_error(self.state.status().phase)) }
     }
 
-    /// The time for which the lock is certainly held without another renewal. A
-    /// maximum hold shortens it too. It is zero if the lock is not held.
+    /// Returns how long the lock is guaranteed to stay held without another renewal.
+    ///
+    /// The result also accounts for the maximum hold time, if one is set. Returns zero if the lock
+    /// isn't held.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -231,13 +249,17 @@ impl LockGuard {
         self.state.remaining()
     }
 
-    /// Proves with one conditional read that the lock is in the record for this guard. So every
-    /// write that was applied before this call was applied while the lock was held, whatever the
-    /// clocks say. Storage engines call this before they acknowledge a write. Under a ticket, it
-    /// reads the ticket's record as well.
+    /// Confirms with the store that this guard still holds the lock.
     ///
-    /// The proof needs read-after-write consistency. All stores that can hold a lock have it, but a
-    /// cache in front of one may not.
+    /// Success proves that every write applied before this call was applied while the lock was
+    /// held, regardless of what the clocks say. A storage engine can call this before acknowledging
+    /// a write.
+    ///
+    /// This makes one conditional read of the lock's record. If the lock is held under a ticket, it
+    /// also reads the ticket's record.
+    ///
+    /// The proof relies on read-after-write consistency. Every store that can hold a lock provides
+    /// that, but a cache in front of the store may not.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -254,8 +276,8 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost) if the lock is not in the record for this guard. After any
-    /// other error, it is unknown whether the lock is held.
+    /// Returns [`Lost`](crate::ErrorKind::Lost) if the record no longer shows this guard as a
+    /// holder. After any other error, it's unknown whether the lock is held.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -263,13 +285,13 @@ impl LockGuard {
         self.execute(LeaseOp::Confirm).await
     }
 
-    /// Reads the lock's record after each renewal that has not touched it, and completes when the
-    /// lease has ended.
+    /// Reads the lock's record after each renewal that didn't write to it. Completes when the lease
+    /// ends.
     ///
-    /// A holder that has come through the lock's queue, such as one of many readers, may renew only
-    /// its own object in that queue. It needs this method to notice that the lock's record was
-    /// deleted or replaced. That loss then shows like any other. For all other leases this sends
-    /// nothing, because their renewals write that record.
+    /// A holder that was admitted from the lock's queue, such as one of many readers, might renew
+    /// only its ticket in that queue. Such a holder needs this method to notice that the lock's
+    /// record was deleted or replaced. The guard then reports that loss like any other. For all
+    /// other leases this method sends no requests, because their renewals already write the record.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -294,7 +316,8 @@ impl LockGuard {
             while status.phase.is_live() {
                 let confirmed = status.renewals;
                 status = watch.changed().await;
-                // The watch also wakes us for a warning or a waiter, which need no read.
+                // The watch also fires when the lease is at risk or a waiter appears. Neither needs
+                // a read.
                 if status.renewals != confirmed && watch.is_under_ticket() {
                     read_record(&backend).await;
                 }
@@ -303,13 +326,16 @@ impl LockGuard {
         confirm.boxed()
     }
 
-    /// The previous hold, and how it [ended](PastHolder::ended). Check whether its work [may be
-    /// half done](crate::inspect::EndReason::may_be_half_done) before you build on it. It describes
-    /// only one hold, so a reader or the holder of another permit can hide a failure. If you have
-    /// to know, take a plain lock inside this one, and ask its guard.
+    /// Returns the previous hold of this lock, including how it [ended](PastHolder::ended).
     ///
-    /// `None` for the first holder, and for a lock that was handed off within this process, where
-    /// the last holder released it.
+    /// Check whether the previous holder's work [may be half
+    /// done](crate::inspect::EndReason::may_be_half_done) before you build on it. The result
+    /// describes only one hold, so an intervening reader or holder of another permit can hide a
+    /// failure. If you need to be sure, take a plain lock inside this one and call this method on
+    /// its guard.
+    ///
+    /// Returns `None` for the first holder. Also returns `None` after a hand-off within this
+    /// process, where the previous holder released the lock.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -328,9 +354,10 @@ impl LockGuard {
         self.state.previous().map(|hold| PastHolder::from_history_entry(&hold))
     }
 
-    /// The number of this attempt at work that runs [once](crate::once::Once), from 1. It is one
-    /// more than the attempts that went wrong since the last success or
-    /// [`forget`](crate::once::Once::forget). For all other locks it is 1.
+    /// Returns the attempt number for work that runs [once](crate::once::Once), starting at 1.
+    ///
+    /// This is one more than the number of unsuccessful attempts since the last success or
+    /// [`forget`](crate::once::Once::forget). For all other locks it's 1.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -348,12 +375,16 @@ impl LockGuard {
         self.state.failed_attempts.saturating_add(1)
     }
 
-    /// Marks the work as failed. This sends nothing, and the lock stays held. But its release, also by a
-    /// drop, then leaves [`Failed`](crate::inspect::EndReason::Failed) and `reason` for the
-    /// [history](crate::inspect::LockInfo::history) and the next holder's [`previous`](Self::previous).
+    /// Marks the work as failed.
     ///
-    /// A panic marks the guard automatically, and so does an `Err` of work in [`with`](Self::with).
-    /// That stores only the error's type, so mark the guard if others should see more:
+    /// This sends no request, and the lock stays held. When the guard is later released or dropped,
+    /// it records [`Failed`](crate::inspect::EndReason::Failed) and `reason` in the
+    /// [history](crate::inspect::LockInfo::history), where the next holder sees them through
+    /// [`previous`](Self::previous).
+    ///
+    /// The guard is marked automatically on a panic, or when the work passed to
+    /// [`with`](Self::with) returns an `Err`. For an `Err`, only the error's type is stored, so
+    /// mark the guard yourself to record more detail:
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -373,18 +404,24 @@ impl LockGuard {
     /// # }
     /// ```
     ///
-    /// The last mark wins. Everyone who can read the store can read the reason, which is truncated to
-    /// 1,024 bytes. A lease that is lost says `expired` or `broken` instead, and one that is
-    /// [detached](Self::detach) forgets its mark. Work of `once` that returns `Ok` is done regardless.
+    /// Anyone who can read the store can read the reason, which is truncated to 1,024 bytes. If you
+    /// mark a guard more than once, the last mark wins. The mark has no effect in these cases:
+    ///
+    /// - If the lease is lost, the history says `expired` or `broken` instead.
+    /// - If the lease is [detached](Self::detach), the mark is discarded.
+    /// - If the work of `once` returns `Ok`, it counts as done regardless.
     pub fn mark_failed(&self, reason: impl Into<String>) {
         self.state.mark(Explanation::failed(reason));
     }
 
-    /// Marks the work as stopped before it finished, like [`mark_failed`](Self::mark_failed). The
-    /// history says [`Interrupted`](crate::inspect::EndReason::Interrupted).
+    /// Marks the work as stopped before it finished.
     ///
-    /// It says that without this call if work given to [`run`](Self::run) has not returned by the
-    /// time of the release, or if a [shutdown](crate::Store::shutdown) releases the guard.
+    /// This works like [`mark_failed`](Self::mark_failed), but records
+    /// [`Interrupted`](crate::inspect::EndReason::Interrupted) in the history.
+    ///
+    /// A hold is recorded as interrupted automatically if work passed to [`run`](Self::run) hasn't
+    /// returned by the time of the release, or if a [shutdown](crate::Store::shutdown) releases the
+    /// guard.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -402,13 +439,15 @@ impl LockGuard {
         self.state.mark(Explanation::interrupted(reason));
     }
 
-    /// When another process began waiting for the lock, by its wall clock. `None` if none is known
-    /// to wait.
+    /// Returns when another process began waiting for the lock, or `None` if there's no known
+    /// waiter.
     ///
-    /// The last renewal showed it, so this is up to a renewal interval old. A waiter becomes
-    /// visible when it joins the queue, or after it has waited for half of its TTL. It can stay
-    /// visible after it has left, if it could not delete its ticket, or remove itself from the
-    /// record.
+    /// The time is from the waiter's wall clock. We learn it from the last renewal, so it can be up
+    /// to one renewal interval out of date.
+    ///
+    /// A waiter becomes visible when it joins the queue, or after waiting for half of its TTL. It
+    /// can remain visible after it has left, if it failed to delete its ticket or to remove itself
+    /// from the record.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -427,9 +466,11 @@ impl LockGuard {
         self.state.wanted_since()
     }
 
-    /// Completes when another process waits for the lock, with the time of
-    /// [`wanted_since`](Self::wanted_since). The end of the lease does not complete it. Under a
-    /// ticket, this costs a read at each renewal, until it completes.
+    /// Completes when another process is waiting for the lock, and returns the same time as
+    /// [`wanted_since`](Self::wanted_since).
+    ///
+    /// The future doesn't complete just because the lease ends. If the lock is held under a ticket,
+    /// the future costs one read per renewal until it completes.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -455,14 +496,14 @@ impl LockGuard {
 
         let wanted = async move {
             loop {
-                // Waiters show up in the lock's record, which the renewals of a ticket never read.
-                // So we have the record read after each renewal. A lease with its own renewals sees
-                // the record anyway, and once we know of a waiter, a read would be wasted too.
+                // Waiters show up in the lock's record, which ticket renewals never read, so read
+                // it after each renewal. Skip the read if the lease has its own renewals, which see
+                // the record anyway, or if we already know of a waiter.
                 if watch.wanted_since().is_none() && watch.is_under_ticket() {
                     read_record(&backend).await;
                 }
 
-                // If nobody waits yet, we look again at the next change, such as a renewal.
+                // If there's no waiter yet, check again at the next change, such as a renewal.
                 if let Some(since) = watch.wanted_since() {
                     return since;
                 }
@@ -472,10 +513,10 @@ impl LockGuard {
         wanted.boxed()
     }
 
-    /// Completes when the lease is lost, with the reason. Never completes after a release.
+    /// Completes when the lease is lost, and returns the reason. Never completes after a release.
     ///
-    /// It reads the clocks whenever it is polled. As the first branch of a `biased` `select!`, it
-    /// therefore keeps your work from taking another step after the host was suspended.
+    /// The future reads the clocks each time it's polled. Make it the first branch of a `biased`
+    /// `select!` to keep your work from taking another step after the host was suspended.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -499,8 +540,10 @@ impl LockGuard {
         self.watch().lost()
     }
 
-    /// Completes when the lease is lost or at risk: half of its TTL has passed without an
-    /// acknowledged renewal. The library continues to renew, but new work should wait.
+    /// Completes when the lease is lost or at risk.
+    ///
+    /// A lease is at risk once half of its TTL has passed without an acknowledged renewal. The
+    /// library keeps trying to renew it, but you should hold off on starting new work.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -523,8 +566,9 @@ impl LockGuard {
         self.watch().at_risk()
     }
 
-    /// Watches the lease: every renewal, the warning, the end. The watch reports changes from now
-    /// on, and does not keep the lock held.
+    /// Returns a watch that reports each renewal, the lease becoming at risk, and its end.
+    ///
+    /// The watch reports changes from this point on, and doesn't keep the lock held.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -542,8 +586,10 @@ impl LockGuard {
         LeaseWatch::new(&self.state)
     }
 
-    /// Renews the lease now, with one write. Use it without automatic renewal, if the program's
-    /// threads freeze between calls.
+    /// Renews the lease immediately, with one write.
+    ///
+    /// Use this with automatic renewal turned off if the program's threads are frozen between
+    /// calls.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -561,8 +607,8 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost) when the lease is lost. After any other error, the lease
-    /// lasts until its deadline, and another renewal may succeed.
+    /// Returns [`Lost`](crate::ErrorKind::Lost) if the lease is lost. After any other error, the
+    /// lease lasts until its deadline, and another renewal may succeed.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write, which completes in the background.
@@ -570,7 +616,7 @@ impl LockGuard {
         self.execute(LeaseOp::Renew(None)).await
     }
 
-    /// Sets the lock's payload, which others can read. The write also renews the lease.
+    /// Sets the lock's payload, which other processes can read. The write also renews the lease.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -585,7 +631,7 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// As [`renew`](Self::renew).
+    /// Returns the same errors as [`renew`](Self::renew).
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write, which completes in the background.
@@ -593,9 +639,10 @@ impl LockGuard {
         self.execute(LeaseOp::Renew(Some(Box::new(payload)))).await
     }
 
-    /// Turns the writer of a [`RwLock`](crate::RwLock) into a reader, with one write. No other
-    /// writer comes in between. Readers at the front of the queue join it once the first of them
-    /// has noticed. A second call changes nothing.
+    /// Downgrades the writer of a [`RwLock`](crate::RwLock) to a reader, with one write.
+    ///
+    /// No other writer can acquire the lock in between. Readers at the front of the queue are
+    /// admitted once the first of them notices the downgrade. Calling this again has no effect.
     ///
     /// **Stop writing before you call this, and do not write again, whatever the result.** Readers
     /// may be admitted as soon as the request is sent, even if the call then fails.
@@ -614,15 +661,15 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this guard was never a writer's.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this guard wasn't acquired as a writer.
     /// - [`Lost`](ErrorKind::Lost): the lease is lost.
-    /// - Any other kind: the store did not confirm the change, so the lock is still held, in either
-    ///   mode.
+    /// - Any other kind: the store didn't confirm the change. The lock is still held, but may be in
+    ///   either mode.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write, and does not release the lock.
     pub async fn downgrade(&self) -> Result<()> {
-        // A shared entry in any other record would make that record invalid.
+        // A shared entry would make any other kind of record invalid.
         if !self.backend.is_writer() {
             let message = format!(
                 "only a writer can become a reader, and this guard of {:?} is not one",
@@ -633,8 +680,8 @@ impl LockGuard {
         self.execute(LeaseOp::Downgrade).await
     }
 
-    /// Submits an operation at once, even if the returned future is never polled. The future
-    /// succeeds only if the lease has not been lost by the time of the reply.
+    /// Submits `op` immediately, even if the returned future is never polled. The future succeeds
+    /// only if the lease hasn't been lost by the time the reply arrives.
     pub(crate) fn execute(&self, op: LeaseOp) -> BoxFuture<'static, Result<()>> {
         let state = Arc::clone(&self.state);
         let (reply_to, reply) = oneshot::channel();
@@ -643,33 +690,36 @@ impl LockGuard {
         Box::pin(async move {
             let reply = reply.await;
 
-            // The deadline may have passed while we waited. The caller would take a success as
-            // proof that it holds the lock, so a loss overrides whatever the backend says (hazard
-            // H11). An overdue or released lease is not lost, so its reply stands: it is true of
-            // the moment at which the store answered.
+            // The deadline may have passed while we waited. The caller would take success as proof
+            // that it holds the lock, so a loss overrides the backend's reply (hazard H11). An
+            // overdue or released lease isn't lost, so its reply stands: it was true when the store
+            // responded.
             state.refresh();
             if let Some(reason) = state.loss() {
                 return Err(lost(&reason));
             }
 
             match reply {
-                // Another task has released the guard meanwhile. The backend's error would speak of
-                // an expiry or a takeover.
+                // Another task released the guard in the meantime. The backend's error would
+                // wrongly report an expiry or a takeover.
                 Ok(Err(error)) if error.loss_reason().is_some() && !state.is_live() => {
                     Err(lost_or_ended(None))
                 }
                 Ok(result) => result,
-                // The backend has dropped the command, because it no longer has the lease. It was
-                // not lost, so a shutdown has normally released it.
+                // The backend dropped the command because it no longer has the lease. The lease
+                // wasn't lost, so this usually means that a shutdown released it.
                 Err(_) => Err(lost_or_ended(None)),
             }
         })
     }
 
-    /// Runs `work` while the lock is held, and drops it as soon as it is not. The clocks are read
-    /// before each poll of the work, so it takes no further step after the host was suspended.
+    /// Runs `work` while the lock is held, and drops it as soon as the lock is no longer held.
     ///
-    /// Like a timeout, it does not look at the output. [`with`](Self::with) also records an `Err`.
+    /// The clocks are checked before each poll, so the work takes no further step if the lease ran
+    /// out while the host was suspended.
+    ///
+    /// Like a timeout, this method doesn't inspect the work's output. Use [`with`](Self::with) to
+    /// also record an `Err` as a failure.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -686,22 +736,25 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work was done.
-    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown released the lock before that.
+    /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work finished.
+    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown released the lock before the work
+    ///   finished.
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work. The guard stays, and its release says that the work was
-    /// [interrupted](Self::mark_interrupted). [Tasks that the work spawned keep
+    /// Dropping the future drops the work, but not the guard. The guard's release then records the
+    /// work as [interrupted](Self::mark_interrupted). [Tasks that the work spawned keep
     /// running](crate#work-that-outlives-its-call).
     pub fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T>> {
-        // Each async function that took the work by value would keep a copy of it, so that two locks
-        // around some kilobytes could overflow the stack.
+        // Box the work, or each async function that takes it by value would store its own copy. Two
+        // nested locks around a future of a few kilobytes could then overflow the stack.
         let work = Box::pin(work);
         async move { self.watch().run(observe(std::slice::from_ref(self), work)).await }
     }
 
-    /// Runs `work` while the lock is held, and then releases the lock, as [`Lock::with`](crate::Lock::with)
-    /// does. Use it after an acquisition with a timeout, or a non-blocking one:
+    /// Runs `work` while the lock is held, and then releases the lock.
+    ///
+    /// This is like [`Lock::with`](crate::Lock::with), for a lock that you've already acquired. Use
+    /// it after a non-blocking acquisition, or one with a timeout:
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -715,7 +768,8 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// The error of `work`, or else as [`run`](Self::run) and [`release`](Self::release).
+    /// Returns the error from `work` if there is one. Otherwise returns the same errors as
+    /// [`run`](Self::run) and [`release`](Self::release).
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the lock in the background.
@@ -724,9 +778,9 @@ impl LockGuard {
         self,
         work: impl AsyncFnOnce(&Self) -> Result<T, E>,
     ) -> impl Future<Output = Result<T, E>> {
-        // The box keeps the caller's future small, whatever the closure has captured.
+        // Boxing keeps the caller's future small, regardless of what the closure captures.
         Box::pin(async move {
-            // If the lease ends first, dropping the guard does whatever release is still needed.
+            // If the lease ends first, dropping the guard performs any release that's still needed.
             let output = self.run(work(&self)).await?;
             if output.is_err() {
                 self.mark_failed_with::<E>();
@@ -735,19 +789,22 @@ impl LockGuard {
         })
     }
 
-    /// Notes that the work has returned an error of the type `E`, unless it has said itself what went
-    /// wrong. The store gets only the type, because the text of an error may have secrets.
+    /// Marks the work as having failed with an error of type `E`, unless the guard is already
+    /// marked. Only the type name is stored, because an error's message may contain secrets.
     #[doc(hidden)]
     pub fn mark_failed_with<E>(&self) {
         self.state.mark_by_default(Explanation::failed(std::any::type_name::<E>()));
     }
 
-    /// Releases the lock, with one write. The guard is invalidated immediately. The outcome is the
-    /// store's response, after retries until the lease expires. After a [break](crate::Break), this
-    /// lets the next holder in.
+    /// Releases the lock, with one write.
     ///
-    /// If the store refuses the release, for example because credentials were revoked, the outcome
-    /// is [`Unconfirmed`](ReleaseOutcome::Unconfirmed), and a warning in the log has the reason.
+    /// The guard is invalidated immediately. The write is retried until the lease expires, and the
+    /// outcome reflects the store's response. After a [break](crate::Break), releasing lets the
+    /// next holder in.
+    ///
+    /// If the store refuses the release, for example because the credentials were revoked, the
+    /// outcome is [`Unconfirmed`](ReleaseOutcome::Unconfirmed), and the reason is logged as a
+    /// warning.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -761,8 +818,9 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost): the lease was lost before the release, so the work may
-    /// have overlapped with another holder's. The release may be the first to find that out.
+    /// Returns [`Lost`](crate::ErrorKind::Lost) if the lease was lost before the release, in which
+    /// case your work may have overlapped with another holder's. The release may be the first
+    /// operation to detect the loss.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the release; only its outcome is lost.
@@ -777,23 +835,23 @@ impl LockGuard {
         }
     }
 
-    /// As [`release_unused`](Self::release_unused), for a guard that the library has never given to
-    /// its caller, as when a quorum or `lock_all` got only some of its locks.
+    /// Like [`release_unused`](Self::release_unused), for a guard that was never returned to the
+    /// user, as when a quorum or `lock_all` acquired only some of its locks.
     pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         self.release_as(ReleaseKind::Abandon)
     }
 
-    /// Ends the guard and its renewals without a write, so that the caller can replace its entry by
-    /// the result of work that runs once. Returns the reason if the lease had been lost.
+    /// Ends the guard and its renewals without a write, so that the caller can replace the entry
+    /// with the result of a `once` run. Returns the reason if the lease was lost.
     pub(crate) fn leave_entry(self) -> Option<LossReason> {
         self.state.begin_release();
-        // Otherwise the drop of a broken guard would release the entry.
+        // Otherwise, dropping a broken guard would release the entry.
         self.state.acknowledge_break();
         self.state.loss()
     }
 
-    /// Ends the lease for this guard and submits its release at once, even if the returned future
-    /// is never polled. The future only reports the outcome.
+    /// Invalidates this guard and submits its release immediately, even if the returned future is
+    /// never polled. The future only reports the outcome.
     pub(crate) fn release_as(
         &self,
         kind: ReleaseKind,
@@ -803,19 +861,18 @@ impl LockGuard {
             other => other,
         };
 
-        // The guard must be invalid before the write is sent, because the next holder may acquire
-        // the lock before the store's response reaches us.
+        // Invalidate the guard before sending the write, because the next holder may acquire the
+        // lock before the store's response reaches us.
         let loss = match self.state.begin_release() {
-            // A shutdown may have released the lease already. The
-            // backend writes no second release. It normally drops our command, and the outcome is
-            // then `Unconfirmed`.
+            // A shutdown may already have released the lease. The backend won't write a second
+            // release. It normally drops our command, which makes the outcome `Unconfirmed`.
             BeginRelease::Started | BeginRelease::AlreadyReleased => None,
             BeginRelease::Lost(reason) => Some(reason),
         };
 
-        // A lost lease is not released, because its entry is gone, will expire, or is removed by
-        // the backend. But after a break, waiters wait for this release. `acknowledge_break` is
-        // true only for a broken lease, and only once.
+        // A lost lease needs no release: its entry is gone, will expire, or will be removed by the
+        // backend. The exception is a broken lease, whose waiters are blocked until we release it.
+        // `acknowledge_break` returns true only for a broken lease, and only once.
         let needs_release = match loss {
             None => true,
             Some(_) => self.state.acknowledge_break(),
@@ -829,36 +886,37 @@ impl LockGuard {
         }
 
         async move {
-            // There is no reply if we submitted nothing, or if the backend dropped the command.
+            // There's no reply if we submitted nothing, or the backend dropped the command.
             let reply = reply.await.ok();
             match (loss, reply) {
                 (None, Some(outcome)) => outcome,
                 // The backend dropped the command, so we cannot tell whether the lock is free.
                 (None, None) => Ok(ReleaseOutcome::Unconfirmed),
-                // A loss is reported even if the release of a broken entry has succeeded. The caller
-                // must not conclude that it held the lock until now.
+                // Report the loss even if releasing a broken entry succeeded. The caller must not
+                // conclude that it held the lock until now.
                 (Some(reason), _) => Err(lost(&reason)),
             }
         }
     }
 }
 
-/// For the command and the packages for other languages.
+/// For use by the CLI and the language bindings.
 #[doc(hidden)]
 impl LockGuard {
-    /// The limit that the store had for the semaphore when it granted these permits.
+    /// Returns the semaphore's limit, as stored when these permits were granted.
     pub fn limit(&self) -> u32 {
         self.state.occupancy.as_ref().map_or(1, |occupancy| occupancy.limit)
     }
 
-    /// [Releases](Self::release) the lock through a guard that tasks share. The guard is
-    /// invalidated for all of them immediately. Only the first call writes, and every later release
-    /// gives the same outcome.
+    /// [Releases](Self::release) the lock through a guard that's shared between tasks.
     ///
-    /// **It does not wait for the work of the other tasks,** and [`lost`](Self::lost) does not tell
-    /// them of a release. They must work inside [`run`](Self::run), or await
+    /// The guard is invalidated immediately for all of them. Only the first call writes to the
+    /// store, and every later release returns the same outcome.
+    ///
+    /// **This doesn't wait for the other tasks' work,** and [`lost`](Self::lost) doesn't notify
+    /// them of a release. They must do their work inside [`run`](Self::run), or await
     /// [`LeaseWatch::ended`]. Prefer `release` if you own the guard, because the compiler then
-    /// refuses any further use.
+    /// prevents any further use.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -875,8 +933,8 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// As [`release`](Self::release). Also [`InvalidOptions`](ErrorKind::InvalidOptions) for the guard
-    /// of work that runs once, which stays held.
+    /// Returns the same errors as [`release`](Self::release). For the guard of a `once` run,
+    /// returns [`InvalidOptions`](ErrorKind::InvalidOptions) and keeps the lease held.
     ///
     /// # Cancel safety
     /// The release begins with this call, and dropping the future does not stop it.
@@ -884,14 +942,15 @@ impl LockGuard {
         self.release_once(ReleaseKind::Release)
     }
 
-    /// Releases a lock under which no work has begun, for example because its caller has gone. Like
-    /// [`release_shared`](Self::release_shared), it works on a shared guard.
+    /// Releases a lock under which no work was started, for example because the caller has gone
+    /// away.
     ///
-    /// The next holder's [`previous`](Self::previous) then skips this hold. An ordinary release would
-    /// hide from it that the last real holder has crashed.
+    /// The next holder's [`previous`](Self::previous) skips this hold. An ordinary release would
+    /// keep the next holder from seeing that the last real holder crashed. Like
+    /// [`release_shared`](Self::release_shared), this works on a shared guard.
     ///
-    /// It is an ordinary release if the guard was marked, resumed or given work to
-    /// [`run`](Self::run), and for one of more than four readers or holders of permits.
+    /// Falls back to an ordinary release if the guard was marked, resumed or given work to
+    /// [`run`](Self::run), or if it's one of more than four readers or permit holders.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -910,7 +969,7 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// As [`release_shared`](Self::release_shared).
+    /// Returns the same errors as [`release_shared`](Self::release_shared).
     ///
     /// # Cancel safety
     /// The release begins with this call, and dropping the future does not stop it.
@@ -919,10 +978,11 @@ impl LockGuard {
         self.release_once(kind)
     }
 
-    /// Begins a release unless one has begun, and returns its outcome.
+    /// Starts a release if one hasn't been started yet, and returns a shared future for its
+    /// outcome.
     fn release_once(&self, kind: ReleaseKind) -> SharedRelease {
-        // The work of `once` only borrows its guard. If it could free the key before its success is
-        // recorded, the next caller would repeat it.
+        // The work of `once` only borrows its guard. If it could release the key before its success
+        // was recorded, the next caller would repeat the work.
         if self.backend.is_run_of_once() {
             let message = "the lease of work that runs once ends with that work, or with its `Run`";
             return future::err(Error::new(ErrorKind::InvalidOptions, message)).boxed().shared();
@@ -933,14 +993,15 @@ impl LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        // We release unless `release`, `detach` or a shutdown has ended the lease, or it was lost.
-        // The first check only saves reading the clocks in those cases.
+        // Release unless the lease was lost, or was already ended by `release`, `detach` or a
+        // shutdown. Checking `is_live` first just avoids reading the clocks in those cases.
         let was_live = self.state.is_live();
         let has_started_release = was_live && self.state.begin_release() == BeginRelease::Started;
 
-        // Dropping a broken guard says that its work has stopped. Without a release, waiters would
-        // have to wait until its entry expires (hazard H47). `acknowledge_break` is false after any
-        // other end, and if the broken entry has been released already.
+        // Dropping a broken guard means that its work has stopped, so release it too. Otherwise
+        // waiters would have to wait for its entry to expire (hazard H47). `acknowledge_break`
+        // returns false if the lease ended in any other way, or the broken entry was already
+        // released.
         if has_started_release || self.state.acknowledge_break() {
             self.state.mark_if_panicking();
             let command = GuardCommand::Release(ReleaseKind::after(self.state.explanation()), None);
@@ -951,24 +1012,26 @@ impl Drop for LockGuard {
     }
 }
 
-/// What `with` returns for the `output` of its work, once the lock has been `released`.
+/// Combines the work's `output` and the result of the release into the return value of `with`.
 pub(crate) fn after_release<T, E: From<Error>>(
     output: Result<T, E>,
     released: Result<ReleaseOutcome>,
 ) -> Result<T, E> {
-    // The caller needs the work's own error more than that of the release.
+    // The work's own error takes precedence over the release's.
     let value = output?;
-    // The release may be the first request to find that the lease was taken away, and then fails.
-    // An unconfirmed one only delays the next holder: the work was done under the lock.
+    // The release fails if the lease was lost, and may be the first request to detect that. An
+    // unconfirmed release isn't an error: the work was done under the lock, and the next holder is
+    // only delayed.
     released?;
     Ok(value)
 }
 
-/// Has the lock's record read, which tells the lease of waiters and of a loss. A store that does not
-/// answer proves nothing, so the caller simply tries again after the next renewal.
+/// Asks the backend to read the lock's record, which tells the lease about any waiters or loss.
+/// Errors are ignored: an unresponsive store proves nothing, and the caller tries again after the
+/// next renewal.
 ///
-/// The reference is weak because the caller may outlive the guard, and the backend cleans up after
-/// a lost guard when it is dropped.
+/// The reference is weak because the caller may outlive the guard, and must not delay the backend's
+/// drop, which cleans up after a lost guard.
 async fn read_record(backend: &Weak<dyn LeaseBackend>) {
     let Some(backend) = backend.upgrade() else { return };
     let (reply_to, reply) = oneshot::channel();
@@ -976,10 +1039,12 @@ async fn read_record(backend: &Weak<dyn LeaseBackend>) {
     let _ = reply.await;
 }
 
-/// Runs `work`, and lets the releases of `guards` know if it panics or never returns. The
-/// acquisitions within it learn that they are made under these guards.
+/// Runs `work`, tracking whether it panics or never returns, so that the releases of `guards` can
+/// record that. Also lets acquisitions inside `work` detect that they're running under these
+/// guards.
 pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = T>) -> T {
-    // A guard may outlive a panic of its work, for example if tasks share it.
+    // Mark the guards here, because a guard may outlive a panic in its work, for example if tasks
+    // share it.
     struct MarkIfPanicking<'a>(&'a [LockGuard]);
     impl Drop for MarkIfPanicking<'_> {
         fn drop(&mut self) {
@@ -998,7 +1063,8 @@ pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = 
     for guard in guards {
         guard.state.on_work_returned();
     }
-    // Work that a destructor runs to its end has not failed, even during another panic.
+    // The work returned, so don't mark it as failed, even if it ran in a destructor during an
+    // unrelated panic.
     std::mem::forget(unwinding);
     output
 }
@@ -1009,7 +1075,7 @@ mod tests {
     use crate::lease::state::testing::{ManualClock, at, id};
     use crate::runtime::mutex::Mutex;
 
-    /// A backend that keeps its commands for the test to look at.
+    /// A backend that stores its commands for the test to inspect.
     #[derive(Default)]
     struct Inbox {
         commands: Mutex<Vec<GuardCommand>>,
@@ -1034,7 +1100,7 @@ mod tests {
         }
     }
 
-    /// A guard that was acquired at 100 s, and whose deadline is at 127 s.
+    /// Returns a guard acquired at 100 s, with a deadline of 127 s.
     fn acquire() -> (LockGuard, Arc<ManualClock>, Arc<Inbox>) {
         let clock = ManualClock::new(at(100));
         let inbox = Arc::new(Inbox::default());

@@ -1,13 +1,14 @@
-//! [`Holding`]: which locks the code holds that is running right now.
+//! [`Holding`] tracks which locks the currently running code holds, in order to detect
+//! self-deadlock.
 //!
-//! An acquisition could wait for the work around it, which in turn waits for the acquisition. The
-//! lease is renewed in the background, so not even a TTL would end that deadlock.
+//! If work that runs under a lock tries to acquire the same lock, each waits for the other. The
+//! lease is renewed in the background, so even its TTL wouldn't break the deadlock.
 //!
-//! The process cannot tell what a caller holds, since its tasks are independent of each other, and
-//! neither can the task that has acquired a guard, since guards move. But work that is awaited inside
-//! [`LockGuard::run`](crate::LockGuard::run) certainly keeps that lock until it ends. So each poll of
-//! such work puts its leases on a stack of the thread, where an acquisition within the work finds
-//! them. A task that the work spawns is not polled under the stack, and may wait.
+//! We can't track held locks per process, because its tasks are independent, or per acquiring task,
+//! because guards can move. But work awaited inside [`LockGuard::run`](crate::LockGuard::run)
+//! definitely keeps that lock until it ends. So each poll of such work pushes its leases onto a
+//! thread-local stack, which any acquisition inside the work checks. A task spawned by the work is
+//! polled outside that scope, and is allowed to wait.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,16 +25,17 @@ use crate::lease::state::{LeaseState, LeaseWatch};
 use crate::storage::RecordStore;
 
 thread_local! {
-    /// The scopes that are being polled on this thread, outermost first.
+    /// The scopes currently being polled on this thread, outermost first.
     static SCOPES: RefCell<Vec<Arc<Holding>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The locks that a caller keeps until its work has ended, so that a wait for one of them fails with
-/// [`Deadlock`](ErrorKind::Deadlock) if it could never end.
+/// The locks that a caller holds until its work ends. Within that work, a wait for one of these
+/// locks fails with [`Deadlock`](ErrorKind::Deadlock) if it could never finish.
 ///
-/// You rarely need this, because [`Lock::with`](crate::Lock::with),
-/// [`LockGuard::run`](crate::LockGuard::run) and [`Once::run`](crate::once::Once::run) do it for
-/// their work. It is for a binding to another language, which knows its own threads and tasks.
+/// You rarely need this type, because [`Lock::with`](crate::Lock::with),
+/// [`LockGuard::run`](crate::LockGuard::run) and [`Once::run`](crate::once::Once::run) apply it to
+/// their work automatically. It's meant for language bindings, which track their own threads and
+/// tasks.
 #[derive(Default)]
 #[must_use = "`scope` applies it to some work"]
 #[doc(hidden)]
@@ -44,7 +46,7 @@ pub struct Holding {
     is_work_of_once: bool,
 }
 
-/// A lock, or a key of work that runs once, that another process holds on behalf of this one.
+/// A lock or `once` key that another process holds on behalf of this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(hidden)]
@@ -56,11 +58,12 @@ pub struct HeldLock {
 }
 
 impl HeldLock {
-    /// Parses the lines `NAME=TOKEN` of the variable `LEASELOCK_HELD`, in which `leaselock run` tells
-    /// its child what it runs under. Any other line is skipped.
+    /// Parses the `NAME=TOKEN` lines of the `LEASELOCK_HELD` environment variable, in which
+    /// `leaselock run` tells its child which locks it's running under. Skips lines in any other
+    /// format.
     pub fn from_lines(text: &str) -> Vec<Self> {
         let parse = |line: &str| {
-            // A name may contain `=`, but a token does not.
+            // Split at the last `=`, because a name may contain one but a token can't.
             let (name, token) = line.rsplit_once('=')?;
             let token = FencingToken::new(token.parse().ok()?)?;
             Some(Self { name: name.to_owned(), token })
@@ -69,12 +72,12 @@ impl HeldLock {
     }
 }
 
-/// Where the code runs that asks for a lock which it holds.
+/// How the calling code already holds a lock that it's trying to acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Nesting {
-    /// Under a guard of that lock.
+    /// The code is running under a guard for that lock.
     UnderGuard,
-    /// In the work that [`Once::run`](crate::once::Once::run) has called for that key.
+    /// The code is part of the work that [`Once::run`](crate::once::Once::run) called for that key.
     InWorkOfOnce,
 }
 
@@ -85,20 +88,22 @@ impl fmt::Debug for Holding {
 }
 
 impl Holding {
-    /// Holds nothing.
+    /// Creates an empty set of locks.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds the locks of `lease`. They count for as long as they are held, and this does not keep them
-    /// held.
+    /// Adds the locks of `lease`. They count only while they're held, and adding them doesn't keep
+    /// them held.
     pub fn lease(mut self, lease: &LeaseWatch) -> Self {
         self.leases.extend(lease.shared_states().cloned());
         self
     }
 
-    /// Runs `work`. The acquisitions that it awaits count as made while holding these locks, and those
-    /// of any scope around this one. The tasks that it spawns do not.
+    /// Runs `work` in a scope that holds these locks.
+    ///
+    /// Acquisitions that `work` awaits are treated as made while holding these locks and those of
+    /// any enclosing scope. Acquisitions in tasks that it spawns are not.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work.
@@ -115,17 +120,19 @@ impl Holding {
         .await
     }
 
-    /// The leases of guards that the caller keeps until its work has ended.
+    /// Creates a `Holding` from the leases of guards that the caller keeps until its work ends.
     pub(crate) fn of_states<'a>(states: impl Iterator<Item = &'a Arc<LeaseState>>) -> Self {
         Self { leases: states.cloned().collect(), ..Self::default() }
     }
 
-    /// The lease of a run, for the work that [`Once::run`](crate::once::Once::run) calls under it.
+    /// Creates a `Holding` for the work that [`Once::run`](crate::once::Once::run) calls under the
+    /// lease `state`.
     pub(crate) fn of_work_of_once(state: &Arc<LeaseState>) -> Self {
         Self { is_work_of_once: true, ..Self::of_states(std::iter::once(state)) }
     }
 
-    /// Looks for scopes around the caller that could keep this request waiting forever.
+    /// Checks whether the caller's enclosing scopes could block this request forever. Returns
+    /// `None` if they can't.
     pub(crate) fn nesting(
         store: &RecordStore,
         name: &str,
@@ -133,7 +140,8 @@ impl Holding {
         permits: u32,
     ) -> Option<Nesting> {
         let mut nesting = None;
-        // By their tokens, because one lease is in several scopes if `run` is called within `with`.
+        // Keyed by token to avoid counting a lease twice: it's in several scopes if `run` is called
+        // inside `with`.
         let mut rivals = BTreeMap::new();
         for scope in Self::enclosing() {
             let here =
@@ -154,13 +162,14 @@ impl Holding {
         nesting
     }
 
-    /// The scopes around the caller, outermost first.
+    /// Returns the caller's enclosing scopes, outermost first.
     pub(crate) fn enclosing() -> Vec<Arc<Self>> {
-        // The stack is gone if a destructor acquires a lock while its thread ends.
+        // The thread-local may already be destroyed if a destructor acquires a lock during thread
+        // exit.
         SCOPES.try_with(|scopes| scopes.borrow().clone()).unwrap_or_default()
     }
 
-    /// The locks, without the leases that have ended by now.
+    /// Returns the inherited locks, and the leases that are still held.
     pub(crate) fn still_held(&self) -> impl Iterator<Item = HeldLock> {
         let leases = self.leases.iter().filter(|state| state.is_held());
         let leases =
@@ -169,19 +178,21 @@ impl Holding {
     }
 }
 
-/// For the command and the packages for other languages.
+/// For use by the CLI and the language bindings.
 #[doc(hidden)]
 impl Holding {
-    /// Adds locks that another process holds until this one has ended. Only
-    /// [`Store::is_held_by_caller`](crate::Store::is_held_by_caller), and so a batch, goes by these. It
-    /// also knows those in the variable `LEASELOCK_HELD` by itself.
+    /// Adds locks that another process holds until this one exits.
+    ///
+    /// These only affect [`Store::is_held_by_caller`](crate::Store::is_held_by_caller), and
+    /// therefore batches, which call it. That method already knows about the locks in
+    /// `LEASELOCK_HELD`.
     pub fn inherited(mut self, locks: impl IntoIterator<Item = HeldLock>) -> Self {
         self.inherited.extend(locks);
         self
     }
 }
 
-/// The error for a request that the code around it keeps waiting.
+/// Builds the error for an acquisition that is blocked by a lock that its own caller holds.
 pub(crate) fn waits_for_itself(name: &str) -> Error {
     let message =
         format!("{name:?} is held by the code around this call, which would wait for itself");
@@ -191,7 +202,7 @@ pub(crate) fn waits_for_itself(name: &str) -> Error {
     )
 }
 
-/// Keeps a scope on the stack until it is dropped, which also happens if the work panics.
+/// Keeps a scope on the stack, and pops it on drop, even if the work panics.
 struct EnteredScope(());
 
 impl EnteredScope {

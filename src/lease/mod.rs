@@ -1,18 +1,19 @@
-//! A lease that this process holds, as the program that holds it sees it.
+//! Leases held by this process, as seen by the program that holds them.
 //!
-//! When an acquisition succeeds, the caller gets a [`LockGuard`](guard::LockGuard). A guard has two
-//! halves:
+//! A successful acquisition returns a [`LockGuard`](guard::LockGuard), which has two parts:
 //!
-//! - Its [`LeaseState`](state::LeaseState) answers whether the lease is still held. It needs only
-//!   the clocks for that, so a lease ends on time even if the store never answers or the task that
-//!   renews it hangs.
-//! - Its [`LeaseBackend`](backend::LeaseBackend) executes whatever needs a request to the store,
-//!   such as a renewal or the release, and reports the outcome to the state.
+//! - Its [`LeaseState`](state::LeaseState) tracks whether the lease is still held. That depends
+//!   only on the clocks, so a lease ends on time even if the store never responds or the renewal
+//!   task hangs.
+//! - Its [`LeaseBackend`](backend::LeaseBackend) performs the operations that need a request to the
+//!   store, such as renewing and releasing, and reports their outcomes to the state.
 //!
-//! Nothing in this folder sends a request or starts a task. [`options`] has the settings of an
-//! acquisition, such as its TTL, and checks them before the first request. [`primitive`] says which
-//! of them each primitive supports, and [`setters`] has the methods that set them. [`holding`] knows
-//! which leases the running code holds.
+//! Nothing in this directory sends a request or spawns a task. The other modules are:
+//!
+//! - [`options`]: an acquisition's settings, such as the TTL, validated before the first request.
+//! - [`primitive`]: which options each primitive supports.
+//! - [`setters`]: the methods that set the options.
+//! - [`holding`]: which leases the currently running code holds.
 
 mod backend;
 pub(crate) mod guard;
