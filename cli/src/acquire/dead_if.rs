@@ -1,12 +1,12 @@
-//! `--dead-if`: asks a shell command of the user whether a holder is dead.
+//! `--dead-if`: runs a user-supplied shell command to find out whether a holder is dead.
 //!
-//! If it is, the library takes the lock over without waiting for the lease to expire. A wrong
-//! "dead" makes two holders, while a wrong "alive" only costs time, so anything but a clear answer
-//! counts as "alive".
+//! If it is, the library takes over the lock without waiting for the lease to expire. A false
+//! "dead" results in two holders, while a false "alive" only costs time, so anything but a clear
+//! answer counts as "alive".
 //!
-//! The user's command, the *check*, reads the holder as one line of JSON. It runs inside a small
-//! shell script, [`WRAPPER`], in a process group of its own, so that none of its processes outlives
-//! the question.
+//! The user's command, the *check*, receives the holder on stdin as one line of JSON. It runs
+//! inside a small shell script, [`WRAPPER`], in its own process group, so that we can kill all its
+//! processes afterwards.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -22,13 +22,13 @@ use tokio::net::unix::pipe::{Receiver, Sender};
 
 use crate::output::format;
 
-/// Passes its first line of input to the check `$1`, and prints the check's output, a newline and
-/// its exit code.
+/// Runs the check `$1` with the first line of stdin as its input. Prints the check's output, a
+/// newline and its exit code.
 ///
-/// The code travels through the pipe because `run` reaps its children elsewhere, so we may never
-/// see an exit status. The script closes its own stdout, so that we read the end of the output as
-/// soon as the check is done. It then waits for the end of its input and kills its group, which
-/// cleans up even if `leaselock` itself is killed.
+/// The exit code goes through the pipe because `run` reaps its children elsewhere, so we may never
+/// see an exit status. The script closes its own stdout so that we get EOF as soon as the check is
+/// done. It then waits for EOF on stdin and kills its process group, which cleans up even if
+/// `leaselock` itself is killed.
 const WRAPPER: &str = r#"
 IFS= read -r holder
 { printf '%s\n' "$holder" | /bin/sh -c "$1"; printf '\n%s' "$?"; } &
@@ -36,27 +36,29 @@ exec >&-
 read -r _
 kill -s KILL 0
 "#;
-/// We read at most this many bytes, so that a check that prints forever cannot fill our memory.
+/// The most bytes of output we read, so that a check that prints forever can't exhaust our memory.
 const MAX_OUTPUT: u64 = 4096;
 
-/// The callback for the library, which decides when to ask and how long to wait. It drops the
-/// future of a check that takes too long, so we need no timeout here.
+/// Returns the `dead_if` callback for the library.
+///
+/// The library decides when to run a check and drops its future if it takes too long, so we need no
+/// timeout here.
 pub(crate) fn callback(command: &str) -> impl Fn(HolderInfo) -> BoxFuture<'static, bool> + use<> {
     let command = command.to_owned();
     move |holder| is_gone(command.clone(), holder).boxed()
 }
 
-/// Whether the check has printed exactly `gone`, with or without a newline, and exited with 0.
+/// Returns whether the check printed exactly `gone`, with or without a newline, and exited with 0.
 ///
-/// The exit code alone would not do: a mistake such as `! missing-program` also exits with 0. Nor
-/// would the word alone, from a check that fails after printing it. The two patterns are the
-/// check's output without and with its own newline, followed by the wrapper's newline and the code.
+/// We need both: a mistake such as `! missing-program` also exits with 0, and a check may fail
+/// after printing `gone`. Each of the two patterns ends with the newline and exit code that the
+/// wrapper appends.
 async fn is_gone(command: String, holder: HolderInfo) -> bool {
     match output_and_code(&command, &holder).await {
         Ok(answer) => matches!(&answer[..], b"gone\n0" | b"gone\n\n0"),
         Err(error) => {
-            // Without an answer the holder counts as alive, and we wait for its release or expiry.
-            // The message tells the user why the option has no effect.
+            // Treat the holder as alive, and wait for it to release or expire. Tell the user why
+            // the option had no effect.
             format::print_status(&format!("cannot run --dead-if: {error}"));
             false
         }
@@ -69,7 +71,7 @@ async fn output_and_code(command: &str, holder: &HolderInfo) -> io::Result<Vec<u
     shell.args(["-c", WRAPPER, "sh", command]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut group = ProcessGroup { leader: shell.process_group(0).spawn()? };
 
-    // We have just asked for both pipes, so these two errors are only defensive.
+    // Defensive: we just asked for both pipes, so neither can be missing.
     let input = group.leader.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let output = group.leader.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut input = Sender::from_owned_fd(OwnedFd::from(input))?;
@@ -82,14 +84,14 @@ async fn output_and_code(command: &str, holder: &HolderInfo) -> io::Result<Vec<u
     Ok(answer)
 }
 
-/// Kills a process group when it is dropped. The wrapper cannot do that if it has been stopped.
+/// Kills a process group on drop. The wrapper can't do that itself if it has been stopped.
 struct ProcessGroup {
     leader: Child,
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // Both fail only if the processes have ended already.
+        // These calls fail only if the processes have already ended.
         let _ = killpg(Pid::from_raw(self.leader.id().cast_signed()), Signal::SIGKILL);
         let _ = self.leader.wait();
     }

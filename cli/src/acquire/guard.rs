@@ -1,8 +1,7 @@
-//! One interface for whatever a command has acquired.
+//! A common interface to the library's guard types.
 //!
-//! The library has a guard type for each primitive. [`AnyGuard`] wraps them, so that the code that
-//! supervises the work does not depend on the kind of lock. [`Tokens`] is the part that the work
-//! needs to know: the fencing tokens.
+//! [`AnyGuard`] wraps the guard of any primitive, so that the code supervising the work doesn't
+//! depend on the kind of lock. [`Tokens`] holds the fencing tokens to pass on to the work.
 
 use std::convert::Infallible;
 use std::slice;
@@ -16,28 +15,28 @@ use leaselock::{FencingToken, LeaseWatch, LockGuard, MultiLockGuard, ReleaseOutc
 
 use crate::acquire::work_end::WorkEnd;
 
-/// What an acquisition has returned. Dropping it releases the lock.
+/// The guard from a successful acquisition. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) enum AnyGuard {
     /// A single lock of any kind: plain, read-write, semaphore or quorum.
     Lock(LockGuard),
     /// Several locks that were acquired together.
     Locks(MultiLockGuard),
-    /// The right to run the work of a key of `--once`, or of an item of `each`.
+    /// The right to run the work for a `--once` key or an `each` item.
     Run(Run),
 }
 
-/// The fencing tokens of a guard, and the id by which the record knows its holder.
+/// A guard's fencing tokens and holder id.
 #[derive(Clone, Debug)]
 pub(crate) struct Tokens {
     /// Each lock has its own token.
     by_name: Vec<(String, FencingToken)>,
-    /// `None` for several locks, which have no single id.
+    /// The id of our entry in the record. `None` for several locks, which have no single id.
     pub(crate) holder: Option<String>,
 }
 
 impl AnyGuard {
-    /// The library's guards, one for each lock.
+    /// Returns the underlying guards, one per lock.
     fn guards(&self) -> &[LockGuard] {
         match self {
             Self::Lock(guard) => slice::from_ref(guard),
@@ -46,12 +45,13 @@ impl AnyGuard {
         }
     }
 
-    /// Whether work may rely on the lease, by our own clocks. It sends no request.
+    /// Returns whether work may rely on the lease, according to the local clocks. Sends no request.
     pub(crate) fn is_held(&self) -> bool {
         self.watch().is_held()
     }
 
-    /// Follows the lease. Several locks count as one lease, which ends with the first of them.
+    /// Returns a watch on the lease. Several locks count as one lease, which ends as soon as any of
+    /// theirs does.
     pub(crate) fn watch(&self) -> LeaseWatch {
         match self {
             Self::Lock(guard) => guard.watch(),
@@ -60,8 +60,8 @@ impl AnyGuard {
         }
     }
 
-    /// The fencing token of each lock, to be passed on to the work. `name` is that of a single
-    /// lock. Several locks know their own names.
+    /// Returns each lock's fencing token, to pass on to the work. `name` labels the token of a
+    /// single lock, and is ignored for several.
     pub(crate) fn tokens(&self, name: &str) -> Tokens {
         let guard = match self {
             Self::Lock(guard) => guard,
@@ -76,9 +76,10 @@ impl AnyGuard {
         Tokens { by_name, holder: Some(guard.id().to_string()) }
     }
 
-    /// The history entry of the previous holder, which tells whether the work may have to clean up
-    /// after it. Of several locks, one whose work may be half done wins. `None` for the first
-    /// holder of a lock.
+    /// Returns the previous holder's history entry, which tells the work whether it may have to
+    /// clean up. Returns `None` if we're the lock's first holder.
+    ///
+    /// With several locks, prefers a holder whose work may be half done.
     pub(crate) fn previous(&self) -> Option<PastHolder> {
         match self {
             Self::Lock(guard) => guard.previous(),
@@ -87,7 +88,7 @@ impl AnyGuard {
         }
     }
 
-    /// The number of this attempt at the work of `--once`, from 1. Locks have none.
+    /// Returns the `--once` attempt number, starting at 1, or `None` for a lock.
     pub(crate) fn attempt(&self) -> Option<u32> {
         match self {
             Self::Run(run) => Some(run.attempt()),
@@ -95,13 +96,14 @@ impl AnyGuard {
         }
     }
 
-    /// With `--once-per`: the run's period, and how many before it have had no success.
+    /// With `--once-per`, returns the run's period and the number of consecutive periods just
+    /// before it that had no success.
     pub(crate) fn period(&self) -> Option<(&Period, u32)> {
         let Self::Run(run) = self else { return None };
         Some((run.guard().period()?, run.guard().missed_periods()))
     }
 
-    /// Completes when another process waits for one of the locks.
+    /// Completes when another process is waiting for one of the locks.
     pub(crate) fn wanted(&self) -> BoxFuture<'static, ()> {
         match self {
             Self::Lock(guard) => Box::pin(guard.wanted().map(drop)),
@@ -110,23 +112,24 @@ impl AnyGuard {
         }
     }
 
-    /// Reads the record, and fails unless it still names us as a holder. This proves that we hold
-    /// the lock whatever the clocks say. The error `Lost` means that we do not. After any other
-    /// error, it is unknown.
+    /// Reads the record to prove that we still hold the lock, regardless of what the clocks say.
+    ///
+    /// Fails with `Lost` if the record no longer lists us as a holder. After any other error, we
+    /// don't know whether we hold the lock.
     pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
         try_join_all(self.guards().iter().map(LockGuard::confirm)).await?;
         Ok(())
     }
 
-    /// Runs [`LockGuard::confirm_at_each_renewal`] until dropped, so that one of many readers
-    /// notices the deletion of its record. The loss appears in [`watch`](Self::watch).
+    /// Runs [`LockGuard::confirm_at_each_renewal`] until dropped, so that we notice a deleted
+    /// record even as one of many readers. A loss is reported through [`watch`](Self::watch).
     pub(crate) async fn confirm_at_each_renewal(&self) -> Infallible {
         join_all(self.guards().iter().map(LockGuard::confirm_at_each_renewal)).await;
         std::future::pending().await
     }
 
-    /// Releases the lock, and notes in its history how the work has ended. A run of `--once` never
-    /// counts as a success here, so the next caller does the work again.
+    /// Releases the lock, recording `end` in its history. This never records a success for a
+    /// `--once` run, so the next caller will repeat the work.
     pub(crate) async fn release(self, end: WorkEnd) -> leaselock::Result<ReleaseOutcome> {
         match (self, end) {
             (Self::Lock(guard), end) => {
@@ -150,8 +153,8 @@ impl AnyGuard {
 }
 
 impl Tokens {
-    /// The token, if there is exactly one lock. Several have a token each, so work that took one
-    /// of them for all would fence with the wrong number.
+    /// Returns the token if there is exactly one lock. With several, each has its own token, and
+    /// work that used one for all of them would fence with the wrong number.
     pub(crate) fn one(&self) -> Option<FencingToken> {
         match self.by_name.as_slice() {
             [(_, token)] => Some(*token),
@@ -163,14 +166,14 @@ impl Tokens {
         &self.by_name
     }
 
-    /// `NAME=TOKEN` for each lock. The child gets these lines in its environment, where a nested
-    /// command looks for the locks that it must not wait for.
+    /// Returns a `NAME=TOKEN` line per lock, for the child's environment. A nested command uses
+    /// them to find the locks that it must not wait for.
     pub(crate) fn lines(&self) -> Vec<String> {
         self.by_name.iter().map(|(name, token)| format!("{name}={token}")).collect()
     }
 
-    /// An object of the tokens by name. `None` unless there are several locks, because a single
-    /// token is reported by [`one`](Self::one) instead.
+    /// Returns a JSON object that maps lock names to tokens, or `None` unless there are several
+    /// locks. A single token is reported through [`one`](Self::one) instead.
     pub(crate) fn to_json(&self) -> Option<serde_json::Value> {
         let pair = |(name, token): &(String, FencingToken)| (name.clone(), token.get().into());
         let all = || self.by_name.iter().map(pair).collect::<serde_json::Map<_, _>>();

@@ -1,11 +1,13 @@
 //! Acquiring a lock on behalf of a subcommand.
 //!
-//! [`request`] turns the options into one of the library's primitives, [`wait`] waits for it while
-//! it handles signals and shows the holder, and [`guard`] gives all kinds of result one interface.
-//! The other modules each serve one feature.
+//! - [`request`] turns the options into one of the library's primitives.
+//! - [`wait`] waits for the lock, while handling signals and showing the current holder.
+//! - [`guard`] wraps the resulting guard, of whichever type, in a common interface.
+//!
+//! The other modules each implement one feature.
 //!
 //! `run`, `elect`, `hold` and `acquire` share this code. It runs in the process that the user
-//! started, and the watchdog never acquires a lock.
+//! started. The watchdog never acquires a lock.
 
 #[cfg(unix)]
 pub(crate) mod dead_if;

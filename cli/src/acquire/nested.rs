@@ -1,16 +1,17 @@
-//! What a command has to mind if it runs under another one.
+//! Nested invocations, where this process runs under another `leaselock`, the *outer* command.
 //!
-//! An outer `--once` takes the exit code 0 for a success, so an inner command must not exit with 0
-//! unless its work is done. It recognises such a command by `LEASELOCK_DONE_FILE`.
+//! A nested command has to avoid two things:
 //!
-//! It must not wait for itself either.
-//! In `leaselock run a -- leaselock run a -- work`, the *outer* command releases the lock only when
-//! the inner one has ended, so the inner one would wait forever. To let it notice, each `run` lists
-//! its locks in the child's `LEASELOCK_HELD`.
+//! - Reporting a false success. An outer `--once` treats exit code 0 as success, so the inner
+//!   command must not exit with 0 unless its work is done. `LEASELOCK_DONE_FILE` tells it that
+//!   there is an outer `--once`.
+//! - Deadlock. In `leaselock run a -- leaselock run a -- work`, the outer command releases the lock
+//!   only after the inner one ends, so the inner one would wait forever. To make this detectable,
+//!   each `run` lists its locks in the child's `LEASELOCK_HELD`.
 //!
-//! A name alone proves nothing: the outer lock may be in another store, or its lease may have been
-//! lost. So we read the record, and look for a holder with the same fencing token. All of this can
-//! only keep a process from waiting. It never grants a lock.
+//! A matching name doesn't prove a deadlock: the outer lock may be in another store, or its lease
+//! may have been lost. So we read the record and look for a holder with the same fencing token.
+//! This check can only stop a process from waiting. It never grants a lock.
 
 use std::env;
 use std::ffi::OsString;
@@ -23,40 +24,39 @@ use crate::acquire::guard::Tokens;
 use crate::acquire::request::{AcquireRequest, Records, Share};
 use crate::output::{exit, format};
 
-/// The variable that has a line `NAME=TOKEN` for each lock of the outer commands.
+/// The variable that lists the outer commands' locks, one `NAME=TOKEN` per line.
 pub(crate) const HELD: &str = "LEASELOCK_HELD";
-/// The variable with the file by which the child of `--once` can say that its work is complete. It
-/// is empty if there is no place for such a file.
+/// The variable that names the *done file*, which the child of `--once` can create to declare its
+/// work complete. Empty if there is nowhere to put the file.
 pub(crate) const DONE_FILE: &str = "LEASELOCK_DONE_FILE";
 
-/// The value of [`HELD`] for our child: the outer locks, followed by our own. We keep the outer
-/// ones, so that a command that is nested more deeply still notices when it would wait for the
-/// outermost. The variable is unset if no command is above us.
+/// Returns the value of [`HELD`] for our child: the outer locks, if any, followed by our own.
+/// Keeping the outer ones lets a more deeply nested command detect a deadlock with the outermost.
 pub(crate) fn held_with(tokens: &Tokens) -> OsString {
     let outer = env::var(HELD).unwrap_or_default();
     let outer = outer.lines().map(str::to_owned);
     outer.chain(tokens.lines()).collect::<Vec<_>>().join("\n").into()
 }
 
-/// The locks of the commands that this process runs under.
+/// Returns the locks held by all outer commands.
 pub(crate) fn outer_locks() -> Vec<HeldLock> {
     let mut values = given_by_ancestors(HELD);
     values.extend(env::var(HELD));
     HeldLock::from_lines(&values.join("\n"))
 }
 
-/// Whether this process runs under a `--once` whose work has not been declared complete, and which
-/// may take our exit code 0 for a success.
+/// Returns whether an outer `--once` may treat our exit code 0 as success. That no longer applies
+/// once its done file exists.
 pub(crate) fn is_under_outer_once() -> bool {
     let of_ancestor = || given_by_ancestors(DONE_FILE).into_iter().next().map(OsString::from);
     let done_file = env::var_os(DONE_FILE).or_else(of_ancestor).map(PathBuf::from);
     done_file.is_some_and(|file| !file.exists())
 }
 
-/// The exit code for the busy lock `name`, if the user has asked for `wanted`.
+/// Returns the exit code to use when lock `name` is busy, which is normally `wanted`.
 ///
-/// `--skip-if-busy` and `-E 0` ask for 0, but an outer `--once` would then record work that has
-/// never begun. We refuse that, and say so even with `-q`.
+/// `--skip-if-busy` and `-E 0` ask for 0, but an outer `--once` would then record a success for
+/// work that never started. In that case we override the code and explain why, even with `-q`.
 pub(crate) fn exit_code_if_busy(name: &str, wanted: u8) -> u8 {
     if wanted != 0 || !is_under_outer_once() {
         return wanted;
@@ -66,17 +66,17 @@ pub(crate) fn exit_code_if_busy(name: &str, wanted: u8) -> u8 {
     exit::UNFINISHED
 }
 
-/// What stands between a request and its lock until the outer command ends.
+/// What blocks a request until the outer command ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Blocker {
-    /// The outer command holds the lock in a way that excludes the request. Waiting is hopeless.
+    /// The outer command holds the lock in a way that excludes the request. Waiting can't succeed.
     Holder,
     /// The request could share the lock with the outer command, but would queue behind a waiter
-    /// that cannot. That waiter may give up.
+    /// that can't. Waiting may succeed if that waiter gives up.
     Waiter,
 }
 
-/// A lock for which this process would wait on the command that it runs under.
+/// A lock that this process can't get until its own outer command ends.
 #[derive(Debug)]
 pub(crate) struct SelfDeadlock {
     info: Box<LockInfo>,
@@ -84,15 +84,16 @@ pub(crate) struct SelfDeadlock {
 }
 
 impl SelfDeadlock {
-    /// Returns `None` if none of the [`outer_locks`] in `held` blocks `request`, or if we cannot tell.
+    /// Checks whether the [`outer_locks`] in `held` block `request`. Returns `None` if they don't,
+    /// or if we can't tell.
     pub(crate) async fn find(request: &AcquireRequest, held: &[HeldLock]) -> Option<Self> {
-        // Nearly all commands return here, and so do not pay for a read. No outer command holds any
-        // of our names, so none can be in our way.
+        // Fast path, taken by nearly all commands: if no outer lock has one of our names, there is
+        // no need to read the record.
         if !request.names().iter().any(|name| held.iter().any(|outer| outer.name == *name)) {
             return None;
         }
 
-        // If the store does not answer, the acquisition reports that.
+        // Ignore store errors here. The acquisition will report them.
         let Records { records, needed_to_block } = request.records().await.ok()?;
         let mut deadlocks = Vec::new();
         for info in records {
@@ -101,12 +102,12 @@ impl SelfDeadlock {
             }
         }
 
-        // An entry at a minority of a quorum's stores does not keep us from winning the others.
-        // For any other request, one blocked record is enough, since it needs all of its locks.
+        // A quorum that is blocked at only a minority of its stores can still win the rest. Any
+        // other request needs all its locks, so one blocked record is enough.
         if deadlocks.len() < needed_to_block {
             return None;
         }
-        // A holder comes before a waiter, because it makes the deadlock certain.
+        // Prefer `Holder` to `Waiter`, because it makes the deadlock certain.
         deadlocks.into_iter().min_by_key(Self::blocker)
     }
 
@@ -114,12 +115,12 @@ impl SelfDeadlock {
         self.blocker
     }
 
-    /// The record that shows the deadlock.
+    /// Returns the record that shows the deadlock.
     pub(crate) fn into_info(self) -> Box<LockInfo> {
         self.info
     }
 
-    /// Tells the user why we do not wait for this lock.
+    /// Returns a message explaining why we won't wait for this lock.
     pub(crate) fn message(&self) -> String {
         let name = &self.info.name;
         let outer = "the `leaselock` that this command runs under";
@@ -130,12 +131,11 @@ impl SelfDeadlock {
     }
 }
 
-/// The values of `variable` that outer commands have given to their children, read from `/proc`. The
-/// nearest command comes first.
+/// Returns the values of `variable` that outer commands passed to their children, nearest first.
 ///
-/// Our own environment is not enough, because `sudo` and `env -i` remove the variable. So we read
-/// the environment of each process that an outer command has started as its child. That process
-/// still has the variable, unless it has itself executed a program with a new environment, as in
+/// Our own environment isn't enough, because `sudo` and `env -i` remove the variable. So we read
+/// the environment of each outer command's direct child from `/proc`. That process still has the
+/// variable, unless it has itself executed a program with a new environment, as in
 /// `leaselock run a -- env -i …`.
 #[cfg(unix)]
 fn given_by_ancestors(variable: &str) -> Vec<String> {
@@ -145,9 +145,9 @@ fn given_by_ancestors(variable: &str) -> Vec<String> {
 
     let mut values = Vec::new();
 
-    // In the `/proc` of another pid namespace, our parent's pid means an unrelated process. We
-    // would take the locks of its ancestors for those of ours, and might refuse a wait that can
-    // succeed.
+    // If `/proc` belongs to another pid namespace, our parent's pid refers to an unrelated process
+    // there. We would mistake its ancestors' locks for outer locks, and might refuse a wait that
+    // could succeed.
     if !procfs::is_proc_of_this_namespace() {
         return values;
     }
@@ -157,10 +157,10 @@ fn given_by_ancestors(variable: &str) -> Vec<String> {
     while let Some(process) = next {
         next = ProcessInfo::read(process.parent);
 
-        // A watchdog is the process of `leaselock run` that starts the user's command. Only its
-        // direct child has the variable straight from a command that is still above us. Another
-        // ancestor may have inherited it from a command that does not wait for us, and waiting for
-        // that one is no deadlock. An environment that we may not read counts as empty.
+        // Only consider direct children of a watchdog, the `leaselock run` process that starts the
+        // user's command. They got the variable from a command that is still our ancestor. Any
+        // other process may have inherited it from a command that isn't waiting for us, so there
+        // would be no deadlock. An unreadable environment counts as empty.
         if !next.as_ref().is_some_and(ProcessInfo::is_watchdog) {
             continue;
         }
@@ -179,13 +179,12 @@ fn given_by_ancestors(_variable: &str) -> Vec<String> {
     Vec::new()
 }
 
-/// How the locks in `held`, those of outer commands, block `request` in the record `info`. `None`
-/// means that they do not: the lock is free, or only others are in the way, and waiting for them
-/// can succeed.
+/// Returns how the outer locks in `held` block `request` in the record `info`. Returns `None` if
+/// waiting can succeed, because the lock is free or only unrelated processes are in the way.
 fn find_blocker(request: &AcquireRequest, info: &LockInfo, held: &[HeldLock]) -> Option<Blocker> {
-    // An entry that was broken or has expired goes away even if the outer command runs on. Waiting
-    // for such an entry is no deadlock. The token tells the outer command's entry from that of a
-    // later holder, or of the same name in another store.
+    // Ignore broken and expired entries: they go away even if the outer command keeps running, so
+    // waiting for them isn't a deadlock. The token distinguishes the outer command's entry from
+    // that of a later holder, or of a lock with the same name in another store.
     let is_outer = |holder: &&HolderInfo| {
         !holder.broken
             && held.iter().any(|outer| outer.name == info.name && outer.token == holder.token)
@@ -208,11 +207,11 @@ fn find_blocker(request: &AcquireRequest, info: &LockInfo, held: &[HeldLock]) ->
             }
         }
         AcquireRequest::Lock(_, Share::Permits(wanted)) => {
-            // We count only the outer permits, because other holders will return theirs. The queue
-            // is served in order, so a waiter that never fits blocks us even if our own permits
-            // would fit.
+            // Count only the outer commands' permits, because other holders will release theirs.
+            // The queue is served in order, so a waiter whose permits can never fit blocks us even
+            // if ours would fit.
             let taken: u32 = outer.iter().map(|holder| holder.permits).sum();
-            // A record without a limit is no semaphore, which the acquisition will report.
+            // A record without a limit isn't a semaphore. The acquisition will report that.
             let never_fits = |permits: u32| {
                 info.limit.is_some_and(|limit| taken.saturating_add(permits) > limit)
             };
@@ -224,7 +223,7 @@ fn find_blocker(request: &AcquireRequest, info: &LockInfo, held: &[HeldLock]) ->
                 None
             }
         }
-        // These need the lock for themselves: a plain or fair lock, a writer, a key of `--once`,
+        // Everything else needs exclusive access: a plain or fair lock, a writer, a `--once` key,
         // several locks, or a quorum.
         _ => Some(Blocker::Holder),
     }

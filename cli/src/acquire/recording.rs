@@ -1,7 +1,7 @@
 //! Records the success of `--once`, for `run` and `hold`.
 //!
-//! If we gave this write up, the next caller would repeat the work. So unlike a release, it does
-//! not yield to a single signal, such as a deployment sends to every process.
+//! If we abandoned this write, the next caller would repeat the work. So unlike a release, it isn't
+//! aborted by a single signal, such as the one that a deployment sends to every process.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,15 +14,18 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::sys::signals::{self, Signals};
 
-/// After this time we tell the user why the command has not ended.
+/// How long to wait for the store before telling the user why we haven't exited yet.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
-/// The library advises to call again, which only helps a process that remembers its success.
+/// Replaces the library's hint to call again, which only helps a process that still remembers its
+/// success.
 const UNRECORDED_HINT: &str = "the next call may run the work again";
 
-/// Ends `run` with the JSON text `result`, or with the reason why there is none, and waits for the store.
+/// Records that `run` succeeded, and waits for the store. `result` is the JSON text to store, or
+/// the reason why there is none.
 ///
 /// # Errors
-/// The store has not confirmed the success in time, or the user has insisted on giving up.
+/// Fails if the store doesn't confirm the success in time, or if the user aborts with a second
+/// signal.
 pub(crate) async fn record(
     run: Run,
     result: Result<&str, String>,

@@ -1,9 +1,10 @@
-//! Turns the options of a command into the library's primitive that it asks for.
+//! Turns a subcommand's options into a request for one of the library's primitives.
 //!
-//! [`check`] refuses a command that names no single primitive. [`AcquireRequest::new`] then picks
-//! the primitive and gives it the options, of which the library refuses those that do not apply.
-//! The other methods hide which primitive it is. A request sends nothing until it is acquired, and
-//! can be acquired again and again.
+//! [`check`] rejects options that don't describe exactly one primitive. [`AcquireRequest::new`]
+//! then picks the primitive and configures it, leaving the library to reject options that don't
+//! apply. The remaining methods work the same way for every primitive.
+//!
+//! Creating a request sends nothing to the store, and a request can be acquired repeatedly.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -27,9 +28,10 @@ use crate::output::format;
 pub(crate) enum AcquireRequest {
     /// A plain lock, one side of a read-write lock, or permits of a semaphore.
     Lock(Lock, Share),
-    /// The right to run the work of a key, unless it has succeeded before.
+    /// The right to run a key's work, unless it has already succeeded.
     Once(Once),
-    /// Several locks, all or none. The single locks are only used to inspect their records.
+    /// Several locks, all or none. The `Vec` has the individual locks, for inspecting their records
+    /// and flushing them.
     Locks(MultiLock, Vec<Lock>),
     /// One lock on several stores.
     Quorum(QuorumLock),
@@ -43,41 +45,42 @@ pub(crate) enum Share {
     Permits(u32),
 }
 
-/// How a wait for a lock has ended, unless with an error.
+/// The result of waiting for a lock, other than an error.
 #[derive(Debug)]
 pub(crate) enum AcquireOutcome {
     Acquired(AnyGuard),
-    /// We did not get the lock in time. This is the record as we last saw it.
+    /// We didn't get the lock in time. Contains the record as we last saw it.
     Busy(Box<LockInfo>),
-    /// The work of `--once` has succeeded before.
+    /// The `--once` work has already succeeded.
     Done(Box<Completed>),
     /// A signal ended the wait.
     Interrupted(i32),
 }
 
-/// The current records of the locks of a request.
+/// The current records of a request's locks.
 #[derive(Debug)]
 pub(crate) struct Records {
-    /// One for each lock, or for each store of a quorum that has answered.
+    /// One per lock or, for a quorum, one per store that responded.
     pub(crate) records: Vec<LockInfo>,
-    /// In how many of them a holder must appear to block the request: a majority of a quorum's
-    /// stores, and otherwise one.
+    /// How many records a holder must appear in to block the request: a majority of a quorum's
+    /// stores, otherwise one.
     pub(crate) needed_to_block: usize,
 }
 
-/// The names of the locks, sorted and without duplicates. So `run a a` is a request for one lock,
-/// and may use the options that several locks do not support.
+/// Returns the lock names, sorted and deduplicated. `run a a` is therefore a request for one lock,
+/// and may use options that aren't supported for several.
 pub(crate) fn lock_names(args: &RunArgs) -> Vec<String> {
     args.locks.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Refuses combinations that clap cannot express, given the numbers of locks and stores. Call it
-/// before [`AcquireRequest::new`], which would have to choose between two primitives.
+/// Rejects invalid option combinations that clap can't express, given the number of locks and
+/// stores. Call this before [`AcquireRequest::new`], which assumes that the options describe a
+/// single primitive.
 pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), CliError> {
     let usage = |message: String| CliError::new(exit::USAGE, message);
 
-    // `pay/$ID` with an unset variable would give all such callers the same key, and only the first
-    // of them would do its work.
+    // If `$ID` in `pay/$ID` were unset, all such callers would share one key, and only the first
+    // would do its work.
     let has_empty_part = |key: &&String| key.split('/').any(str::is_empty);
     if args.once
         && let Some(key) = args.locks.iter().find(has_empty_part)
@@ -90,18 +93,19 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
              from a file path",
         ));
     }
-    // A wrong schedule is reported before the store is opened, which may be slow or fail.
+    // Report an invalid schedule now, because opening the store may be slow or fail.
     let is_scheduled = args.schedule.parse()?.is_some();
-    // Four stores need three for a majority, so they survive one failure just as three do, and have
-    // one more store that can fail. No store at all means the single default store.
+    // An even number gains nothing: four stores need three for a majority, so they tolerate one
+    // failure just as three do, but have one more store that can fail. Zero means the single
+    // default store.
     if stores > 1 && stores.is_multiple_of(2) {
         let message = format!("{stores} --store: a majority needs an odd number of stores");
         let hint = "add or remove one: an even number tolerates no more failures";
         return Err(usage(message).hint(hint));
     }
 
-    // Several locks, and a lock on several stores, exist only as plain locks. `single` names what
-    // the user would have to reduce in order to have any other primitive.
+    // Only plain locks support several names or several stores. `single` tells the user what to
+    // reduce in order to use another primitive.
     let single = match (locks, stores) {
         (..=1, ..=1) => return Ok(()),
         (..=1, _) => "one --store",
@@ -122,7 +126,7 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
     Ok(())
 }
 
-/// The options that describe the holder, and that check the description of another.
+/// Returns the options that describe us as a holder, plus the `--dead-if` check for other holders.
 pub(crate) fn owner_options(args: &OwnerArgs) -> LockOptions {
     let mut options = LockOptions::new().owner(args.label());
     options.note = args.note.clone();
@@ -133,7 +137,7 @@ pub(crate) fn owner_options(args: &OwnerArgs) -> LockOptions {
     options
 }
 
-/// The options of the command, as the library takes them for every primitive.
+/// Returns the library options that are common to all primitives.
 fn lock_options(args: &RunArgs) -> LockOptions {
     let mut options = owner_options(&args.owner).ttl(args.ttl);
     if options.note.is_none() {
@@ -144,7 +148,7 @@ fn lock_options(args: &RunArgs) -> LockOptions {
     options
 }
 
-/// The list of `each`, whose items get the options that a key of `--once` would.
+/// Builds the `Each` for the `each` subcommand. Its items get the same options as a `--once` key.
 pub(crate) fn each(args: &RunArgs, prefix: &str, store: &Store) -> Each {
     let mut each =
         store.each(prefix).options(lock_options(args)).record_timeout(args.stop.max_pause);
@@ -166,7 +170,7 @@ impl AcquireRequest {
     /// options must have passed [`check`].
     ///
     /// # Errors
-    /// The stores do not form a valid quorum.
+    /// Fails if the stores don't form a valid quorum.
     pub(crate) fn new(
         args: &RunArgs,
         locks: &[String],
@@ -174,8 +178,8 @@ impl AcquireRequest {
     ) -> Result<Self, CliError> {
         let options = lock_options(args);
 
-        // Several locks or several stores decide the primitive by themselves. With several stores,
-        // `check` has made sure that there is only one name. `concat` is therefore that name.
+        // Having several locks or several stores already determines the primitive. With several
+        // stores, `check` guarantees a single name, so `concat` just returns that name.
         let (store, name) = match (stores, locks) {
             ([store], [name]) => (store, name),
             ([store], names) => {
@@ -217,7 +221,8 @@ impl AcquireRequest {
         } else if args.exclusive {
             (store.rwlock(name).writer(), Share::Whole)
         } else if args.is_election {
-            // A candidate takes no ticket, whose renewals would be most of the cost of standing by.
+            // A candidate doesn't take a ticket (a place in the lock's queue), because renewing it
+            // would be most of the cost of standing by.
             return Ok(Self::Lock(store.election(name).options(options).to_lock(), Share::Whole));
         } else {
             (store.lock(name), Share::Whole)
@@ -225,8 +230,8 @@ impl AcquireRequest {
         Ok(Self::Lock(lock.options(options), share))
     }
 
-    /// The names of what we acquire, for messages and to recognise the locks of an outer command.
-    /// For `--once` that is the key.
+    /// Returns the lock names, or the key for `--once`. Used in messages, and to recognise an outer
+    /// command's locks.
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {
             Self::Lock(lock, _) => vec![lock.name()],
@@ -236,9 +241,11 @@ impl AcquireRequest {
         }
     }
 
-    /// Reads the records of all locks of this request. It takes no lock. A failed read fails the
-    /// whole call, except that a quorum leaves out single stores that do not answer. There are no
-    /// retries, because the acquisition has its own, within the user's timeout.
+    /// Reads the records of all the request's locks, without acquiring anything.
+    ///
+    /// Any failed read fails the call, except that a quorum omits individual stores that don't
+    /// respond. Reads aren't retried, because the acquisition does its own retries within the
+    /// user's timeout.
     pub(crate) async fn records(&self) -> leaselock::Result<Records> {
         let record = match self {
             Self::Lock(lock, _) => lock.try_inspect().await?,
@@ -250,8 +257,8 @@ impl AcquireRequest {
             Self::Quorum(lock) => {
                 let members = lock.try_inspect().await?.members;
                 let majority = members.len() / 2 + 1;
-                // The majority is one of all stores. One that has not answered is left out of the
-                // records, so it never counts as blocking us.
+                // The majority is computed over all stores. A store that didn't respond is omitted
+                // from the records, so it never counts as blocking us.
                 let answers = members.into_iter().filter_map(|member| member.result.ok());
                 return Ok(Records { records: answers.collect(), needed_to_block: majority });
             }
@@ -259,8 +266,8 @@ impl AcquireRequest {
         Ok(Records { records: vec![record], needed_to_block: 1 })
     }
 
-    /// The number of permits, if this is a request to a semaphore. The child gets it in
-    /// `LEASELOCK_PERMITS`. All other requests have no permits, and give `None`.
+    /// Returns the number of permits for a semaphore request, and `None` otherwise. The child gets
+    /// this in `LEASELOCK_PERMITS`.
     pub(crate) fn permits(&self) -> Option<u32> {
         match self {
             Self::Lock(_, Share::Permits(permits)) => Some(*permits),
@@ -268,15 +275,15 @@ impl AcquireRequest {
         }
     }
 
-    /// Waits until a wait that has ended without the lock has left the queue, by deleting its
-    /// ticket. During an outage that can take a TTL, so the caller must bound the wait.
+    /// Waits until an unsuccessful acquisition has left the queue by deleting its ticket. During an
+    /// outage this can take a TTL, so the caller must apply a timeout.
     pub(crate) async fn leave_queue(&self) {
         match self {
             Self::Lock(lock, _) => lock.flush().await,
             Self::Locks(_, each) => {
                 join_all(each.iter().map(Lock::flush)).await;
             }
-            // A call that has given up at the end of its period may still have a write in flight.
+            // A call that gave up at the end of its period may still have a write in flight.
             Self::Once(once) => once.flush().await,
             // Quorums have no queue.
             Self::Quorum(_) => {}
@@ -285,8 +292,9 @@ impl AcquireRequest {
 
     /// Acquires the lock. A `timeout` of zero does not wait, and `None` waits forever.
     ///
-    /// The library reports a busy lock as an error that carries the record. For a command that is
-    /// an ordinary outcome. All other errors are passed on.
+    /// The library reports a busy lock as an error that carries the record. For the CLI that is a
+    /// normal outcome, so it becomes `AcquireOutcome::Busy`. All other errors are returned
+    /// unchanged.
     pub(crate) async fn acquire(
         &self,
         timeout: Option<Duration>,
@@ -302,7 +310,7 @@ impl AcquireRequest {
         }
     }
 
-    /// As [`acquire`](Self::acquire), but a busy lock is the library's error.
+    /// Like [`acquire`](Self::acquire), but returns a busy lock as the library's error.
     async fn acquire_or_fail(
         &self,
         timeout: Option<Duration>,
@@ -313,17 +321,17 @@ impl AcquireRequest {
             Self::Locks(locks, _) => AnyGuard::Locks(locks.acquire_timeout(timeout).await?),
             Self::Once(once) => match once.start_timeout(timeout).await? {
                 Start::Run(run) => AnyGuard::Run(run),
-                // The work has succeeded before, perhaps while we waited, and must not run again.
+                // The work has already succeeded, perhaps while we waited, and must not run again.
                 Start::Done(done) => return Ok(AcquireOutcome::Done(done)),
             },
         };
         Ok(AcquireOutcome::Acquired(guard))
     }
 
-    /// One line about why we did not get the lock, whose record was `info` when we gave up.
+    /// Explains in one line why we didn't get the lock. `info` is its record when we gave up.
     pub(crate) fn busy_summary(&self, info: &LockInfo) -> String {
-        // The library does not list the queue for its error. If the holders have left room for us,
-        // naming only them would not explain the refusal.
+        // The library doesn't list the queue when it builds its error. If the lock had capacity for
+        // us, the holders alone wouldn't explain the refusal, so mention the waiters.
         if !info.waiters.is_empty() || !self.has_room_in(info) {
             format::lock_summary(info)
         } else if info.holders.is_empty() {
@@ -333,7 +341,8 @@ impl AcquireRequest {
         }
     }
 
-    /// Whether this request waits in a queue, and would fit beside the holders in `info`.
+    /// Returns whether this request could be admitted alongside the holders in `info`. Always false
+    /// for requests that don't queue.
     fn has_room_in(&self, info: &LockInfo) -> bool {
         match self {
             Self::Lock(_, Share::Whole) | Self::Locks(..) => info.state == LockState::Free,
@@ -349,14 +358,14 @@ impl AcquireRequest {
         }
     }
 
-    /// One line about the holder that blocks this request. It reads the records anew on each call,
+    /// Describes in one line the holder that blocks this request. Reads the records on every call,
     /// and is only for display.
     pub(crate) async fn summary(&self) -> leaselock::Result<String> {
         match self {
             Self::Quorum(lock) => Ok(format::quorum_summary(&lock.try_inspect().await?)),
             Self::Locks(_, each) => {
-                // The locks are acquired in this order, so the first that another process has is
-                // normally the one that we are waiting for.
+                // The locks are acquired in this order, so we're normally waiting for the first one
+                // that another process holds.
                 for lock in each {
                     let info = lock.try_inspect().await?;
                     if is_held_by_another_process(&info) {
@@ -375,22 +384,25 @@ impl AcquireRequest {
     }
 }
 
-/// The file name of the child's program. As the default note, it tells an operator what hangs. The
-/// arguments stay out of the store, because they may contain secrets. `None` if there is no child,
-/// as for `hold`, or if its path ends in no name, such as `..`. The holder then has no note.
+/// Returns the file name of the child's program, as the default note. It tells an operator which
+/// program is hanging. The arguments are kept out of the store because they may contain secrets.
+///
+/// Returns `None` if there is no child, as with `hold`, or if the path has no file name, as with
+/// `..`. The holder then has no note.
 fn program_name(args: &RunArgs) -> Option<String> {
-    /// In characters. The name then fits into the 1024 bytes of a note even if each takes four, so
-    /// a long name cannot make the acquisition fail.
+    /// In characters. Even at four bytes each, this fits a note's limit of 1024 bytes, so a long
+    /// name can't make the acquisition fail.
     const MAX_LENGTH: usize = 100;
 
     let name = Path::new(args.command.first()?).file_name()?.to_string_lossy();
     Some(name.chars().take(MAX_LENGTH).collect())
 }
 
-/// Whether a lock is in our way, for the message of a waiter. While we acquire several locks we may
-/// hold some of them, and those are not what blocks us. The message would name this very process as
-/// the one that it waits for. An expired entry counts, because it is in our way until we have taken
-/// it over.
+/// Returns whether to name this lock as the one we're waiting for.
+///
+/// While acquiring several locks we may already hold some. Skip those, or the message would say
+/// that this process is waiting for itself. An expired entry counts, because it blocks us until
+/// we've taken it over.
 fn is_held_by_another_process(info: &LockInfo) -> bool {
     matches!(info.state, LockState::Held | LockState::Expired)
         && !info.holders.iter().any(|holder| format::is_this_process(&holder.owner))

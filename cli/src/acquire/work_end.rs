@@ -1,20 +1,21 @@
-//! How the work under a lock has ended, for the lock's history and its next holder.
+//! How the work under a lock ended. Recorded in the lock's history for the next holder to see.
 
 use leaselock::LockGuard;
 use leaselock::inspect::EndReason;
 
-/// The texts are reasons for people, such as `exit 3`.
+/// How the work ended. Each string is a human-readable reason, such as `exit 3`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum WorkEnd {
     #[default]
     Succeeded,
     Failed(String),
-    /// The work was stopped before its end.
+    /// The work was stopped before it finished.
     Interrupted(String),
 }
 
 impl WorkEnd {
-    /// What the history will say instead of `released`, and the reason. `None` after a success.
+    /// Returns the `EndReason` that the history will show instead of `released`, and the reason
+    /// text. Returns `None` if the work succeeded.
     pub(crate) fn trouble(&self) -> Option<(EndReason, &str)> {
         match self {
             Self::Succeeded => None,
@@ -23,7 +24,7 @@ impl WorkEnd {
         }
     }
 
-    /// Makes the release of `guard` say this.
+    /// Marks `guard` so that its release records this outcome.
     pub(crate) fn mark(&self, guard: &LockGuard) {
         match self {
             Self::Succeeded => {}

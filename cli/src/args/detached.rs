@@ -1,6 +1,6 @@
-//! Options of `acquire`, `renew` and `release`, whose lease outlives the process.
+//! Options of `acquire`, `renew` and `release`, which manage a lease that outlives the process.
 //!
-//! The doc comments of fields are the text of `--help`.
+//! Doc comments on fields become the `--help` text.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,16 +18,17 @@ pub(crate) struct AcquireArgs {
 
     /// How long you keep the lock unless you renew it
     ///
-    /// This is the lease's time to live, 1s to 24h. Make it longer than your longest step.
+    /// This is the lease's time to live, from 1s to 24h. Make it longer than your longest step.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) ttl: Duration,
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,
 
-    /// Create this file, for `renew` and `release`
+    /// Write a handle for `renew` and `release`
     ///
-    /// It must not exist yet, and only your user can read it.
+    /// The handle identifies your lease to later steps. FILE must not exist yet, and will be
+    /// readable only by your user.
     #[arg(long, value_name = "FILE")]
     pub(crate) handle: Option<PathBuf>,
 
@@ -42,10 +43,10 @@ pub(crate) struct AcquireArgs {
     pub(crate) lock: String,
 }
 
-/// A lock from `acquire`.
+/// Identifies a lock taken with `acquire`, either by name and holder id or by handle file.
 #[derive(Args, Debug)]
 pub(crate) struct HandleArgs {
-    /// The name of the lock, if you use --holder
+    /// The lock's name, when using --holder
     #[arg(value_name = "LOCK", requires = "holder", required_unless_present = "handle")]
     pub(crate) lock: Option<String>,
 
@@ -53,21 +54,21 @@ pub(crate) struct HandleArgs {
     #[arg(long, value_name = "ID", requires = "lock", value_parser = holder)]
     pub(crate) holder: Option<HolderId>,
 
-    /// The file that `acquire --handle` wrote
+    /// The file written by `acquire --handle`
     ///
-    /// It names the lock and its store. `renew` updates the file, and `release` deletes it.
+    /// The file identifies the lock and its store. `renew` updates it, and `release` deletes it.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["lock", "holder"])]
     pub(crate) handle: Option<PathBuf>,
 
     /// Print one JSON object
     ///
-    /// `renew` prints the same fields as `acquire`. `release` prints name, holder and outcome,
-    /// which is `released`, or `lost` if you had already lost the lock.
+    /// `renew` prints the same fields as `acquire`. `release` prints name, holder and outcome. The
+    /// outcome is `released`, or `lost` if you had already lost the lock.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// A lock from `acquire`, and how the work under it has ended.
+/// The lock to release, and how the work under it ended.
 #[derive(Args, Debug)]
 pub(crate) struct ReleaseArgs {
     #[command(flatten)]
@@ -82,21 +83,21 @@ pub(crate) struct ReleaseArgs {
     pub(crate) interrupted: Option<String>,
 }
 
-/// A lock from `acquire`, and the job that has it now.
+/// The lock to renew, and a description of the job that now holds it.
 #[derive(Args, Debug)]
 pub(crate) struct RenewArgs {
     #[command(flatten)]
     pub(crate) lease: HandleArgs,
 
-    /// Your label from now on [default: user name]
+    /// Set your label [default: user name]
     ///
-    /// `renew` keeps neither the label nor the note of `acquire`, so pass them again. Another job
-    /// may have the handle by now, and --dead-if would free the lock if it still named a job that
-    /// has ended [env: LEASELOCK_OWNER]
+    /// `renew` does not keep the label or note from `acquire`, so pass both again. This is because
+    /// another job may have the handle by now: if the label still named a job that has ended,
+    /// --dead-if would free the lock [env: LEASELOCK_OWNER]
     #[arg(long, value_name = "LABEL")]
     pub(crate) owner: Option<String>,
 
-    /// Why you hold the lock, from now on [default: none]
+    /// Set why you hold the lock [default: none]
     #[arg(long, value_name = "TEXT", hide_short_help = true)]
     pub(crate) note: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Options of `each`. The doc comments of fields are the text of `--help`.
+//! Options of `each`. Doc comments on fields become the `--help` text.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use super::values::{DEFAULT_TTL, duration};
 pub(crate) struct EachArgs {
     /// Run N items concurrently
     ///
-    /// N is 1 to 1000, and applies only to this call. With more than 1, CMD writes to pipes, and
-    /// its output is line-buffered.
+    /// N is from 1 to 1000, and applies only to this call. If it is more than 1, CMD writes to
+    /// pipes and its output is line-buffered.
     #[arg(short, long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) jobs: u16,
@@ -24,21 +24,25 @@ pub(crate) struct EachArgs {
 
     /// Give up on an item after N attempts across calls
     ///
-    /// Attempts count if they fail, crash or are interrupted, on any host. A worker whose attempts
-    /// fail leaves the last one to others. Without a limit, a failed item is tried by each
-    /// call whose items succeed, and then waits for a later call.
+    /// Every attempt that fails, crashes or is interrupted counts, on any host. A worker whose own
+    /// attempts are failing leaves an item's last attempt to other workers.
+    ///
+    /// Without a limit, every call whose other items succeed tries a failed item. After that, the
+    /// item is left for a later call.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 
-    /// Start no further item after N failed attempts here
+    /// Start no more items after N failures in this call
     ///
-    /// Running items continue, and so do other hosts. This is GNU parallel's `--halt soon,fail=N`.
+    /// N counts failed attempts. Running items and other hosts continue. This is the equivalent of
+    /// GNU parallel's `--halt soon,fail=N`.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_failures: Option<u32>,
 
-    /// Exit with 75 if others run all remaining items
+    /// Do not wait for items running in other calls
     ///
-    /// Unless a call waits or is repeated, nobody takes over from a worker that dies.
+    /// Exit with 75 if other calls are running all the remaining items. If a worker dies, its item
+    /// is taken over only if some call is still waiting, or if you rerun the command.
     #[arg(long)]
     pub(crate) no_wait: bool,
 
@@ -52,19 +56,22 @@ pub(crate) struct EachArgs {
 
     /// How long an item counts as done [default: forever]
     ///
-    /// Make it longer than the batch and its reruns, or items run again.
+    /// Make this long enough to cover the batch and all its reruns, or finished items will run
+    /// again.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(hide_short_help = true)]
     pub(crate) retention: Option<Duration>,
 
-    /// Accept a PREFIX with a word such as null or None, which usually means a missing value
+    /// Accept a PREFIX that contains a word such as null or None
+    ///
+    /// Such a word usually comes from a missing value, so it is refused by default.
     #[arg(long, hide_short_help = true)]
     pub(crate) trust_key: bool,
 
     /// About how long a crash blocks an item
     ///
-    /// This is the lease's time to live, 1s to 24h. It does not limit how long the work may take,
-    /// because leaselock keeps renewing the lease [env: LEASELOCK_TTL]
+    /// This is the lease's time to live, from 1s to 24h. It does not limit how long the work may
+    /// take, because leaselock keeps renewing the lease [env: LEASELOCK_TTL]
     #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
@@ -74,8 +81,8 @@ pub(crate) struct EachArgs {
 
     /// If CMD fails or is stopped, store its stderr tail
     ///
-    /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. If stderr
-    /// is a terminal, nothing is kept [env: LEASELOCK_KEEP_STDERR]
+    /// `leaselock show` then prints the last 4 KiB of stderr on any host, including any secrets in
+    /// it. Nothing is stored if stderr is a terminal [env: LEASELOCK_KEEP_STDERR]
     #[arg(long, hide_short_help = true)]
     pub(crate) keep_stderr: bool,
 
@@ -95,7 +102,7 @@ pub(crate) struct EachArgs {
     #[arg(value_name = "PREFIX")]
     pub(crate) prefix: String,
 
-    /// The command; the item replaces each {}, or else is appended
+    /// The command; the item replaces each {} or is appended
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 }

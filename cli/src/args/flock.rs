@@ -1,7 +1,7 @@
-//! Recognises a command line that was written for `flock` from util-linux.
+//! Detects command lines that were written for util-linux's `flock`.
 //!
-//! Many users come with a line from a crontab, and only replace the word `flock`. Such a line fails,
-//! because a lock is no file here, and we tell them where to find the translation.
+//! Many users take a line from their crontab and just replace the word `flock`. That fails, because
+//! our locks aren't files, so we point them to the page that translates `flock`'s options.
 
 use crate::args::hints::with_missing_dashes;
 use crate::args::run::RunArgs;
@@ -11,13 +11,13 @@ use crate::output::format;
 const HINT: &str = "instead of flock, write `leaselock run NAME -- CMD`; \
                     docs/tasks/from-filelock.md translates its options";
 
-/// Words that are common in lines for `flock`, and that leaselock does not know.
+/// Arguments that are common in `flock` command lines, but that leaselock doesn't accept.
 const FLOCK_WORDS: [&str; 6] = ["flock", "-x", "-xn", "-nx", "--nb", "--nonblock"];
 
-/// Refuses a `run` whose lock is the path of a file. The library would refuse the name too, but cannot
-/// tell that the line was written for `flock`.
+/// Rejects a `run` whose lock name is a file path. The library would reject the name too, but
+/// couldn't add the hint about `flock`.
 pub(crate) fn check_lock_is_no_file(run: &RunArgs) -> Result<(), CliError> {
-    // A path that is the key of some work has to be escaped, which the library's hint says.
+    // A path used as a `--once` key just needs escaping, and the library's hint already says so.
     if !run.once
         && let Some(path) = run.locks.iter().find(|lock| is_path(lock))
     {
@@ -27,13 +27,13 @@ pub(crate) fn check_lock_is_no_file(run: &RunArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Prints a hint if our command line, which clap has refused, looks like one for `flock`. That is only
-/// a guess, so the hint follows the error and does not replace it.
+/// Prints a hint if the command line that clap rejected looks like one for `flock`. This is only a
+/// guess, so the hint follows clap's error instead of replacing it.
 pub(crate) fn print_hint_if_suspected() {
     let is_lock_file =
         |word: &str| is_path(word) && (word.contains(".lock") || word.contains("/lock/"));
     let words = super::words();
-    // In `run job sh -c true`, that option belongs to a command that lacks its `--`.
+    // In `run job sh -c true`, the `-c` isn't `flock`'s. The user has just forgotten the `--`.
     let is_command_option =
         |word: &str| matches!(word, "-c" | "--command") && with_missing_dashes(&words).is_none();
     let is_for_flock =
@@ -43,7 +43,7 @@ pub(crate) fn print_hint_if_suspected() {
     }
 }
 
-/// Whether `name` is meant as the path of a file. No lock can have such a name.
+/// Whether `name` looks like a file path. No valid lock name does.
 fn is_path(name: &str) -> bool {
     ["/", "./", "../"].iter().any(|start| name.starts_with(start))
 }

@@ -1,15 +1,16 @@
-//! What the help of all commands has in common.
+//! Help layout shared by all subcommands.
 //!
-//! `-h` fits on a screen. It shows the first paragraph of each doc comment, which must fit on one
-//! line, and leaves out the options with `hide_short_help`. `--help` and the manual show all.
+//! `-h` must fit on one screen. It shows only the first paragraph of each doc comment, which must
+//! fit on one line, and omits options marked `hide_short_help`. `--help` and the man page show
+//! everything.
 //!
-//! What follows the options comes from a file in `help/`. Its first paragraph has the examples,
-//! which `-h` shows too. Only its headings begin in the first column, because the manual makes
-//! sections of them.
+//! The text after the options comes from a file in `help/`. The file's first paragraph holds the
+//! examples, which `-h` also shows. Only headings may start in the first column, because the man
+//! page turns such lines into sections.
 
 use clap::{Arg, ArgAction};
 
-// The headings of the groups of options.
+// Headings of the option groups.
 pub(super) const BUSY: &str = "If the lock is busy";
 pub(super) const KINDS: &str = "Kinds of locks";
 pub(super) const ONCE: &str = "Work that must succeed only once";
@@ -19,7 +20,7 @@ pub(super) const GLOBAL: &str = "Global options";
 
 const LAST_LINE: &str = "For all options and the details, use --help instead of -h.";
 
-/// The end of `--help`: these files of `help/`.
+/// Concatenates the named files in `help/` into the text that ends `--help`.
 macro_rules! long {
     ($first:literal $(, $more:literal)*) => {
         concat!(
@@ -29,7 +30,7 @@ macro_rules! long {
     };
 }
 
-/// The end of `-h`: the examples from this file of `help/`.
+/// Builds the text that ends `-h` from the examples in the named file in `help/`.
 macro_rules! short {
     ($name:literal) => {
         $crate::args::help::end_of_short_help($crate::args::help::long!($name))
@@ -43,8 +44,8 @@ pub(super) fn end_of_short_help(text: &str) -> String {
     format!("{}\n\n{LAST_LINE}", examples.join("\n"))
 }
 
-/// `--help` and `--version`. clap's own cannot be left out of `-h`, where they would take up to
-/// four lines.
+/// Returns replacements for clap's built-in `--help` and `--version`. The built-in flags can't be
+/// hidden from `-h`, where they would take up to four lines.
 pub(super) fn flags() -> [Arg; 2] {
     let help = Arg::new("help").short('h').long("help").action(ArgAction::Help);
     let version = Arg::new("version").short('V').long("version").action(ArgAction::Version);
@@ -65,10 +66,10 @@ mod tests {
 
     const SCREEN_LINES: usize = 40;
     const SCREEN_COLUMNS: usize = 80;
-    /// A width at which clap wraps nothing.
+    /// The terminal width that turns off clap's wrapping.
     const UNLIMITED: usize = 0;
 
-    /// `leaselock`, `leaselock run` and so on.
+    /// Returns `leaselock`, `leaselock run`, and so on for every subcommand.
     fn all_commands() -> Vec<String> {
         let mut lines = vec!["leaselock".to_owned()];
         for subcommand in Cli::command().get_subcommands() {
@@ -84,7 +85,7 @@ mod tests {
         error.to_string()
     }
 
-    /// The calls of `leaselock` under the heading of the examples, and after a prompt.
+    /// Extracts the `leaselock` invocations from the "Examples" section and from `$` prompt lines.
     fn examples(help: &str) -> Vec<&str> {
         let section = help.lines().skip_while(|line| *line != "Examples:").skip(1);
         let section = section.take_while(|line| line.is_empty() || line.starts_with(' '));
@@ -92,7 +93,8 @@ mod tests {
         section.chain(prompts).filter_map(|line| Some(&line[line.find("leaselock ")?..])).collect()
     }
 
-    /// Splits a call into words as a shell would, up to a pipe, a comment or the like.
+    /// Splits `call` into words as a shell would, stopping at a pipe, redirection, comment or
+    /// similar.
     fn words(call: &str) -> Vec<String> {
         let mut words = Vec::new();
         let mut word = String::new();

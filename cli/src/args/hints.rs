@@ -1,4 +1,4 @@
-//! What we tell the user about a command line that clap has refused.
+//! Better error messages and hints for command lines that clap rejects.
 
 use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -7,8 +7,8 @@ use super::{Cli, Command, words};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 
-/// Our own explanation of a line that clap has refused, if clap's would mislead. It suggests to put
-/// `--` before any unknown option, which would make that option the command.
+/// Returns a replacement for clap's error, if that would be misleading. For example, clap suggests
+/// putting `--` before any unknown option, which would turn the option into the command to run.
 pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
     // clap reports `--help` and `--version` as errors too.
     if !error.use_stderr() {
@@ -16,12 +16,12 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
     }
     let words = words();
 
-    // Without the `--`, the command's words pass for locks and options. clap would then ask for a
-    // command that is there, or suggest a `--` before its first option.
+    // If the `--` is missing, the command's words are parsed as lock names and options. clap would
+    // then report a missing command, or suggest a `--` before the command's first option.
     if matches!(error.kind(), ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument)
         && let Some(line) = with_missing_dashes(&words)
     {
-        // A store may stand among the words that we take for the command.
+        // What we take for the command may include a store URL, with its secrets.
         let line = format::printable(&redact::redact(&line));
         let message = format!("put `--` before the command: {line}");
         return Some(CliError::new(exit::USAGE, message));
@@ -34,8 +34,8 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
         }
         _ => return None,
     };
-    // In a list of arguments, as in YAML, people write an option and its value as one item. clap would
-    // quote the value, which may have a secret.
+    // In an argument list, as in YAML, people put an option and its value in one element. clap
+    // would echo the value, which may contain a secret.
     if let Some((option, _value)) = unknown.split_once(' ')
         && option.starts_with("--")
     {
@@ -43,13 +43,15 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
         let hint = "pass an option and its value as two arguments, or join them with =";
         return Some(CliError::new(exit::USAGE, message).hint(hint));
     }
-    // The word may be a store or a secret whose option was forgotten, and clap would quote it.
+    // The argument may be a store URL or a secret whose option name was left out. clap would echo
+    // it.
     let shown = redact::shown_url(&unknown);
     if shown != unknown && !unknown.starts_with('-') {
         let message = format!("unexpected argument '{shown}'");
         return Some(CliError::new(exit::USAGE, message).hint("see `leaselock --help`"));
     }
-    // A surplus word, as in `show a logs`, is an unknown argument too.
+    // clap also reports an extra positional argument, as in `show a logs`, as unknown. Our hints
+    // don't apply to those.
     if error.kind() == ErrorKind::UnknownArgument && !unknown.starts_with('-') {
         return None;
     }
@@ -57,8 +59,8 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
     Some(CliError::new(exit::USAGE, format!("there is no {what} {unknown}")).hint(hint))
 }
 
-/// Removes clap's guesses about an unknown option, unless they are very likely right. It would offer any
-/// option with similar letters, such as `--once` for `--force`.
+/// Removes clap's suggestions for an unknown option, unless they're very likely to be right. clap
+/// offers any option with similar letters, such as `--once` for `--force`.
 pub(crate) fn remove_misleading_tips(error: &mut clap::Error) {
     if error.kind() != ErrorKind::UnknownArgument {
         return;
@@ -72,13 +74,13 @@ pub(crate) fn remove_misleading_tips(error: &mut clap::Error) {
         let is_typo = strsim::osa_distance(&typed, &similar) <= 1;
         if !is_typo && !similar.starts_with(&typed) {
             error.remove(ContextKind::SuggestedArg);
-            // clap has written its guess into the usage too.
+            // The usage line includes the suggestion too.
             error.remove(ContextKind::Usage);
         }
     }
 
-    // The other tips name a similar option of a subcommand, or advise a `--` before the option, which
-    // would turn it into a name or a command.
+    // clap has two other tips: that a subcommand has a similar option, and to put `--` before the
+    // option. The latter would turn the option into a name or a command.
     if !takes_any_text
         && let Some(ContextValue::StyledStrs(mut tips)) = error.remove(ContextKind::Suggested)
     {
@@ -89,33 +91,32 @@ pub(crate) fn remove_misleading_tips(error: &mut clap::Error) {
     }
 }
 
-/// Whether the user has typed `leaselock unlock` or `leaselock release LOCK`. Both are natural
-/// guesses for `break`, but the first does not exist, and the second needs `--holder` or
-/// `--handle`.
+/// Whether the user typed `leaselock unlock` or `leaselock release LOCK`, probably meaning `break`.
+/// Both fail: `unlock` doesn't exist, and `release` needs `--holder` or `--handle`.
 pub(crate) fn tries_to_free_a_lock(error: &clap::Error) -> bool {
     let text = error.to_string();
     match error.kind() {
         // clap quotes the unknown word, so this also matches `force-unlock`.
         ErrorKind::InvalidSubcommand => text.contains("unlock'"),
-        // The message includes the usage of the subcommand, which shows that it was `release`. An
-        // unknown argument is, for example, `--force`.
+        // The message includes the subcommand's usage, so we can tell whether it was `release`. A
+        // typical unknown argument is `--force`.
         ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument => {
             text.contains("leaselock release ")
         }
-        // Other mistakes, and `--help`, say nothing about what the user wanted.
+        // Other errors, and `--help`, don't reveal what the user wanted.
         _ => false,
     }
 }
 
-/// The corrected line, if `words` are no valid command line only because they lack the `--` before
-/// the command. Our own options are left out of it, since they may contain secrets.
+/// Returns the corrected command line if the only problem with `words` is a missing `--` before the
+/// command. leaselock's own options are omitted from the result, since they may contain secrets.
 pub(super) fn with_missing_dashes(words: &[String]) -> Option<String> {
     if words.iter().any(|word| word == "--") {
         return None;
     }
 
-    // Only clap knows which words are the values of options, so we let it try each place. The first
-    // that works is right for a single lock, which is the usual case.
+    // Only clap knows which words are option values, so try parsing with `--` at each position. The
+    // first position that parses is correct in the usual case of a single lock.
     let is_start_of_command = |&place: &usize| {
         let mut line = words.to_vec();
         line.insert(place, "--".to_owned());
@@ -132,7 +133,7 @@ pub(super) fn with_missing_dashes(words: &[String]) -> Option<String> {
     Some(format!("leaselock {ours} -- {}", command.join(" ")))
 }
 
-/// What to write instead of a subcommand or an option that people know from other tools.
+/// Returns our equivalent of a subcommand or option that users know from other tools.
 fn instead_of(unknown: &str) -> Option<&'static str> {
     Some(match unknown {
         "once" | "once-per" | "cron" | "schedule" => {
@@ -142,8 +143,8 @@ fn instead_of(unknown: &str) -> Option<&'static str> {
         "log" | "logs" => {
             "`history LOCK` lists the past runs, and `show LOCK` prints what --keep-stderr has kept"
         }
-        // The word means one thing to `flock` and another to `timeout`. If we chose either, half of
-        // the users would have no limit where they believe to have one.
+        // A timeout limits the wait in `flock`, but the run time in `timeout`. If we picked one
+        // meaning, half of our users would believe they had set a limit that doesn't exist.
         "--timeout" => {
             "--wait limits the wait for a lock, and `run --max-hold` limits how long the \
              command runs"
@@ -158,14 +159,14 @@ fn instead_of(unknown: &str) -> Option<&'static str> {
         "-P" | "--max-procs" | "--parallel" | "--concurrency" | "--workers" => {
             "`each --jobs N` works on N items at a time, and `run --limit N` admits N holders"
         }
-        // The options of `aws` and `az`.
+        // Options of the `aws` and `az` CLIs.
         "--region" => "write --store-option aws_region=REGION",
         "--endpoint" | "--endpoint-url" => "on S3, write --store-option aws_endpoint=URL",
         "--account-name" => "write --store-option azure_storage_account_name=NAME",
         "--bucket" | "--container" | "--container-name" => {
             "write --store s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
         }
-        // We do not suggest --store-option, because every user can read a command line.
+        // Don't suggest --store-option: every user on the host can read a command line.
         "--access-key"
         | "--secret-key"
         | "--account-key"

@@ -1,6 +1,6 @@
-//! Options of `ls`, `show`, `history` and `status`, which only read.
+//! Options of the read-only subcommands: `ls`, `show`, `history` and `status`.
 //!
-//! The doc comments of fields are the text of `--help`.
+//! Doc comments on fields become the `--help` text.
 
 use std::time::Duration;
 
@@ -16,35 +16,36 @@ pub(crate) struct LsArgs {
     /// Also list free locks and idle keys
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// List only the keys of `run --once`, idle ones too
+    /// List only `run --once` keys, including idle ones
     #[arg(long)]
     pub(crate) once: bool,
-    /// List only keys whose last attempt went wrong
+    /// List only keys whose last attempt failed
+    ///
+    /// This includes attempts that crashed or were interrupted.
     #[arg(long, conflicts_with = "names")]
     pub(crate) failed: bool,
     /// List everything used within DUR, such as 1d (fast)
     ///
-    /// Free locks and idle keys are listed too, and no others are read. This can miss a lock that
-    /// is held with a long TTL, or by more than four holders, because its record is then rarely
-    /// written. `history --since` shows how the holds ended.
+    /// This includes free locks and idle keys. Older records are not read, so it can miss a lock
+    /// that is held with a long TTL or by more than four holders, because such a record is rarely
+    /// written. To see how the holds ended, use `history --since`.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print only the names, in use or not (fastest)
     ///
-    /// This reads no lock, and one request returns about 1,000 names.
+    /// This reads no records, and each request returns about 1,000 names.
     #[arg(long, conflicts_with = "once")]
     pub(crate) names: bool,
-    /// List who waits in a queue, and for whom
+    /// List queued waiters and who blocks them
     ///
-    /// Without --fair, a waiter for a plain lock may take half of its TTL to join the queue.
-    /// Waiters for a --once key or for a quorum lock, and `elect` standbys, do not
-    /// appear.
+    /// Without --fair, a waiter for a plain lock may take half its TTL to join the queue. The list
+    /// does not include waiters for a --once key or a quorum lock, or `elect` standbys.
     #[arg(long, conflicts_with_all = ["all", "once", "failed", "since", "names"])]
     pub(crate) waiters: bool,
-    /// Print a line of JSON for each lock, free ones too
+    /// Print a JSON line per lock, including free locks
     ///
-    /// Keys are included while their work is running. With --names, a line has only the fields
-    /// name and last_modified. With --waiters, only the locks that have waiters are printed.
+    /// Keys are included while their work is running. With --names, each line has only the fields
+    /// name and last_modified. With --waiters, only locks that have waiters are printed.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -61,19 +62,19 @@ pub(crate) struct ShowArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct HistoryArgs {
-    /// The lock or key, or with --since a prefix such as etl/
+    /// The lock or key, or a prefix such as etl/ with --since
     #[arg(value_name = "LOCK", required_unless_present = "since")]
     pub(crate) lock: Option<String>,
     /// List what has run within DUR, such as 12h
     ///
-    /// This covers all locks and keys that begin with LOCK, or all if you leave it out. A lock's
-    /// history keeps 16 holds, including its last failure and its last success. A warning names
-    /// each lock for which that does not reach back far enough.
+    /// This covers every lock and key whose name starts with LOCK, or all of them if you omit LOCK.
+    /// A lock's history keeps 16 holds, including its last failure and its last success. You get a
+    /// warning about each lock whose history does not go back far enough.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print one JSON object
     ///
-    /// Its fields are name, state, history and holders, or with --since they are since, ended,
+    /// Its fields are name, state, history and holders. With --since, they are since, ended,
     /// current, incomplete and batches.
     #[arg(long)]
     pub(crate) json: bool,
@@ -81,20 +82,21 @@ pub(crate) struct HistoryArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
-    /// Only these jobs, and those below them
+    /// Only these jobs and those under NAME/
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// How long after its time a job may start, or end
+    /// How late a job may start or finish
     ///
-    /// The default is 1h, or half a period if that is less. It is ignored with --succeeded-within.
+    /// The default is 1h or half a period, whichever is shorter. This option is ignored with
+    /// --succeeded-within.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
-    /// How old the last success of each NAME may be
+    /// Maximum age of each NAME's last success
     ///
-    /// Only this age then counts, so a scheduled job may fail now and then. A job without a
-    /// schedule needs it. Allow for how often the job runs and for how much its duration varies,
-    /// such as 26h for a daily job. For a --once key, a plain `run` of its name does not count as a
-    /// success.
+    /// Only this age is then checked, so a scheduled job may fail occasionally. Jobs without a
+    /// schedule require this option. Allow for the interval between runs and for variation in their
+    /// duration: for example, use 26h for a daily job. For a --once key, a plain `run` of the same
+    /// name does not count as a success.
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
     pub(crate) succeeded_within: Option<Duration>,
     /// Print a line of JSON for each job
@@ -105,7 +107,7 @@ pub(crate) struct StatusArgs {
     pub(crate) html: bool,
     /// Print Prometheus gauges
     ///
-    /// The exit code is then 0 whenever the store could be read.
+    /// With this option, the exit code is 0 as long as the store could be read.
     #[arg(long, conflicts_with_all = ["json", "html"])]
     pub(crate) prometheus: bool,
 }

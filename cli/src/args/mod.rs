@@ -1,10 +1,11 @@
-//! The definition of the command line.
+//! Command-line definition.
 //!
-//! It is parsed once, in the process that the user started, before any fork. [`crate::config`] then
-//! overwrites the fields that can also come from a variable or from the configuration file.
+//! The arguments are parsed once, in the process that the user started, before any fork.
+//! [`crate::config`] then overwrites the fields that can also be set by an environment variable or
+//! the configuration file.
 //!
-//! The doc comments on clap's types and fields are the text of `--help`, as [`help`] explains.
-//! Notes for maintainers are therefore ordinary comments.
+//! Doc comments on clap's types and fields become the `--help` text (see [`help`]), so write notes
+//! for maintainers as ordinary comments.
 
 use std::ffi::OsString;
 
@@ -44,26 +45,27 @@ pub(crate) use tools::{CompletionsArgs, DoctorArgs, EscapeArgs, ManualArgs};
 pub(crate) use values::quoted;
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};
 
-/// Parses the arguments of this process. The matches tell which options the user has really typed.
+/// Parses this process's arguments. The returned matches show which options the user typed.
 ///
-/// We first try a parser that knows only `run`, because building all subcommands takes a tenth of
-/// the processor time of a short run. If it fails, the full parser decides, so errors and help
-/// always come from that one.
+/// Building all subcommands costs a tenth of the CPU time of a short run, so we first try a parser
+/// that knows only `run`. If that fails we fall back to the full parser, which therefore produces
+/// all errors and help.
 pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
     let run = RunArgs::augment_args(clap::Command::new("run"));
     let only_run = clap::Command::new("leaselock").subcommand(run).subcommand_required(true);
     let matches = match GlobalArgs::augment_args(only_run).try_get_matches() {
         Ok(matches) => matches,
-        // Another subcommand, `--version`, a request for help, or a real mistake.
+        // Another subcommand, `--version`, a request for help, or a usage error.
         Err(_) => Cli::command().try_get_matches()?,
     };
     Ok((Cli::from_arg_matches(&matches)?, matches))
 }
 
-/// Refuses an option that would be ignored, because it has an effect only together with another.
+/// Rejects an option that would be silently ignored because an option that it depends on is
+/// missing.
 ///
-/// clap's `requires` is not enough: it is waived if the missing option conflicts with any that is
-/// given. So `--retention 1h --fair` would pass, and run the work each time.
+/// clap's `requires` isn't enough: clap waives it if the missing option conflicts with one that is
+/// present. `--retention 1h --fair` would be accepted, and would run the work every time.
 pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
     const DEPENDENCIES: [(&str, &str); 7] = [
         ("retention", "once"),
@@ -76,11 +78,11 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
     ];
 
     let Some((subcommand, matches)) = matches.subcommand() else { return Ok(()) };
-    // It has options of `--once`, which it implies.
+    // `each` implies `--once`, so it accepts the dependent options without it.
     if subcommand == "each" {
         return Ok(());
     }
-    // clap panics if it is asked for an option that the subcommand does not have.
+    // Check `ids` first: `value_source` panics for an option that the subcommand doesn't have.
     let is_given = |option: &str| {
         let name = option.replace('-', "_");
         matches.ids().any(|id| id.as_str() == name)
@@ -99,21 +101,21 @@ pub(crate) fn check_dependencies(matches: &ArgMatches) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The command line of this process, for messages.
+/// Returns this process's arguments as strings, for use in messages.
 fn words() -> Vec<String> {
     std::env::args_os().map(|word| word.to_string_lossy().into()).collect()
 }
 
 /// Run a command on one host at a time, with a lock in storage you already have
 ///
-/// These distributed locks live in a store: a directory, or a bucket in Amazon S3, Azure Blob
+/// leaselock keeps distributed locks in a store: a directory, or a bucket in Amazon S3, Azure Blob
 /// Storage, Google Cloud Storage or an S3-compatible server. There is no lock server. A lock is
 /// held as a lease, which leaselock renews while your command runs. If the holder crashes, the
-/// lease expires, and another host can take over.
+/// lease expires and another host can take over.
 #[derive(Debug, Parser)]
 #[command(name = "leaselock", version, max_term_width = 100)]
-// Otherwise the usage would say `leaselock.exe`, unlike the examples, and unlike the text that `main`
-// looks for in it.
+// Without this, the usage would say `leaselock.exe`, which matches neither the examples nor the
+// text that `main` searches it for.
 #[cfg_attr(windows, command(bin_name = "leaselock"))]
 #[command(after_help = help::short!("leaselock"))]
 #[command(after_long_help = help::long!("leaselock", "exit_codes"))]
@@ -132,21 +134,23 @@ pub(crate) struct GlobalArgs {
     /// Where the locks are kept [env: LEASELOCK_STORE]
     ///
     /// URL is file:///dir, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. The
-    /// default, ~/.local/state/leaselock/locks, works only among your own processes on this host.
+    /// default, ~/.local/state/leaselock/locks, coordinates only your own processes on this host.
     #[arg(long, global = true, value_name = "URL", value_delimiter = '\n')]
     pub(crate) store: Vec<String>,
 
-    /// An option for all stores, such as aws_region=eu-central-1; can be repeated
+    /// Set an option for all stores, such as aws_region=eu-central-1; repeatable
     ///
-    /// For one store, put it in the URL's query string [env: LEASELOCK_STORE_OPTIONS]
-    // Parsed later: clap repeats a value that it refuses, and this may be a secret.
+    /// To set an option for only one store, put it in that URL's query string
+    /// [env: LEASELOCK_STORE_OPTIONS]
+    // Parsed later, because clap echoes a value that it rejects, and this one may be a secret.
     #[arg(long, global = true, value_name = "KEY=VALUE")]
     #[arg(hide_short_help = true)]
     pub(crate) store_option: Vec<String>,
 
-    /// Skip the check of a new store
+    /// Skip the store check
     ///
-    /// An unfit store can give a lock two holders, so do this only for one that has passed
+    /// leaselock normally checks that a new store is fit to hold locks. An unfit store can give a
+    /// lock to two holders at once, so skip the check only if the store has passed
     /// `leaselock doctor` [env: LEASELOCK_NO_CHECK]
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) no_check: bool,
@@ -155,24 +159,27 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) require_store: bool,
 
-    /// Read settings from FILE, not ~/.config/leaselock/leaselock.toml; '' reads none
+    /// Read settings from FILE
+    ///
+    /// The file is read instead of ~/.config/leaselock/leaselock.toml. Pass '' to read no file
     /// [env: LEASELOCK_CONFIG]
-    // A `PathBuf` could not be empty.
+    // An `OsString`, because clap rejects an empty `PathBuf`.
     #[arg(long, global = true, value_name = "FILE", env = "LEASELOCK_CONFIG")]
     #[arg(hide_short_help = true, hide_env = true)]
     pub(crate) config: Option<OsString>,
 
-    /// Let that file's [profile.NAME] section override its top-level settings
-    /// [env: LEASELOCK_PROFILE]
+    /// Use the [profile.NAME] section of the configuration file
+    ///
+    /// Its settings override the file's top-level ones [env: LEASELOCK_PROFILE]
     #[arg(long, global = true, value_name = "NAME", env = "LEASELOCK_PROFILE")]
     #[arg(hide_short_help = true, hide_env = true)]
     pub(crate) profile: Option<String>,
 
-    // Not an option: the configuration fills it in.
+    // Not a command-line option. Filled in from the configuration.
     #[arg(skip)]
     pub(crate) store_settings: StoreSettings,
 
-    /// Log more to stderr; repeat it for more detail
+    /// Log to stderr in more detail; repeatable
     #[arg(short, long, global = true, action = ArgAction::Count)]
     pub(crate) verbose: u8,
 
@@ -182,8 +189,9 @@ pub(crate) struct GlobalArgs {
 }
 
 impl GlobalArgs {
-    /// The URLs of the stores, from whichever source has set them. The filter is only defensive,
-    /// since the configuration has dropped empty ones. None at all means the default store.
+    /// Returns the store URLs, whichever source set them. An empty list means the default store.
+    ///
+    /// The filter is only defensive: the configuration has already dropped empty URLs.
     pub(crate) fn stores(&self) -> Vec<&str> {
         self.store.iter().map(String::as_str).filter(|url| !url.is_empty()).collect()
     }
@@ -193,132 +201,142 @@ impl GlobalArgs {
 pub(crate) enum Command {
     /// Run a command while holding a lock
     ///
-    /// leaselock waits for the lock, runs your command (CMD), and releases the lock when CMD ends.
-    /// Meanwhile it renews the lease, and stops CMD if the lease is lost.
+    /// leaselock waits for the lock, runs your command (CMD), and releases the lock when CMD exits.
+    /// While CMD runs, leaselock renews the lease, and stops CMD if the lease is lost.
     #[command(after_help = help::short!("run"), after_long_help = help::long!("run", "exit_codes"))]
     Run(Box<RunArgs>),
     /// Run a service on one of many hosts, with the others on standby
     ///
-    /// For leader election, start `elect` with the same NAME on every host. The one that acquires
-    /// the lock NAME is the leader, and runs CMD. The others wait with no timeout. When CMD exits
-    /// on its own, the leader releases the lock and exits.
+    /// For leader election, start `elect` with the same NAME on every host. The host that acquires
+    /// the lock NAME becomes the leader and runs CMD, while the others wait with no timeout. When
+    /// CMD exits on its own, the leader releases the lock and exits.
     #[command(after_help = help::short!("elect"), after_long_help = help::long!("elect"))]
     Elect(ElectArgs),
-    /// Run a command once for each line of stdin, shared among hosts
+    /// Run a command once per line of stdin, sharing work across hosts
     ///
-    /// Start the same command on any number of hosts, at any time. They share the items, take over
-    /// those of a host that dies, and exit when every item is done or has failed. To resume after a
-    /// failure or an interruption, rerun the command.
+    /// Each line is an item. Start the same command on any number of hosts, at any time. The hosts
+    /// divide the items between them, take over the items of a host that dies, and exit once every
+    /// item has succeeded or failed. To resume after a failure or an interruption, rerun the
+    /// command.
     #[command(after_help = help::short!("each"), after_long_help = help::long!("each"))]
     Each(EachArgs),
     /// Hold a lock for a program in any language, over stdin and stdout
     ///
-    /// Start `hold` as a child process, with pipes as its stdin and stdout. It acquires the lock,
-    /// renews the lease, and prints each event as a line of JSON. Unlike `run`, it cannot stop your
-    /// work: your program must do that when the `lost` event arrives or the stdout of `hold`
-    /// closes. `hold` never uses the default store, so set --store or LEASELOCK_STORE.
+    /// Start `hold` as a child process, with pipes for its stdin and stdout. It acquires the lock,
+    /// renews the lease, and prints each event as a line of JSON.
+    ///
+    /// Unlike `run`, `hold` cannot stop your work. Your program must stop by itself when it
+    /// receives the `lost` event, or when `hold` closes its stdout.
+    ///
+    /// `hold` refuses to run without a configured store, so set --store or LEASELOCK_STORE.
     #[command(after_help = help::short!("hold"), after_long_help = help::long!("hold"))]
     Hold(HoldArgs),
     /// Acquire a lock and exit, so that a later step can release it
     #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Acquire(AcquireArgs),
-    /// Renew the lease of a lock from `acquire`
+    /// Renew the lease on a lock taken with `acquire`
     #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Renew(RenewArgs),
-    /// Release a lock from `acquire`
+    /// Release a lock taken with `acquire`
     ///
-    /// Repeating a release is safe, because it never frees the lock of another holder. But the
-    /// handle is deleted, unless the store did not respond, so a second `release --handle` exits
-    /// with 78.
+    /// It is safe to repeat a release: it never frees another holder's lock. However, `release`
+    /// deletes the handle file, so a second `release --handle` exits with 78. After a store error,
+    /// the file is kept so that you can retry.
     #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Release(ReleaseArgs),
     /// List the locks that are in use, and their holders
     ///
-    /// The table lists the locks that are held, expired or unreadable, and the `run --once` keys
-    /// whose work is running. AGE says how long the holder has had the lock, and LEFT how long its
-    /// lease lasts unless it is renewed.
+    /// The table shows locks that are held, expired or unreadable, and `run --once` keys whose work
+    /// is running. AGE is how long the holder has had the lock. LEFT is how long its lease will
+    /// last without a renewal.
     ///
-    /// `ls` sends one request for each name, free ones too, so in a large store give a PREFIX,
-    /// --since or --names. With more than 500 names to read, the table is printed as it is read,
-    /// and sorted only in parts.
+    /// `ls` sends one request per name, even for free locks, so in a large store use a PREFIX,
+    /// --since or --names. If there are more than 500 names to read, rows are printed as they
+    /// arrive and are only partly sorted.
     #[command(after_help = help::short!("ls"), after_long_help = help::long!("ls"))]
     Ls(LsArgs),
     /// Show one lock: its holders, waiters, payload and history
     ///
-    /// For a `run --once` key, it also shows the result, the failed attempts and the period.
-    /// For an `each` prefix, it counts the items that succeeded, and lists those that are
-    /// running or have failed. That takes one read per key directly under the prefix.
+    /// For a `run --once` key, this also shows the result, the failed attempts and the period.
+    ///
+    /// For an `each` prefix, it counts the items that succeeded and lists those that are running or
+    /// have failed. This takes one read per key directly under the prefix.
     #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]
     Show(ShowArgs),
     /// List the past holders of a lock, and how each hold ended
     #[command(after_help = help::short!("history"), after_long_help = help::long!("history"))]
     History(HistoryArgs),
-    /// Show how jobs are doing, and fail if one needs attention
+    /// Show the status of jobs, and fail if any needs attention
     ///
-    /// It prints a row for each `run --once-per` job, checked against its schedule. It is
-    /// read-only, so any host can run it. For a batch of `each`, use `show`.
-    /// With --quiet it prints only what needs attention.
+    /// `status` checks each `run --once-per` job against its schedule and prints one row per job.
+    /// With --quiet, it prints only what needs attention. It is read-only, so any host can run it.
+    /// For a batch from `each`, use `show` instead.
     #[command(after_help = help::short!("status"), after_long_help = help::long!("status"))]
     Status(StatusArgs),
     /// Remove a job from the `status` list
     ///
-    /// Its records stay as they are, and it returns to the list if it runs again.
+    /// The job's records are not changed, and it returns to the list if it runs again.
     #[command(after_help = help::short!("retire"), after_long_help = help::long!("retire"))]
     Retire(RetireArgs),
-    /// Take a lock away from its holder, such as a job that hangs
+    /// Take a lock away from its holder, such as a hung job
     ///
-    /// The holder notices at its next renewal, and stops. To keep the next job from overlapping
-    /// with it, the lock stays busy until it has stopped or its lease expires. But a lock from
-    /// `acquire` that was never renewed is free immediately, and nothing stops its holder's work. A
-    /// break never erases a key's success: `leaselock forget` does that.
+    /// The holder notices the break at its next renewal, and stops. The lock stays busy until the
+    /// holder has stopped or its lease expires, so that the next job does not overlap with it.
     ///
-    /// In a terminal, `break` asks you to confirm. A script needs --expect-token or --force.
+    /// The exception is a lock from `acquire` that was never renewed: it is freed immediately, and
+    /// nothing stops its holder's work.
+    ///
+    /// A break never erases a key's success. Use `leaselock forget` for that.
+    ///
+    /// In a terminal, `break` asks for confirmation. In a script, pass --expect-token or --force.
     #[command(after_help = help::short!("break"), after_long_help = help::long!("break"))]
     Break(BreakArgs),
-    /// Erase a success or the failures of --once, so that it runs again
+    /// Erase a --once key's success or failures so that it runs again
     ///
-    /// The history then shows `forgotten` for a success, or `reset` for failed attempts. Work that
-    /// is still running is left alone: `break` stops it. With --once-per, the period is
-    /// erased too, so the next run does not warn of missed ones.
+    /// The history then shows `forgotten` for a success, or `reset` for failed attempts. For a
+    /// --once-per job, the period is erased too, so the next run does not warn about missed
+    /// periods. Work that is still running is not affected; use `break` to stop it.
     ///
-    /// PREFIX/ITEM names an item of `each`. To run a whole batch again, choose a new prefix.
+    /// To forget one item of `each`, pass PREFIX/ITEM. To rerun a whole batch, choose a new prefix.
     ///
-    /// In a terminal, `forget` asks you to confirm. A script needs --expect-token or --force.
+    /// In a terminal, `forget` asks for confirmation. In a script, pass --expect-token or --force.
     #[command(after_help = help::short!("forget"), after_long_help = help::long!("forget"))]
     Forget(ForgetArgs),
     /// Change the limit of a semaphore while it is in use
     ///
-    /// Run this first, and then change --limit on one host after another. The new limit applies to
-    /// all of them immediately. Commands that still pass one of the last eight limits keep working,
-    /// with a warning, unless their --permits exceed the new limit.
+    /// Run `resize` first, then update --limit on each host in turn. The new limit applies to all
+    /// hosts immediately. Commands that still pass one of the last eight limits keep working, with
+    /// a warning, unless their --permits exceed the new limit.
     ///
-    /// A lower limit stops nobody. Waiters get their turn when enough holders have finished.
+    /// Lowering the limit does not stop any holder. Waiters get their turn once enough holders have
+    /// finished.
     #[command(after_help = help::short!("resize"), after_long_help = help::long!("resize"))]
     Resize(ResizeArgs),
     /// Delete locks and keys that have been unused for a while
     ///
-    /// Every name leaves a small object in the store, its record, so names such as payments/42 pile
-    /// up. You can prune while the locks are in use, and on several hosts concurrently.
+    /// Every name leaves a small record in the store, so names such as payments/42 accumulate over
+    /// time. You can prune while the locks are in use, and from several hosts concurrently.
     #[command(after_help = help::short!("prune"), after_long_help = help::long!("prune"))]
     Prune(PruneArgs),
     /// Turn any string into a valid part of a lock name or key
     ///
-    /// Use it for input that you do not control, such as an email address. Different strings never
-    /// give the same result, and the libraries escape in the same way.
+    /// Use this for input that you do not control, such as an email address. Different strings
+    /// never give the same result, and the leaselock libraries use the same escaping.
     #[command(after_help = help::short!("escape"), after_long_help = help::long!("escape"))]
     Escape(EscapeArgs),
     /// Create the directory of a file:// store
     ///
-    /// Other commands do not create it, because it may belong to a network share that is not
-    /// mounted, and locks in a local directory would not keep other hosts out.
+    /// Other commands do not create the directory, because it may be on a network share that is not
+    /// mounted. They would then keep their locks in a local directory, which would not exclude
+    /// other hosts.
     #[command(after_help = help::short!("init"), after_long_help = help::long!("init"))]
     Init,
     /// Check whether a store can hold locks
     ///
-    /// If several processes race to write the same object, the store must let only one succeed.
-    /// `doctor` tests that, your permissions and the store's clock, with scratch objects under
-    /// .leaselock/. It then says which of plain locks, queues, the retention of --once and pruning
-    /// work with your credentials, and what to change.
+    /// When several processes race to write the same object, the store must let only one succeed.
+    /// `doctor` tests this, along with your permissions and the store's clock, using scratch
+    /// objects under .leaselock/. It then reports which features work with your credentials (plain
+    /// locks, queues, --once retention and pruning), and what to change.
     #[command(after_help = help::short!("doctor"), after_long_help = help::long!("doctor"))]
     Doctor(DoctorArgs),
     /// Show each setting and where it comes from, without secrets
@@ -334,8 +352,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Whether variables and the configuration file apply to it. These three use no setting, and
-    /// must work even if the configuration is faulty.
+    /// Whether to load environment variables and the configuration file for this subcommand. The
+    /// three exceptions use no settings, and must work even if the configuration is broken.
     pub(crate) fn is_configured(&self) -> bool {
         !matches!(self, Self::Completions(_) | Self::Man(_) | Self::Escape(_))
     }

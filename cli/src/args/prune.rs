@@ -1,6 +1,6 @@
 //! Options of `prune`.
 //!
-//! The doc comments of fields and variants are the text of `--help`.
+//! Doc comments on fields and variants become the `--help` text.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use super::values::{duration, not_empty};
 pub(crate) struct PruneArgs {
     /// Delete only names with this prefix, such as payments/
     ///
-    /// Without it, `prune` also deletes what dead processes left under .leaselock/.
+    /// Without a prefix, `prune` also deletes objects that dead processes left under .leaselock/.
     #[arg(value_parser = not_empty)]
     pub(crate) prefix: Option<String>,
     /// Minimum idle time, at least 1h
     #[arg(long, value_name = "DUR", default_value = "30d", value_parser = age)]
     pub(crate) older_than: Duration,
-    /// Also delete these kinds of old records; separate several with commas
+    /// Also delete these kinds of old records (comma-separated)
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     #[arg(hide_short_help = true)]
     pub(crate) also: Vec<Also>,
@@ -33,14 +33,15 @@ pub(crate) struct PruneArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Also {
-    /// Locks with a payload, which is data that a holder has attached. The payload is lost
+    /// Locks with a payload (data attached by a holder). The payload is lost
     Payloads,
-    /// Locks and keys whose last holder crashed, failed or was stopped. The next holder is not told
-    /// that work may be half done, and a key that ran out of attempts runs again
+    /// Locks and keys whose last holder crashed, failed or was stopped. The next holder will not be
+    /// told that work may be half done, and a key that ran out of attempts will run again
     Crashes,
 }
 
-/// Parses `--older-than`. The library would refuse a short age too, but could not name the option.
+/// Parses `--older-than`. The library also rejects an age that is too short, but its error couldn't
+/// name the option.
 fn age(text: &str) -> Result<Duration, String> {
     let age = duration(text)?;
     if age < PruneOptions::MIN_AGE {

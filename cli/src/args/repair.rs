@@ -1,6 +1,7 @@
-//! Options of `break`, `forget`, `resize` and `retire`, which change a record without holding it.
+//! Options of `break`, `forget`, `resize` and `retire`, which change a record without holding its
+//! lock.
 //!
-//! The doc comments of fields are the text of `--help`.
+//! Doc comments on fields become the `--help` text.
 
 use clap::{ArgGroup, Args};
 use leaselock::FencingToken;
@@ -15,23 +16,26 @@ pub(crate) struct BreakArgs {
     pub(crate) lock: String,
     /// Break only the holder with this token, from `show`
     ///
-    /// Threads of one process can pass a lease on without telling the store, so this can still hit
-    /// a later holder in that process. Where that is possible, --now is refused with this option.
+    /// Threads in one process can hand a lease to each other without telling the store, so the
+    /// break can still affect a later holder in the same process. For such a lease, this option
+    /// cannot be combined with --now.
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) expect_token: Option<FencingToken>,
     /// Break whoever holds the lock, without asking
     ///
-    /// If the lock's record is unreadable, this replaces it, and the lock is free immediately, even
-    /// if a newer leaselock or another tool holds it. If nobody holds the lock, it empties the
-    /// queue, where a dead job can block others for up to a minute. Live jobs rejoin the queue.
+    /// If the lock's record is unreadable, this replaces it and frees the lock immediately, even if
+    /// a newer version of leaselock or another tool holds it.
+    ///
+    /// If nobody holds the lock, this empties its queue, where a dead job can block others for up
+    /// to a minute. Live jobs rejoin the queue.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Free the lock now; only if the holder is dead
+    /// Free the lock now (only for a dead holder)
     ///
-    /// A live holder would keep running and overlap with the next one.
+    /// If the holder is still alive, it keeps running and overlaps with the next holder.
     #[arg(long)]
     pub(crate) now: bool,
-    /// The reason, for the history
+    /// Record why in the history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
 }
@@ -39,26 +43,26 @@ pub(crate) struct BreakArgs {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
 pub(crate) struct ForgetArgs {
-    /// A key of `run --once` or `hold --once`, or PREFIX/ITEM of `each`
+    /// A `run --once` or `hold --once` key, or PREFIX/ITEM for `each`
     #[arg(value_name = "KEY")]
     pub(crate) key: String,
     /// Erase only the run with this token, from `show`
     ///
-    /// If a later run has succeeded by now, nothing changes. For a key that has failed, pass the
+    /// If a later run has succeeded in the meantime, nothing is erased. For a failed key, pass the
     /// token of its last failure.
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) expect_token: Option<FencingToken>,
     /// Erase whatever is recorded, without asking
     #[arg(long)]
     pub(crate) force: bool,
-    /// The reason, for the history
+    /// Record why in the history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ResizeArgs {
-    /// The name of a semaphore, as in `run --limit`
+    /// The semaphore's name, as in `run --limit`
     #[arg(value_name = "LOCK")]
     pub(crate) lock: String,
     /// The new number of permits, 1 to 65536
@@ -68,7 +72,7 @@ pub(crate) struct ResizeArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct RetireArgs {
-    /// The key of `run --once-per`
+    /// A `run --once-per` key
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 }

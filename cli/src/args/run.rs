@@ -1,7 +1,7 @@
 //! Options of `run` and `elect`.
 //!
-//! `elect`, `each` and `hold` convert their options into [`RunArgs`], so that the code behind them
-//! knows only that type. The doc comments of fields are the text of `--help`.
+//! `elect`, `each` and `hold` convert their options into [`RunArgs`], so the rest of the code deals
+//! with only that type. Doc comments on fields become the `--help` text.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -19,23 +19,23 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
 
-    /// Exit with 0 immediately, and skip CMD
+    /// Skip CMD and exit with 0 immediately
     #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
     #[arg(help_heading = help::BUSY)]
     pub(crate) skip_if_busy: bool,
 
     /// Wait in FIFO order
     ///
-    /// Otherwise a waiter joins the queue only when it notices others, or after half of its --ttl,
-    /// so give --fair to all commands if the order matters. --shared, --exclusive and --limit
-    /// always queue. The queue needs list and delete permissions.
+    /// By default, a waiter joins the queue only once it notices other waiters, or after half its
+    /// --ttl. If the order matters, pass --fair to every command. --shared, --exclusive and --limit
+    /// always queue. Queueing requires list and delete permissions.
     #[arg(long, help_heading = help::BUSY)]
     pub(crate) fair: bool,
 
     /// About how long a crash blocks the lock
     ///
-    /// This is the lease's time to live, 1s to 24h. It does not limit how long the work may take,
-    /// because leaselock keeps renewing the lease [env: LEASELOCK_TTL]
+    /// This is the lease's time to live, from 1s to 24h. It does not limit how long the work may
+    /// take, because leaselock keeps renewing the lease [env: LEASELOCK_TTL]
     #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
@@ -45,22 +45,22 @@ pub(crate) struct RunArgs {
 
     /// If CMD fails or is stopped, store its stderr tail
     ///
-    /// `leaselock show` then prints its last 4 KiB on any host, with any secrets in it. If stderr
-    /// is a terminal, nothing is kept [env: LEASELOCK_KEEP_STDERR]
+    /// `leaselock show` then prints the last 4 KiB of stderr on any host, including any secrets in
+    /// it. Nothing is stored if stderr is a terminal [env: LEASELOCK_KEEP_STDERR]
     #[arg(long, hide_short_help = true)]
     pub(crate) keep_stderr: bool,
 
-    /// Hold LOCK as a reader, together with other readers
+    /// Hold LOCK as a reader, alongside other readers
     #[arg(long, help_heading = help::KINDS)]
     pub(crate) shared: bool,
 
-    /// Hold LOCK as the writer, while readers and other writers wait
+    /// Hold LOCK as the writer, excluding readers and other writers
     #[arg(long, help_heading = help::KINDS)]
     pub(crate) exclusive: bool,
 
     /// Let up to M commands hold LOCK at a time (a semaphore)
     ///
-    /// All must give the same M, 1 to 65536, which `leaselock resize` changes.
+    /// Every command must pass the same M, from 1 to 65536. To change it, use `leaselock resize`.
     #[arg(long, value_name = "M", help_heading = help::KINDS)]
     pub(crate) limit: Option<u32>,
 
@@ -71,10 +71,10 @@ pub(crate) struct RunArgs {
 
     /// Skip CMD if it has succeeded before, on any host
     ///
-    /// LOCK is then a key, which names one piece of work, such as payments/42. A plain `run` or
-    /// `acquire` of the same name waits for that work and blocks it, but does not count as a
-    /// success.
-    // `--once-per` sets it too, because all that holds for a key holds for each of its periods.
+    /// LOCK is then a key: the name of one piece of work, such as payments/42. A plain `run` or
+    /// `acquire` of the same name never overlaps with that work (each waits for the other), but
+    /// does not count as a success.
+    // `--once-per` implies this flag, because every rule for a key also applies to each period.
     #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
     #[arg(help_heading = help::ONCE)]
     pub(crate) once: bool,
@@ -93,16 +93,15 @@ pub(crate) struct RunArgs {
 
     /// At the end, print a JSON report to stderr
     ///
-    /// Its `outcome` field distinguishes CMD's exit codes from leaselock's: it is `completed` if
-    /// CMD ran to completion under the lock. Other fields are token, exit_code, waited_ms and
-    /// held_ms.
+    /// Use the `outcome` field to tell CMD's exit codes from leaselock's: it is `completed` if CMD
+    /// ran to completion under the lock. Other fields are token, exit_code, waited_ms and held_ms.
     #[arg(long)]
     pub(crate) json: bool,
 
     /// The name of the lock, such as etl/nightly
     ///
-    /// If you name several, you get all or none. They must be plain locks in one store, and are
-    /// acquired in sorted order, so two commands cannot deadlock.
+    /// If you name several locks, you get all of them or none. They must be plain locks in the same
+    /// store. They are acquired in sorted order, so two commands cannot deadlock.
     #[arg(value_name = "LOCK", required = true)]
     pub(crate) locks: Vec<String>,
 
@@ -110,7 +109,7 @@ pub(crate) struct RunArgs {
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 
-    // Not an option: `elect` sets it.
+    // Not a command-line option. Set by `elect`.
     #[arg(skip)]
     pub(crate) is_election: bool,
 }
@@ -119,7 +118,7 @@ pub(crate) struct RunArgs {
 pub(crate) struct ElectArgs {
     /// About how long a crash leaves no leader
     ///
-    /// This is the lease's time to live, 1s to 24h [env: LEASELOCK_TTL]
+    /// This is the lease's time to live, from 1s to 24h [env: LEASELOCK_TTL]
     #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
@@ -133,21 +132,23 @@ pub(crate) struct ElectArgs {
 
     /// CMD's grace period between SIGTERM and SIGKILL
     ///
-    /// After an external SIGTERM, a script's child processes get theirs after three quarters of
-    /// this. The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s needs --ttl
-    /// 60s [env: LEASELOCK_KILL_GRACE]
+    /// The default is a sixth of --ttl, up to 5s. The maximum is a third of --ttl, so 20s requires
+    /// --ttl 60s.
+    ///
+    /// When leaselock forwards a SIGTERM to a script, the script's child processes get SIGTERM
+    /// after three quarters of this period [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) kill_grace: Option<Duration>,
 
     /// At the end, print a JSON report to stderr
     ///
-    /// It has the fields of `run`: `token` is the last term, and `waited_ms` and `held_ms` are
-    /// totals.
+    /// The fields are the same as for `run`. `token` is the number of the last term, and
+    /// `waited_ms` and `held_ms` are totals over all terms.
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// The name of the election and of its lock, such as etl/scheduler
+    /// The name of the election and its lock, such as etl/scheduler
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 

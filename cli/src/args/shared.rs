@@ -1,6 +1,6 @@
-//! The groups of options that several of `run`, `elect`, `each`, `hold` and `acquire` have.
+//! Option groups shared by two or more of `run`, `elect`, `each`, `hold` and `acquire`.
 //!
-//! The doc comments of fields are the text of `--help`.
+//! Doc comments on fields become the `--help` text.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ pub(crate) struct BusyArgs {
 
     /// Wait at most this long, such as 5m [default: forever]
     ///
-    /// The exit code is then 75. The check of a new store, which takes a few seconds, does not
-    /// count as waiting, not even with --no-wait [env: LEASELOCK_WAIT]
+    /// On timeout, the exit code is 75. Checking a new store takes a few seconds, which do not
+    /// count as waiting, even with --no-wait [env: LEASELOCK_WAIT]
     #[arg(short, long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::BUSY)]
     pub(crate) wait: Option<Duration>,
@@ -33,21 +33,22 @@ pub(crate) struct BusyArgs {
 }
 
 impl BusyArgs {
-    /// How long to wait: zero does not wait, and `None` waits forever. `config::configure` has
-    /// already merged `LEASELOCK_WAIT` and the configuration file into `wait`, so `None` means that
-    /// no source sets a limit. `--no-wait` wins over all of them.
+    /// Returns the wait timeout. Zero means don't wait, and `None` means wait forever.
+    ///
+    /// `config::configure` has already merged `LEASELOCK_WAIT` and the configuration file into
+    /// `wait`. `--no-wait` overrides all of these.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         if self.no_wait { Some(Duration::ZERO) } else { self.wait }
     }
 
-    /// The exit code for a busy lock or a wait that has timed out: that of `-E`, or else 75. With
-    /// `-E`, a script can choose one that its own command never returns.
+    /// Returns the exit code for a busy lock or a wait timeout: the value of `-E`, or 75 by
+    /// default. `-E` lets a script pick a code that its own command never returns.
     pub(crate) fn exit_code(&self) -> u8 {
         self.conflict_exit_code.unwrap_or(exit::BUSY)
     }
 }
 
-/// How a holder describes itself, and how a waiter checks such a description.
+/// How a holder identifies itself, and how a waiter checks whether the holder is dead.
 #[derive(Args, Debug, Default)]
 pub(crate) struct OwnerArgs {
     /// Your label in `ls` and `show` [default: user name]
@@ -56,17 +57,19 @@ pub(crate) struct OwnerArgs {
     #[arg(long, value_name = "LABEL")]
     pub(crate) owner: Option<String>,
 
-    /// Why you hold the lock, for `show` [default: the name of CMD, if any]
+    /// Why you hold the lock, for `show` [default: CMD's name, if any]
     #[arg(long, value_name = "TEXT", hide_short_help = true)]
     pub(crate) note: Option<String>,
 
-    /// Free a busy lock immediately if this shell command says that its holder is dead
+    /// Free a busy lock immediately if this shell command reports its holder dead
     ///
-    /// CHECK gets the holder as JSON on stdin, with the fields owner.label, owner.host, owner.note
-    /// and token, which is 0 for a waiter ahead of you. It frees the lock by printing `gone` and
-    /// exiting with 0, so it must be sure: a live holder would overlap with the next one. It
-    /// runs after 0.25s of waiting, then with exponential backoff up to 30s, and is killed after
-    /// 30s. With --no-wait it runs once. For example:
+    /// CHECK receives the holder as JSON on stdin, with the fields owner.label, owner.host,
+    /// owner.note and token. For a waiter ahead of you in the queue, token is 0. To free the lock,
+    /// CHECK prints `gone` and exits with 0. It must be certain, because a live holder would
+    /// overlap with the next one.
+    ///
+    /// CHECK first runs after 0.25s of waiting, and then with exponential backoff up to 30s. With
+    /// --no-wait, it runs once. It is killed if it takes more than 30s. For example:
     ///
     /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
     #[arg(long, value_name = "CHECK")]
@@ -76,17 +79,18 @@ pub(crate) struct OwnerArgs {
 }
 
 impl OwnerArgs {
-    /// The name under which others see this holder, for example in `leaselock ls`.
+    /// Returns the label that identifies this holder, for example in `leaselock ls`. Defaults to
+    /// the current user's name.
+    ///
     /// `config::configure` has already merged `--owner`, `LEASELOCK_OWNER` and the configuration
-    /// file into `owner`, in that order of precedence. If none of them sets it, it is the name of
-    /// the current user. It is only a description: two holders with the same label still exclude
-    /// each other.
+    /// file into `owner`, in that order of precedence. The label is purely descriptive: two holders
+    /// with the same label still exclude each other.
     pub(crate) fn label(&self) -> String {
         self.owner.clone().unwrap_or_else(format::user)
     }
 }
 
-/// How the user's command is paused or stopped when its lease ends.
+/// How the child is paused or stopped when the lease ends.
 #[derive(Args, Debug, Default)]
 pub(crate) struct StopArgs {
     /// What to do with CMD if the lease is lost [env: LEASELOCK_ON_LOST]
@@ -96,14 +100,18 @@ pub(crate) struct StopArgs {
 
     /// CMD's grace period between SIGTERM and SIGKILL
     ///
-    /// After an external SIGTERM, a script's child processes get theirs after three quarters of
-    /// this. The default is a sixth of --ttl, up to 5s. The maximum is a third, so 20s needs --ttl
-    /// 60s. A shorter --max-hold takes the place of --ttl here [env: LEASELOCK_KILL_GRACE]
+    /// The default is a sixth of --ttl, up to 5s. The maximum is a third of --ttl, so 20s requires
+    /// --ttl 60s. If --max-hold is shorter than --ttl, both are based on --max-hold instead.
+    ///
+    /// When leaselock forwards a SIGTERM to a script, the script's child processes get SIGTERM
+    /// after three quarters of this period [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) kill_grace: Option<Duration>,
 
-    /// How long CMD may stay paused while the lease cannot be renewed; 0s ends it instead
+    /// How long CMD may stay paused while the lease cannot be renewed
+    ///
+    /// With 0s, CMD is terminated instead of paused.
     #[arg(long, value_name = "DUR", default_value = "1m", value_parser = duration)]
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) max_pause: Duration,
@@ -120,20 +128,20 @@ pub(crate) enum OnLost {
     Warn,
 }
 
-/// The options for a key of `--once` or `--once-per`.
+/// Options for a `--once` or `--once-per` key.
 #[derive(Args, Debug, Default)]
 pub(crate) struct KeyArgs {
     /// How long a --once success is kept, 1s to 100 years [default: forever]
     ///
-    /// After that, the same key runs the work again, and `leaselock prune` may delete it.
+    /// After this time, the same key runs the work again, and `leaselock prune` may delete the key.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) retention: Option<Duration>,
 
     /// Give up after N attempts [default: no limit]
     ///
-    /// Attempts count if they fail, crash or are stopped. Later calls exit with 123 until you raise
-    /// N or run `leaselock forget`. With --once-per, each period has N attempts.
+    /// Every attempt that fails, crashes or is stopped counts. After N of them, calls exit with 123
+    /// until you raise N or run `leaselock forget`. With --once-per, each period gets N attempts.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = help::ONCE)]
     pub(crate) max_attempts: Option<u32>,
@@ -143,43 +151,48 @@ pub(crate) struct KeyArgs {
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) retry_after: Option<Duration>,
 
-    /// Exit with 65 if the key succeeded with a different TEXT, such as another amount
+    /// Exit with 65 if the key already succeeded with a different TEXT
     ///
-    /// Only a hash is stored. In a JSON object or array, whitespace and member order do not
-    /// matter.
+    /// Use this to catch a key that is reused for a different request, such as another amount. Only
+    /// a hash of TEXT is stored. If TEXT is a JSON object or array, whitespace and member order are
+    /// ignored.
     #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) fingerprint: Option<String>,
 
-    /// Accept a key with a word such as null or None, which usually means a missing value
+    /// Accept a key that contains a word such as null or None
+    ///
+    /// Such a word usually comes from a missing value, so it is refused by default.
     #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) trust_key: bool,
 }
 
-/// The schedule of work that runs once in each period.
+/// Options for work that runs once per period.
 #[derive(Args, Debug, Default)]
 pub(crate) struct ScheduleArgs {
-    /// Like --once, in each period, such as @daily
+    /// Like --once, but per period, such as @daily
     ///
     /// SCHEDULE can also be a cron expression such as '30 1 * * *', or a duration such as 10m. A
-    /// success counts until the next scheduled time. A call up to 30s early, and within a tenth of
-    /// the period, waits for that time, even with --no-wait. Runs never overlap. A call that is
-    /// still waiting when its period ends exits with 75. Missed periods cause a warning, but are
-    /// not backfilled.
+    /// success counts until the next scheduled time, and runs never overlap. Missed periods cause a
+    /// warning, but are not backfilled.
+    ///
+    /// A call that starts slightly early (by at most 30s, and at most a tenth of the period) waits
+    /// for the scheduled time, even with --no-wait. A call that is still waiting when its period
+    /// ends exits with 75.
     #[arg(long, value_name = "SCHEDULE", group = "kind", conflicts_with = "retention")]
     #[arg(help_heading = help::ONCE)]
     once_per: Option<String>,
 
     /// Your scheduler's time zone, such as Europe/Berlin or UTC
     ///
-    /// Every SCHEDULE needs one, unless it has even intervals of at most an hour, as 10m has.
+    /// Required, unless SCHEDULE repeats at even intervals of at most an hour, such as 10m.
     #[arg(long, value_name = "TIMEZONE")]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     timezone: Option<String>,
 }
 
 impl ScheduleArgs {
-    /// The schedule of `--once-per`, if that is given.
+    /// Parses the `--once-per` schedule. Returns `None` if the option wasn't given.
     pub(crate) fn parse(&self) -> leaselock::Result<Option<Schedule>> {
         let parse = |text| Schedule::parse(text, self.timezone.as_deref());
         self.once_per.as_deref().map(parse).transpose()

@@ -1,7 +1,8 @@
-//! Store options, such as a region or credentials, and which of them go where.
+//! Store options, such as a region or credentials.
 //!
-//! The configuration collects them from the command line, from variables and from `leaselock.toml`.
-//! This module decides which of them a given store gets, and which the child may see.
+//! The configuration collects options from the command line, environment variables and
+//! `leaselock.toml`. This module decides which of them apply to a given store, and which ones the
+//! child (the user's command) may see.
 
 use std::collections::BTreeMap;
 
@@ -10,53 +11,55 @@ use url::{Url, form_urlencoded};
 use crate::output::exit::CliError;
 use crate::output::redact;
 
-/// In the child's URL, `withheld.NAME=ORIGIN` stands for a secret option that we have left out. The
-/// library refuses such a URL unless it gets that option in another way.
+/// Marks a secret option that we've removed from the child's store URL, as `withheld.NAME=ORIGIN`.
+/// The library rejects such a URL unless the option is supplied some other way.
 const WITHHELD: &str = "withheld.";
 
 #[derive(Debug, Default)]
 pub(crate) struct StoreSettings {
     options: Vec<StoreOption>,
-    /// The source of the store's URL, unless that is the command line.
+    /// Where the store's URL was set. `None` for the command line or the default store.
     url_origin: Option<String>,
 }
 
 #[derive(Debug)]
 pub(crate) struct StoreOption {
-    /// In lower case.
+    /// The name in lower case.
     pub(crate) name: String,
     /// The name as the user wrote it.
     pub(crate) written_name: String,
     pub(crate) value: String,
-    /// The option, the variable or the line of the file that has set it.
+    /// The command-line option, environment variable or configuration file line that set it.
     pub(crate) origin: String,
     pub(crate) is_from_command_line: bool,
 }
 
 impl StoreSettings {
-    /// Adds an option that has won in the configuration. That has one for each name, so we need not
-    /// look for duplicates.
+    /// Adds an option. The configuration has already resolved precedence and passes each name only
+    /// once, so there's no check for duplicates.
     pub(crate) fn add_option(&mut self, option: StoreOption) {
         self.options.push(option);
     }
 
-    /// Notes the variable or the line of the file that has set the store's URL.
+    /// Records which environment variable or configuration file line set the store's URL.
     pub(crate) fn set_url_origin(&mut self, origin: String) {
         self.url_origin = Some(origin);
     }
 
-    /// The names and values of the options for the store at `url`.
+    /// Returns the name and value of each option that applies to the store at `url`.
     pub(crate) fn options(&self, url: &str) -> impl Iterator<Item = (&str, &str)> {
         self.options_for(url).into_iter().map(|option| (&*option.name, &*option.value))
     }
 
-    /// The options that apply to the store at `url`.
+    /// Returns the options that apply to the store at `url`.
     ///
-    /// What the user has typed on the command line is meant for this store, so we always pass that
-    /// on. Of the rest we leave out the options of other providers, so that secrets stay with their
-    /// provider, and `--store file:///…` works in spite of a configured `aws_region`. And a secret
-    /// that an outer command has withheld must come from where that command has found it. One from
-    /// another place, such as another profile, would make us act as somebody else.
+    /// Options from the command line always apply, since the user meant them for this store.
+    /// Options from other sources are skipped in two cases:
+    ///
+    /// - The option belongs to another provider. This keeps secrets with their provider, and lets
+    ///   `--store file:///…` work even if `aws_region` is configured.
+    /// - An outer leaselock withheld this secret, and got it from a different origin. Using ours,
+    ///   perhaps from another profile, would authenticate us as someone else.
     fn options_for(&self, url: &str) -> Vec<&StoreOption> {
         let foreign = foreign_prefixes(url);
         let in_url = options_in(url);
@@ -69,18 +72,20 @@ impl StoreSettings {
         self.options.iter().filter(applies).collect()
     }
 
-    /// The URL by which the child can find the store: `opened`, with its options. `url` is what the
-    /// user gave, and `opened` is what the library reports for it, without options.
+    /// Builds the store URL to pass to the child: `opened` plus the store's options. `url` is what
+    /// the user gave, and `opened` is the URL that the library reports for it, which has no
+    /// options.
     ///
-    /// Without an option such as the endpoint, a nested command would look for the lock on another
-    /// server. Secrets are [`WITHHELD`], because the URL may end up in logs. The exception is a `url`
-    /// that `is_inherited`: the child would have had its secrets in this very variable without us.
+    /// The options are included because a nested call that lacked the endpoint, say, would look for
+    /// the lock on another server. Secrets are [`WITHHELD`], because the URL may end up in logs. If
+    /// `url` `is_inherited` from `LEASELOCK_STORE`, its own secrets are kept: the child would have
+    /// inherited them in that same variable anyway.
     pub(crate) fn address(&self, url: &str, opened: &str, is_inherited: bool) -> String {
-        // This is only defensive. Options cannot be added to something that is no URL.
+        // Defensive: we can't add options to something that isn't a URL.
         let Ok(mut address) = Url::parse(opened) else { return opened.to_owned() };
 
-        // Each value, with its origin unless the child may see it whatever it is. Options in the URL
-        // win over the configured ones.
+        // Maps each name to its value and origin. The origin is `None` if the child may see the
+        // value even if it's a secret. Options in the URL override configured ones.
         let mut options = BTreeMap::new();
         for option in self.options_for(url) {
             options.insert(option.name.clone(), (option.value.clone(), Some(&*option.origin)));
@@ -91,8 +96,9 @@ impl StoreSettings {
             options.insert(name, (value, if is_public { None } else { Some(url_origin) }));
         }
 
-        // The id of a key goes with its secret, or it would win over that of a pair which the child
-        // is given. Without any secret, an id stands for itself, as that of a managed identity does.
+        // Withhold a key id along with its secret. Otherwise it would override the id of a key pair
+        // that the child gets elsewhere. If there are no secrets, an id works on its own (a managed
+        // identity's, for example), so it's passed on.
         let has_secrets = options
             .iter()
             .any(|(name, (value, origin))| origin.is_some() && is_secret(name, value));
@@ -103,15 +109,15 @@ impl StoreSettings {
                 Some(origin) if is_id_of_secret || is_secret(&name, &value) => {
                     passed.insert(format!("{WITHHELD}{name}"), origin.to_owned());
                 }
-                // An outer command's note must not replace ours about the same option.
+                // Don't overwrite our own `withheld.` marker with one from an outer leaselock.
                 _ => {
                     passed.entry(name).or_insert(value);
                 }
             }
         }
 
-        // Without options we set no query, which would leave a bare `?`. The serializer writes a
-        // space as `+`, which a store's URL would read as a plus sign.
+        // An empty query would leave a bare `?`. The serializer encodes a space as `+`, but in a
+        // store URL that's a literal plus sign, so use `%20`.
         if !passed.is_empty() {
             let query =
                 form_urlencoded::Serializer::new(String::new()).extend_pairs(passed).finish();
@@ -120,12 +126,12 @@ impl StoreSettings {
         address.into()
     }
 
-    /// Adds the source of the store's URL to a failure of that store. The user may not know that a
-    /// variable or a file has chosen it. There is nothing to add if they have typed `--store`, or
-    /// if it is the default store.
+    /// Adds to a store error where the store's URL was set, since the user may not know that an
+    /// environment variable or a file chose it. Adds nothing for `--store` or the default store.
     ///
-    /// An option that the failure quotes gets the spelling by which the user can find it. The library
-    /// has seen it in lower case, and so could not tell whether it looks like a secret.
+    /// Also restores the user's spelling of any option name that the error quotes, so that they can
+    /// find it. The library saw only the lower-case name, and so couldn't tell whether it looks
+    /// like a secret.
     pub(crate) fn explain(&self, mut failure: CliError) -> CliError {
         for StoreOption { name, written_name, value, .. } in &self.options {
             let shown = redact::shown_name(written_name, value);
@@ -138,27 +144,28 @@ impl StoreSettings {
     }
 }
 
-/// The options in the query of `url`, with their names in lower case.
+/// Returns the options in the query string of `url`, with lower-case names.
 fn options_in(url: &str) -> BTreeMap<String, String> {
-    // In a store's URL a plus sign is a plus sign, but this parser would read it as a space.
+    // In a store URL `+` is a literal plus sign, but this parser would decode it as a space.
     let query = Url::parse(url).ok().and_then(|url| Some(url.query()?.replace('+', "%2B")));
     let options = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
     options.map(|(name, value)| (name.to_ascii_lowercase(), value.into_owned())).collect()
 }
 
-/// Whether `url` has a password or a secret option.
+/// Whether `url` contains a password or a secret option.
 pub(crate) fn url_has_secret(url: &str) -> bool {
     Url::parse(url).is_ok_and(|url| url.password().is_some())
         || options_in(url).iter().any(|(name, value)| is_secret(name, value))
 }
 
-/// Whether the child must not see this option.
+/// Whether this option must be hidden from the child.
 ///
-/// Messages may hide too much, but here that would stop a nested command. The store has accepted the
-/// option, so we can trust its name to tell a switch or a path from a secret. An empty value only
-/// cancels a variable, and a value such as an endpoint may itself be a URL with a password.
+/// Redacting too much is harmless in a message, but here it would break nested calls. The store has
+/// already accepted the option, so we can trust its name to distinguish a flag or a path from a
+/// secret. The value matters too: an empty one only cancels an environment variable, while one such
+/// as an endpoint may be a URL with a password.
 pub(crate) fn is_secret(name: &str, value: &str) -> bool {
-    // The address of a proxy needs no scheme, and `redact` would then not take it for a URL.
+    // A proxy address may have no scheme, in which case `redact` doesn't recognise it as a URL.
     let has_password = value.split_once('@').is_some_and(|(user, _)| user.contains(':'));
     if has_password || redact::redact(value) != value {
         return true;
@@ -175,18 +182,18 @@ pub(crate) fn is_secret(name: &str, value: &str) -> bool {
     redact::is_secret(name) && !is_harmless
 }
 
-/// The prefixes of the options that belong to other providers than that of `url`. A prefix is the
-/// part of the name before its first `_`, such as `aws` in `aws_region`. A configured option with
-/// one of them is kept from this store, so that it neither refuses the option nor gets another
-/// provider's secret. Local stores have no provider.
+/// Returns the option prefixes of every provider except the one that serves `url`. A prefix is the
+/// part of the name before the first `_`, such as `aws` in `aws_region`.
+///
+/// Configured options with these prefixes aren't passed to the store, which would reject them or
+/// receive another provider's secret. For local stores, every provider is foreign.
 fn foreign_prefixes(url: &str) -> &'static [&'static str] {
     match url.split("://").next().unwrap_or_default() {
         "s3" | "s3a" => &["google", "azure"],
         "gs" => &["aws", "azure"],
         "az" | "adl" | "azure" | "abfs" | "abfss" => &["aws", "google"],
         "file" | "memory" => &["aws", "google", "azure"],
-        // A scheme such as `https` does not tell the provider. We pass all options on, since the
-        // store may need any of them.
+        // A scheme such as `https` doesn't identify the provider, so the store may need any option.
         _ => &[],
     }
 }

@@ -1,6 +1,6 @@
 //! Options of `escape`, `doctor`, `completions` and `man`.
 //!
-//! The doc comments of fields are the text of `--help`.
+//! Doc comments on fields become the `--help` text.
 
 use std::ffi::OsString;
 
@@ -15,21 +15,21 @@ pub(crate) struct EscapeArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct DoctorArgs {
-    /// Race against a second `doctor` with this NAME elsewhere
+    /// Race against another `doctor` that uses the same NAME
     ///
-    /// Some stores are safe only if all writers use the same host, mount, endpoint or region, which
-    /// a single `doctor` cannot detect. So start this in two places that will share locks, within
-    /// two minutes.
+    /// Some stores are safe only if all writers use the same host, mount, endpoint or region, and a
+    /// single `doctor` cannot detect that. To test for it, start `doctor --meet NAME` in two places
+    /// that will share locks, within two minutes of each other.
     #[arg(long, value_name = "NAME")]
     pub(crate) meet: Option<String>,
-    /// Accept a fixed store again, if it passes
+    /// Accept a repaired store if it now passes
     ///
-    /// Keep this out of scripts, because an unfit store can pass by luck.
+    /// Do not use this in scripts, because an unfit store can pass by luck.
     #[arg(long, conflicts_with = "meet")]
     pub(crate) force: bool,
     /// Print one JSON object
     ///
-    /// `fit` is true if the store can hold plain locks, `features` says what works, and `findings`
+    /// `fit` is true if the store can hold plain locks. `features` lists what works, and `findings`
     /// has the result of each test.
     #[arg(long)]
     pub(crate) json: bool,
@@ -44,7 +44,7 @@ pub(crate) struct CompletionsArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ManualArgs {
-    /// Such as `run` [default: leaselock itself]
+    /// A subcommand [default: leaselock itself]
     #[arg(value_name = "COMMAND")]
     pub(crate) command: Option<String>,
 }

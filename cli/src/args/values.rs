@@ -1,4 +1,4 @@
-//! Parsers for the values of options. clap shows their errors after the option's name and value.
+//! Parsers for option values. clap prints their errors after the option's name and value.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -6,24 +6,25 @@ use std::time::Duration;
 use leaselock::{FencingToken, HolderId};
 
 pub(crate) const DEFAULT_TTL: &str = "30s";
-/// The TTLs that the library accepts. It checks them only when it acquires a lock.
+/// The range of TTLs that the library accepts. The library itself checks only when acquiring a
+/// lock.
 pub(crate) const TTL: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(24 * 60 * 60);
 
-/// Parses a duration with units, such as `30s` or `1h30m`, for options, variables and the
-/// configuration file alike. It checks no range.
+/// Parses a duration with units, such as `30s` or `1h30m`, without checking its range. Used for
+/// options, environment variables and the configuration file.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|error| format!("{error} (such as 30s, 5m, 1h30m)"))
 }
 
-/// Refuses any value, for an option that Windows lacks.
+/// Rejects every value. Used for options that aren't supported on Windows.
 #[cfg(windows)]
 pub(super) fn unix_only(_text: &str) -> Result<String, String> {
     Err("this option needs Unix".to_owned())
 }
 
-/// Refuses an empty value, which usually comes from a shell variable that is not set. As a
-/// fingerprint it would make different requests look equal, and as a prefix it would prune all names.
+/// Rejects an empty value, which usually comes from an unset shell variable. An empty fingerprint
+/// would make different requests look the same, and an empty prefix would prune every name.
 pub(super) fn not_empty(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("it is empty; check that the shell variable is set".to_owned());
@@ -31,8 +32,8 @@ pub(super) fn not_empty(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Parses the id that `leaselock acquire` has printed, by which `renew` and `release` find its
-/// entry.
+/// Parses the holder id printed by `leaselock acquire`, which `renew` and `release` use to find the
+/// lease.
 pub(super) fn holder(text: &str) -> Result<HolderId, String> {
     text.parse().map_err(|error: leaselock::Error| error.to_string())
 }
@@ -41,7 +42,7 @@ pub(super) fn holder(text: &str) -> Result<HolderId, String> {
 pub(super) fn token(text: &str) -> Result<FencingToken, String> {
     text.parse().map_err(|_| "not a fencing token: expected an integer".to_owned())
 }
-/// `word` as one has to type it in a shell.
+/// Quotes `word` for a shell, if it needs quoting.
 pub(crate) fn quoted(word: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "-_./:=@,+".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {

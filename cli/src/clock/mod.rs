@@ -1,12 +1,17 @@
-//! Time as the command sees it: the two clocks that can end a lease, and sleeping.
+//! The CLI's clocks and timers.
 //!
-//! A lease runs out in real time, whether or not this host is awake, and no single clock can be
-//! trusted to show that. The *boot clock* cannot be set, but may stand still while a virtual
-//! machine is frozen. The *wall clock* is usually corrected after such a freeze, but can be set
-//! back. So a [`Timestamp`] has both, and a deadline is reached as soon as either clock says so.
+//! A lease runs out in real time, whether or not this host is awake, and neither system clock
+//! tracks that reliably:
 //!
-//! The supervisor and the watchdog each read the clocks themselves, and timestamps mean the same in
-//! both. No other folder reads a clock directly, which lets tests skew all of them in one place.
+//! - The *boot clock* can't be set, but may stop while a virtual machine is frozen.
+//! - The *wall clock* is usually corrected after such a freeze, but can be set back.
+//!
+//! A [`Timestamp`] therefore holds a reading of both, and a deadline passes as soon as either clock
+//! reaches it.
+//!
+//! The supervisor and the watchdog each read the clocks themselves, and timestamps are comparable
+//! between the two processes. No other module reads a clock directly, so tests can skew all clocks
+//! in one place.
 
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,12 +22,12 @@ use serde::{Deserialize, Serialize};
 #[cfg(feature = "test-clock")]
 pub(crate) mod skewed;
 
-/// A point in time on both clocks. It has no order, because the two clocks may disagree.
+/// A point in time on both clocks. Timestamps aren't ordered, because the two clocks may disagree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Timestamp {
     /// The time since the host booted.
     pub(crate) boot: Duration,
-    /// The time since 1970.
+    /// The time since the Unix epoch.
     pub(crate) wall: Duration,
 }
 
@@ -30,8 +35,10 @@ impl Timestamp {
     /// A deadline that no working clock reaches.
     pub(crate) const NEVER: Self = Self { boot: Duration::MAX, wall: Duration::MAX };
 
-    /// Reads the library's clocks, because we compare the result with the library's deadlines. If
-    /// the system refuses that, it panics rather than report a time at which a lease is still valid.
+    /// Reads the same clocks as the library, because the result is compared with its deadlines.
+    ///
+    /// Panics if the system can't supply the time. A made-up time could make an expired lease look
+    /// held.
     pub(crate) fn now() -> Self {
         #[cfg(not(feature = "test-clock"))]
         let clock = leaselock::clock::SystemClock;
@@ -42,74 +49,75 @@ impl Timestamp {
         Self::at(now.boot.since_origin(), now.wall.into())
     }
 
-    /// Converts the deadline of a lease, which the library reports on the same two clocks.
+    /// Builds a timestamp from a lease deadline, which the library reports on the same two clocks.
     pub(crate) fn at(boot: Duration, wall: SystemTime) -> Self {
         Self { boot, wall: since_epoch(wall) }
     }
 
-    /// Whether either clock has reached this time. If we required both, a wall clock that was set
-    /// back, or a boot clock that stood still in a frozen virtual machine, would let the child
-    /// outlive its lease. The price is that a wall clock which jumps ahead ends a lease early.
+    /// Whether either clock has reached this time.
+    ///
+    /// Requiring both would let the child outlive its lease if the wall clock were set back, or if
+    /// the boot clock stopped in a frozen virtual machine. The cost is that a forward jump of the
+    /// wall clock ends a lease early.
     pub(crate) fn reached(self, now: Self) -> bool {
         now.boot >= self.boot || now.wall >= self.wall
     }
 
-    /// How long it is until the first clock reaches this time, or zero if one has.
+    /// Returns how long until either clock reaches this time, or zero if one already has.
     pub(crate) fn left(self, now: Self) -> Duration {
         self.boot.saturating_sub(now.boot).min(self.wall.saturating_sub(now.wall))
     }
 
-    /// The time since this timestamp by the boot clock, so that setting the date does not change
-    /// it.
+    /// Returns the time since this timestamp. Uses the boot clock, so setting the date doesn't
+    /// affect it.
     pub(crate) fn elapsed(self) -> Duration {
         Self::now().boot.saturating_sub(self.boot)
     }
 
-    /// Later by `time` on both clocks. It saturates, so `NEVER` stays `NEVER`, and a huge duration
-    /// from the user does not panic.
+    /// Adds `time` on both clocks. Saturates, so `NEVER` stays `NEVER` and a huge duration from the
+    /// user can't cause a panic.
     pub(crate) fn plus(self, time: Duration) -> Self {
         Self { boot: self.boot.saturating_add(time), wall: self.wall.saturating_add(time) }
     }
 
-    /// Earlier by `time` on both clocks. It stops at zero, which is a deadline that has been
-    /// reached.
+    /// Subtracts `time` on both clocks. Saturates at zero, a deadline that has always been reached.
     pub(crate) fn minus(self, time: Duration) -> Self {
         Self { boot: self.boot.saturating_sub(time), wall: self.wall.saturating_sub(time) }
     }
 
-    /// The deadline that is reached as soon as either of the two is. It takes the minimum on each
-    /// clock, so it need not equal either.
+    /// Returns a deadline that is reached as soon as `self` or `other` is. This is the minimum on
+    /// each clock, so it may equal neither input.
     pub(crate) fn earlier(self, other: Self) -> Self {
         Self { boot: self.boot.min(other.boot), wall: self.wall.min(other.wall) }
     }
 }
 
-/// Sleeps for `time`, not counting any time in which the host is suspended.
+/// Sleeps for `time`, not counting any time that the host spends suspended.
 ///
-/// To meet a deadline, therefore, sleep in short slices and read the clocks between them.
+/// To meet a deadline, sleep in short intervals and check the clocks after each.
 #[allow(clippy::disallowed_methods, reason = "this is where the command uses timers")]
 pub(crate) async fn sleep(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-/// Returns `None` and drops `work` if it takes longer than `time`, measured as by [`sleep`].
+/// Runs `work` with a timeout, measured as in [`sleep`]. On timeout, drops it and returns `None`.
 #[allow(clippy::disallowed_methods, reason = "this is where the command uses timers")]
 pub(crate) async fn timeout<T>(time: Duration, work: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(time, work).await.ok()
 }
 
-/// The time since `then` by our wall clock, or zero if it is in the future. It is only good for
-/// display, because `then` usually comes from the clock of another host.
+/// Returns the time since `then` by our wall clock, or zero if `then` is in the future. For display
+/// only, because `then` usually comes from another host's clock.
 pub(crate) fn age(then: SystemTime) -> Duration {
     Timestamp::now().wall.saturating_sub(since_epoch(then))
 }
 
-/// The time until `then`, or zero if it has passed. Like [`age`], it is only good for display.
+/// Returns the time until `then`, or zero if it has passed. For display only, like [`age`].
 pub(crate) fn ahead(then: SystemTime) -> Duration {
     since_epoch(then).saturating_sub(Timestamp::now().wall)
 }
 
-/// A time before 1970 counts as 1970.
+/// Returns the time since the Unix epoch, or zero for anything earlier.
 fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -1,9 +1,11 @@
-//! Clocks that are wrong on purpose, for tests of processes whose clocks disagree.
+//! Deliberately skewed clocks, for testing processes whose clocks disagree.
 //!
-//! A test cannot change the clock of one process, so that process distorts what it reads. The
-//! command and the library both read this clock, because the watchdog compares the library's
-//! deadlines with its own reading. This file exists only with the feature `test-clock`, and changes
-//! nothing unless `LEASELOCK_TEST_CLOCK` is set.
+//! A test can't change the system clock for a single process, so the process distorts its own
+//! readings instead. The CLI and the library must both use this clock, because the watchdog
+//! compares the library's deadlines with its own readings.
+//!
+//! This module is compiled only with the `test-clock` feature, and has no effect unless
+//! `LEASELOCK_TEST_CLOCK` is set.
 
 use std::fs;
 use std::sync::{Arc, OnceLock};
@@ -12,21 +14,22 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
 
-/// Holds two whole numbers: by how many milliseconds the wall clock is ahead, and by how many
-/// millionths both clocks run too fast. Negative numbers mean behind and too slow. For example,
-/// `-3600000 20000` is an hour behind and 2 % too fast. It can also hold the absolute path of a file
-/// with those numbers, by which a test sets the clock of a process that is running.
+/// The environment variable that sets the skew, as two integers: the wall clock's offset in
+/// milliseconds, and the drift of both clocks in parts per million. Positive means ahead and fast,
+/// so `-3600000 20000` is an hour behind and 2 % fast.
+///
+/// The value can also be the absolute path of a file containing the two numbers, which lets a test
+/// change the clock of a running process.
 const VARIABLE: &str = "LEASELOCK_TEST_CLOCK";
 
-/// The longest sleep before the clock is read again. Timers stand still while the host is
-/// suspended, and the boot clock does not. One long sleep would therefore end late after a suspend,
-/// and this limits by how much.
+/// The longest we sleep before rereading the clock. Timers stop while the host is suspended but the
+/// boot clock doesn't, so a sleep can end late after a suspend. This bounds the delay.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
-/// The system's clocks, with the error that the variable asks for.
+/// The system clocks, skewed as the environment variable specifies.
 pub(super) const CLOCK: SkewedClock = SkewedClock { skew: Skew::get };
 
-/// The error of this process's clocks. The default is none.
+/// The offset and drift of this process's clocks. Defaults to no skew.
 #[derive(Clone, Copy, Debug, Default)]
 struct Skew {
     ahead_ms: i64,
@@ -34,21 +37,21 @@ struct Skew {
 }
 
 impl Skew {
-    /// The skew that the variable asks for.
+    /// Returns the skew that the environment variable currently specifies.
     ///
     /// # Panics
-    /// The variable is invalid. If we ignored that, a test would pass without the clock it needs.
+    /// If the value is invalid. Ignoring it would let a test pass without the skew it needs.
     fn get() -> Self {
         static VALUE: OnceLock<String> = OnceLock::new();
         let value = VALUE.get_or_init(|| std::env::var(VARIABLE).unwrap_or_default());
-        // A test may remove the file before the last of its processes has ended.
+        // A test may delete the file while some of its processes are still running.
         let in_file = value.starts_with('/').then(|| fs::read_to_string(value).unwrap_or_default());
         let text = in_file.as_ref().unwrap_or(value);
         Self::parse(text).unwrap_or_else(|| panic!("{VARIABLE}: not two numbers: {text:?}"))
     }
 
-    /// Parses a value of [`VARIABLE`]. An empty one, as when it is not set, means no skew. Returns
-    /// `None` unless it begins with two numbers that make a usable clock.
+    /// Parses a value of [`VARIABLE`]. An empty value (or an unset variable) means no skew.
+    /// Otherwise returns `None` unless `text` starts with two numbers that describe a usable clock.
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
         let Some(ahead_ms) = words.next() else { return Some(Self::default()) };
@@ -62,37 +65,37 @@ impl Skew {
         Some(Self { ahead_ms, drift_per_million })
     }
 
-    /// The seconds that the skewed clocks count in one real second.
+    /// Returns how many seconds the skewed clocks count per real second.
     fn rate(self) -> f64 {
         1.0 + f64::from(self.drift_per_million) / 1e6
     }
 
-    /// What the skewed boot clock shows when the real one shows `boot`.
+    /// Converts a real boot clock reading to a skewed one.
     fn boot(self, boot: Duration) -> Duration {
         boot.mul_f64(self.rate())
     }
 
-    /// What the skewed wall clock shows when the real clocks show `wall` and `boot`.
+    /// Returns the skewed wall clock reading, given the real `wall` and `boot` readings.
     ///
-    /// It has drifted since boot, just as far as the boot clock. We do not count from the start of
-    /// the process, because all processes with the same skew must agree on the time.
+    /// The wall clock has drifted by the same amount as the boot clock. Drift accumulates from boot
+    /// rather than from process start, so that all processes with the same skew agree on the time.
     fn wall(self, wall: Duration, boot: Duration) -> Duration {
         let drifted = (wall + self.boot(boot)).saturating_sub(boot);
         let offset = Duration::from_millis(self.ahead_ms.unsigned_abs());
-        // A `Duration` has no sign, so a clock that is behind subtracts the offset.
+        // `Duration` is unsigned, so apply the offset's sign by hand.
         if self.ahead_ms < 0 { drifted.saturating_sub(offset) } else { drifted + offset }
     }
 
-    /// The real time in which the skewed clocks advance by `time`.
+    /// Returns how long the skewed clocks really take to advance by `time`.
     fn real_time(self, time: Duration) -> Duration {
         time.div_f64(self.rate())
     }
 }
 
-/// The clock to give to the library, or `None` if the variable is not set.
+/// Returns the clock to pass to the library, or `None` if the environment variable isn't set.
 ///
-/// We do not return a clock without skew in that case, or no test of the command would cover the
-/// clock that users get.
+/// If we returned a zero-skew clock in that case, no CLI test would cover the clock that users
+/// actually get.
 pub(crate) fn library_clock() -> Option<Arc<dyn Clock>> {
     std::env::var_os(VARIABLE)?;
     Some(Arc::new(CLOCK))
@@ -118,7 +121,7 @@ impl Clock for SkewedClock {
     fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
         let clock = *self;
         Box::pin(async move {
-            // Only the skewed clock decides when we are done, so rounding cannot wake us early.
+            // Loop until the skewed clock itself reaches `until`, so rounding can't wake us early.
             loop {
                 let left = until.since(clock.now().boot);
                 if left.is_zero() {

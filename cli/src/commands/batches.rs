@@ -1,7 +1,8 @@
-//! How the commands that show or forget a name treat the batches of `each`.
+//! Support for `each` batches in the subcommands that show or forget a name.
 //!
-//! A batch has no record under its own name, and its items are escaped. But people know it by its
-//! prefix, and its items as they have written them.
+//! A batch (the items of one `each` prefix) has no record under its own name, and each item's key
+//! is escaped. Users, however, refer to a batch by its prefix and to items by their original text.
+//! This module translates between the two.
 
 use leaselock::each::{BatchInfo, Part, Plan};
 use leaselock::inspect::{LockInfo, LockState};
@@ -10,20 +11,21 @@ use leaselock::{ErrorKind, Store, escape};
 use crate::output::exit::CliError;
 use crate::output::format::{self, field};
 
-/// What a name from the command line stands for.
+/// What a name on the command line refers to.
 pub(super) enum Named {
-    /// A lock or a key, which may be absent.
+    /// A lock or key. Its record may not exist.
     Record(Box<LockInfo>),
     /// A batch with this prefix.
     Batch(String),
 }
 
-/// Finds out what `name` stands for. A record of that very name comes first, but `PREFIX/` is always the batch.
+/// Resolves `name` to a record or a batch. A record with exactly that name takes precedence, but
+/// `PREFIX/` always means the batch.
 pub(super) async fn resolve(store: &Store, name: &str) -> Result<Named, CliError> {
     let own = store.lock(name).inspect().await;
     match &own {
         Ok(info) if info.state == LockState::Absent => {}
-        // An item may be any text.
+        // An item can be any text, so an invalid name may still be an unescaped `PREFIX/ITEM`.
         Err(error) if error.kind() == ErrorKind::InvalidName => {}
         _ => return Ok(Named::Record(Box::new(own?))),
     }
@@ -32,7 +34,7 @@ pub(super) async fn resolve(store: &Store, name: &str) -> Result<Named, CliError
         return Ok(Named::Batch(prefix.to_owned()));
     }
 
-    // An item may have slashes too, so each one could end the prefix.
+    // An item can contain slashes too, so try each slash as the end of the prefix.
     for (slash, _) in name.rmatch_indices('/') {
         let (prefix, item) = (&name[..slash], &name[slash + 1..]);
         let Ok(escaped) = escape(item) else { continue };
@@ -47,8 +49,8 @@ pub(super) async fn resolve(store: &Store, name: &str) -> Result<Named, CliError
     Ok(Named::Record(Box::new(own?)))
 }
 
-/// The plan of the batch with this prefix. We only guess that there is one, so it is no error if the name
-/// is invalid, or outside what the user may read.
+/// Returns the plan of the batch with this prefix, if there is one. Callers are only guessing that
+/// it's a batch, so an invalid name or a denied read gives `None` rather than an error.
 pub(super) async fn plan_of(store: &Store, prefix: &str) -> Result<Option<Plan>, CliError> {
     match store.each(prefix).plan().await {
         Err(error)
@@ -60,12 +62,13 @@ pub(super) async fn plan_of(store: &Store, prefix: &str) -> Result<Option<Plan>,
     }
 }
 
-/// As [`plan_of`], for a caller that only chooses its words by the answer. Any error counts as no.
+/// Whether `prefix` is a batch, according to [`plan_of`]. Any error counts as `false`, so use this
+/// only to choose the wording of a message.
 pub(super) async fn is_batch(store: &Store, prefix: &str) -> bool {
     matches!(plan_of(store, prefix).await, Ok(Some(_)))
 }
 
-/// The name of `key` for people, which has its item as it was in the list if it belongs to a batch.
+/// Returns `key` for display. If the key belongs to a batch, its item is unescaped.
 pub(super) async fn shown_name(store: &Store, key: &str) -> String {
     match escaped_item(key) {
         Some((prefix, item)) if is_batch(store, prefix).await => {
@@ -75,7 +78,8 @@ pub(super) async fn shown_name(store: &Store, key: &str) -> String {
     }
 }
 
-/// The prefix and the item that `key` would stand for in a batch, unless that reads just the same.
+/// Splits `key` into a prefix and an unescaped item, assuming that it belongs to a batch. Returns
+/// `None` if it can't be an item's key, or if unescaping changes nothing.
 pub(super) fn escaped_item(key: &str) -> Option<(&str, String)> {
     match Part::of(key)? {
         (prefix, Part::Item(item)) if key[prefix.len() + 1..] != item => Some((prefix, item)),
@@ -83,7 +87,7 @@ pub(super) fn escaped_item(key: &str) -> Option<(&str, String)> {
     }
 }
 
-/// How a batch stands, in the form of `show`.
+/// Formats a batch's status for `show`.
 pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
     let mut lines = vec![
         field("batch", &format::printable(&batch.prefix)),
@@ -101,7 +105,8 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
     for (heading, failures) in [("failed", &batch.failures), ("interrupted", &batch.interrupted)] {
         for failure in failures {
             lines.push(field(heading, &format::printable(&failure.to_string())));
-            // Items that were cut may look alike, and other commands do not know them by that name.
+            // Truncated items may look identical, and other subcommands don't accept the truncated
+            // name.
             if failure.item.ends_with('…') {
                 lines.push(field("  key", &format::printable(&failure.key)));
             }
@@ -110,8 +115,8 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
     lines
 }
 
-/// Such as `1699 succeeded, 0 running, 2 failed, 2 interrupted`. It names no total, because the records do
-/// not tell whether their items came from the first list.
+/// Formats the counts, such as `1699 succeeded, 0 running, 2 failed, 2 interrupted`. There's no
+/// total, because the records don't say whether an item came from the batch's first list.
 fn counts(batch: &BatchInfo) -> String {
     let BatchInfo { succeeded, running, failures, interrupted, .. } = batch;
     let mut text =

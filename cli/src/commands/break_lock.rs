@@ -1,12 +1,12 @@
 //! `leaselock break`: takes a lock away from its holder.
 //!
-//! A holder learns of a break only at its next renewal. So a break is normally *pending* at first:
-//! the entry stays in the record, and keeps the next holder out until this one has stopped or its
-//! lease has expired (hazard H47). `--now` removes the entry at once.
+//! A holder learns of a break only at its next renewal, so a break normally starts out *pending*:
+//! the holder's entry stays in the record and blocks the next holder until this one has stopped or
+//! its lease has expired (hazard H47). `--now` removes the entry immediately.
 //!
-//! Unless the user passes `--force`, we break only the holder with a certain fencing token: the one
-//! of `--expect-token`, or the one that the user has seen and confirmed. If the lock has changed
-//! hands in the meantime, its new holder is left alone.
+//! Without `--force`, we break only the holder with a specific fencing token: either the one from
+//! `--expect-token`, or the one that the user saw and confirmed. If the lock has changed hands in
+//! the meantime, the new holder isn't affected.
 
 use leaselock::inspect::{HolderInfo, Kind, LockInfo, LockState};
 use leaselock::{Break, BreakOutcome, ErrorKind, FencingToken, Store};
@@ -20,18 +20,20 @@ use crate::output::format;
 use crate::output::question;
 use crate::output::stdout;
 
-/// What a break means for a holder that does not renew, and so never learns of it.
+/// The warning for a holder that doesn't renew, and so never learns of the break.
 const WITHOUT_RENEWALS: &str = "Nothing renews this lock, so a break frees it immediately. Its owner may keep \
      working: ask them to stop.";
 
-/// Breaks the lock or the run of a key, and says what has happened. It asks first,
-/// unless `--expect-token` or `--force` has already said whom to break. It does not wait for the
-/// holder to stop, so the exit code 0 does not mean that the lock is free.
+/// Breaks a lock, or a key's current run, and prints the outcome.
+///
+/// Asks for confirmation unless `--expect-token` or `--force` is given. Doesn't wait for the holder
+/// to stop, so exit code 0 doesn't mean that the lock is free.
 pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let outcome = break_record(global, args, &store).await;
 
-    // `show` names a running item of `each` as it was written, which need not be the name of its key.
+    // `show` lists running `each` items unescaped, so the user may have passed such a name. Retry
+    // with the item's real key.
     if outcome.as_ref().is_err_and(|error| matches!(error.code, exit::REFUSED | exit::USAGE))
         && let Ok(Named::Record(info)) = batches::resolve(&store, &args.lock).await
         && info.name != args.lock
@@ -51,7 +53,7 @@ async fn break_record(
         None if args.force => Break::force(),
         None => match confirm(store, args).await? {
             Some(token) => Break::expecting(token),
-            // The user has answered no.
+            // The user declined.
             None => return Ok(exit::REFUSED),
         },
     };
@@ -63,8 +65,8 @@ async fn break_record(
         request = request.now();
     }
 
-    // `--force` breaks all holders, but the outcome names only one, so we count them beforehand. The
-    // number is only for our message, so `--quiet` saves the read, and an error does not matter.
+    // `--force` breaks every holder, but the outcome names only one, so count them first. The count
+    // is only for the message, so we skip the read with `--quiet` and ignore errors.
     let holders_before = if args.force && !global.quiet {
         store.lock(&args.lock).try_inspect().await.map_or(0, |info| info.holders.len())
     } else {
@@ -83,17 +85,17 @@ async fn break_record(
     Ok(0)
 }
 
-/// Gives the error of a break a hint that fits what the user has tried.
+/// Converts a break's error, adding a hint if the user tried to break a key that is done.
 async fn explain_failure(error: leaselock::Error, store: &Store, args: &BreakArgs) -> CliError {
     if error.kind() != ErrorKind::NotHeld {
         return error.into();
     }
-    // This read only chooses the hint, so its failure must not hide the refusal.
+    // This read is only for the hint, so its failure must not mask the original error.
     let info = store.lock(&args.lock).try_inspect().await.unwrap_or_default();
     add_hint_if_done(error.into(), &info)
 }
 
-/// If the name is a key that is done, says what the user probably wanted instead of this break.
+/// Suggests `forget` if the name is a key that has already succeeded.
 fn add_hint_if_done(refusal: CliError, info: &LockInfo) -> CliError {
     if info.state != LockState::Done {
         return refusal;
@@ -101,14 +103,14 @@ fn add_hint_if_done(refusal: CliError, info: &LockInfo) -> CliError {
     refusal.hint("this key has succeeded, and its success stays; `leaselock forget KEY` erases it")
 }
 
-/// Shows the holder on the terminal and asks. Returns the holder's token after a yes, and `None`
-/// after any other answer.
+/// Shows the holder on the terminal and asks for confirmation. Returns the holder's token if the
+/// answer is yes, and `None` otherwise.
 async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>, CliError> {
-    // In a script we would hang, or take a line of its input for the answer.
+    // In a script, the prompt would hang or consume a line of the script's input.
     question::require_terminal()?;
     let info = store.lock(&args.lock).inspect().await?;
-    // We see no holder in an unreadable record, but it counts as held, so "not held" would be wrong.
-    // There is no token to confirm either.
+    // An unreadable record shows no holders but counts as held, so reporting "not held" would be
+    // wrong. It also has no token to confirm.
     if let Some(hint) = info.problem_hint {
         return Err(CliError::new(exit::CONFIGURATION, "the record is unreadable").hint(hint));
     }
@@ -123,13 +125,13 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
             return Err(add_hint_if_done(refusal, &info));
         }
         _ => {
-            // A yes stands for one token, and we must not guess whose.
+            // A confirmation covers a single token, and we must not guess which.
             return Err(CliError::new(exit::USAGE, "the lock has several holders")
                 .hint("choose one with --expect-token, or all with --force"));
         }
     };
 
-    // A long queue or history pushes the holder off the screen, so the question names it again.
+    // A long queue or history can scroll the holder off the screen, so name it again in the prompt.
     let action = if holder.is_run { "Stop the run" } else { "Break the lock" };
     let owner = format::owner(&holder.owner);
     let question = format!("{}\n{action} of {owner}?", consequence(holder, args));
@@ -137,9 +139,11 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
     Ok(is_confirmed.then_some(holder.token))
 }
 
-/// What the break will mean for the work of `holder`. The user decides by this text. An entry that
-/// nobody renews, as after `leaselock acquire`, is removed at once even without `--now`, so that case
-/// comes first.
+/// Describes how the break will affect `holder`'s work, so that the user can decide whether to
+/// confirm.
+///
+/// An entry that nothing renews, as after `leaselock acquire`, is removed immediately even without
+/// `--now`, so that case is checked first.
 fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
     if !holder.renewing {
         WITHOUT_RENEWALS
@@ -150,12 +154,12 @@ fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
     }
 }
 
-/// Says what the lock is like after the break. We have to read it, because it need not be free:
-/// there may be other holders, or a waiter that was next in the queue.
+/// Describes the lock's state after the break. This takes another read, because the lock isn't
+/// necessarily free: it may have other holders, or have gone to the next waiter in the queue.
 async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
     match store.lock(&args.lock).try_inspect().await {
         Ok(info) if info.state == LockState::Held => format::lock_summary(&info),
-        // A holder that has expired counts as gone from here on, since anyone may take over.
+        // The remaining arms treat an expired holder as gone, since anyone may take over.
         Ok(info) if info.kind == Some(Kind::Once) && info.done.is_none() => {
             "it may be run again".to_owned()
         }
@@ -164,15 +168,15 @@ async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
     }
 }
 
-/// Says what the break has done. `state` comes from [`describe_current_state`], and
-/// `holders_before` is 0 if we have not counted them.
+/// Describes what the break did. `state` comes from [`describe_current_state`]. `holders_before` is
+/// 0 if the holders weren't counted.
 fn describe_outcome(
     name: &str,
     outcome: &BreakOutcome,
     holders_before: usize,
     state: &str,
 ) -> String {
-    // Without a holder, `--force` has replaced a record that was unreadable, or emptied the queue.
+    // If there was no holder, `--force` either replaced an unreadable record or emptied the queue.
     let Some(holder) = &outcome.holder else {
         return if outcome.repaired {
             format!("{name}: the unreadable record was replaced; {state}")
@@ -186,14 +190,14 @@ fn describe_outcome(
         0 => String::new(),
         others => format!(" (and {others} more)"),
     };
-    // The lock's own record has named a holder, so it was not the unreadable one.
+    // The lock's own record named a holder, so any record that was repaired must be a ticket's.
     let repaired =
         if outcome.repaired { ", and the unreadable record of a ticket was replaced" } else { "" };
 
-    // If the break is pending, the entry is still in the record, so `state` would only name this
-    // holder again. Otherwise it was removed at once. For a holder that renews, the user has asked
-    // for that with `--now`, or its lease was over. Any other holder is removed even without
-    // `--now`, so the user needs to hear what that means for its work.
+    // A pending break leaves the entry in the record, so `state` would only repeat this holder.
+    // Otherwise the entry is already gone. A holder that renews is removed only with `--now` or if
+    // its lease was over. One that doesn't renew is removed even without `--now`, so warn the user
+    // that its work may continue.
     match outcome.pending.map(format::duration) {
         Some(ttl) => format!(
             "{who}{others} must stop{repaired}; the lock stays busy until then, for about {ttl} \

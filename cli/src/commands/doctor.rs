@@ -1,7 +1,8 @@
 //! `leaselock doctor`: checks whether a store can hold locks.
 //!
-//! The library runs the checks, and returns a *finding* for each, and the status of each feature. We
-//! print all of them. The exit code is that of the library's obstacle, so warnings leave it at 0.
+//! The library runs the checks, and returns a *finding* for each check and a status for each
+//! feature. We print all of them. The exit code comes from the diagnosis's *obstacle*, a feature
+//! that jobs may need but that isn't known to work. With only warnings, it's 0.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -15,11 +16,11 @@ use crate::output::exit::CliError;
 use crate::output::format::{self, DEFAULT_COLUMNS};
 use crate::output::stdout;
 
-/// How long `--meet` waits for the other `doctor`, which someone may have to start by hand.
+/// How long `--meet` waits for the other `doctor`, which may have to be started by hand.
 const MEETING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs the checks, which write scratch objects to the store, and prints their findings. With
-/// `--meet`, it checks together with a second `doctor` that was given the same name.
+/// Runs the checks and prints the findings. The checks write scratch objects to the store. With
+/// `--meet`, they run together with a second `doctor` that was given the same name.
 pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let diagnosis = match &args.meet {
@@ -40,11 +41,11 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
     }
 }
 
-/// The findings and the features for people, between the store's URL and the overall verdict.
+/// Formats the human-readable report: the store's URL, the findings, the features and the verdict.
 fn report(url: &str, diagnosis: &Diagnosis) -> String {
     let mut lines = vec![url.to_owned()];
-    // If the store does not even accept a create or an update, the later steps are not tried. We
-    // only count those, since a line for each would bury the failure.
+    // If the store rejects even a create or an update, the later steps are skipped. Print only
+    // their count, since a line for each would bury the failure.
     let (skipped, tried): (Vec<_>, Vec<_>) =
         diagnosis.findings.iter().partition(|finding| finding.verdict == Verdict::NotTried);
     lines.extend(tried.into_iter().map(finding_lines));
@@ -60,9 +61,11 @@ fn report(url: &str, diagnosis: &Diagnosis) -> String {
     lines.join("\n")
 }
 
-/// The conclusion, for someone who reads only the last line. It mentions the warnings, because one
-/// of them may be about two holders of a lock. And it blames the store only if that has failed a
-/// check, since missing credentials or an outage say nothing about it.
+/// Returns the overall verdict, written for someone who reads only the last line.
+///
+/// It mentions any warnings, because a warning can mean that a lock could have two holders. It
+/// blames the store only if the store failed a check, since missing credentials or an outage say
+/// nothing about whether it's safe.
 fn verdict(diagnosis: &Diagnosis) -> String {
     let Some(obstacle) = diagnosis.obstacle() else { return verdict_without_obstacle(diagnosis) };
     let kind = obstacle.problems.first().map(leaselock::Error::kind);
@@ -94,21 +97,21 @@ fn verdict_without_obstacle(diagnosis: &Diagnosis) -> String {
     if has(Status::Limited) {
         text += " Your policy decides which names you may use, if any.";
     }
-    // Only pruning can fail without being an obstacle.
+    // Pruning is the only feature that can fail without being an obstacle.
     if has(Status::Fails) {
         text += " Pruning does not work.";
     }
     text
 }
 
-/// A check's mark and name, what it saw, and its duration. If it has found a problem, a further
-/// line says what that means for locks.
+/// Formats one check: its mark, name, observation and duration. If it found a problem, an extra
+/// line explains the consequence for locks.
 fn finding_lines(finding: &Finding) -> String {
     let mark = match finding.verdict {
         Verdict::Passed => Mark::GOOD,
         Verdict::Warning => Mark::WARNING,
         Verdict::Failed => Mark::BAD,
-        // An unclear finding, or a verdict of a later version of the library.
+        // An unclear finding, or a verdict added in a later version of the library.
         _ => Mark::UNCLEAR,
     };
     let Finding { check, seen, .. } = finding;
@@ -118,14 +121,14 @@ fn finding_lines(finding: &Finding) -> String {
     let mut lines = format::wrap(seen.split(' ').chain([&*took]), " ", DEFAULT_COLUMNS);
 
     if let Some(consequence) = finding.consequence {
-        // Only a failure has shown that the consequence is real.
+        // Only a failed check proves that the consequence is real.
         let follows = if finding.verdict == Verdict::Failed { "would" } else { "may" };
         lines.extend(wrapped(&format!("    what {follows} follow:"), consequence));
     }
     mark.colour_in(&lines)
 }
 
-/// A feature's mark, name and status, and each of its problems with the remedy.
+/// Formats one feature: its mark, name and status, followed by each problem and its remedy.
 fn feature_lines(support: &Support) -> String {
     let (mark, status) = match support.status {
         Status::Works => (Mark::GOOD, "yes"),
@@ -143,12 +146,12 @@ fn feature_lines(support: &Support) -> String {
     mark.colour_in(&lines)
 }
 
-/// The lines of `text`, the first of which begins with `start`.
+/// Wraps `text` into lines, with `start` at the beginning of the first.
 fn wrapped(start: &str, text: &str) -> Vec<String> {
     format::wrap([start].into_iter().chain(text.split(' ')), " ", DEFAULT_COLUMNS)
 }
 
-/// The sign at the start of a line, and its ANSI colour code.
+/// The symbol at the start of a line, and its ANSI colour code.
 struct Mark {
     sign: &'static str,
     colour: u8,
@@ -160,10 +163,10 @@ impl Mark {
     const UNCLEAR: Self = Self { sign: "?", colour: 33 };
     const BAD: Self = Self { sign: "✗", colour: 31 };
 
-    /// Joins `lines`, and colours the sign at their start.
+    /// Joins `lines`, and colours the leading symbol.
     ///
-    /// The colour comes last, because its escape sequences take no room on the screen. In a file or
-    /// a pipe they would be noise. `wants_colour` obeys `NO_COLOR`.
+    /// Call this after wrapping, because escape sequences have no width on screen. Colour is
+    /// omitted in a file or pipe, where it would be noise, and `wants_colour` honours `NO_COLOR`.
     fn colour_in(&self, lines: &[String]) -> String {
         let (Self { sign, colour }, text) = (self, lines.join("\n"));
         if io::stdout().is_terminal() && format::wants_colour() {

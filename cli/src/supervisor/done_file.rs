@@ -1,8 +1,9 @@
-//! `LEASELOCK_DONE_FILE`: the child of `--once` can create it to say that its work is complete.
+//! The *done file*, `LEASELOCK_DONE_FILE`, which the child of `--once` can create to declare its
+//! work complete.
 //!
-//! Each run of a child gets a new, private directory for it. In a shared `/tmp`, another user could
-//! otherwise create the file. The directory stays behind only if the supervisor and the watchdog
-//! are both killed.
+//! Each run of a child gets a new private directory for the file, because in a shared `/tmp`
+//! another user could create it. The directory is left behind only if both the supervisor and the
+//! watchdog are killed.
 
 use std::env;
 use std::fs::{self, DirBuilder};
@@ -18,23 +19,23 @@ use crate::output::format;
 
 const FILE_NAME: &str = "done";
 
-/// Where the directory for the file will be.
+/// The possible locations of the done file's directory.
 #[derive(Clone, Debug)]
 pub(crate) struct DoneDirectory {
     /// We use the first of these that can be created.
     candidates: Vec<PathBuf>,
-    /// A pipe with a single byte. The workers of `each` are processes that all inherit it, and only
-    /// the one that reads the byte warns of a missing directory.
+    /// A pipe containing a single byte, inherited by all the worker processes of `each`. Only the
+    /// worker that reads the byte warns that the directory couldn't be created.
     right_to_warn: Rc<PipeReader>,
 }
 
 impl DoneDirectory {
-    /// Chooses a unique name, but creates nothing yet. Call it before the fork, so that the
+    /// Chooses a unique name without creating the directory. Call this before the fork, so that the
     /// watchdog knows what to delete if the supervisor dies.
     pub(crate) fn choose() -> io::Result<Self> {
         let name = format!("leaselock-{}-{:x}", getpid(), Timestamp::now().boot.as_nanos());
-        // The last two serve containers with a read-only root. We do not prefer them, because systemd
-        // empties them when the user logs out, and a job may outlast that.
+        // The last two are fallbacks for containers with a read-only root. They come last because
+        // systemd empties them when the user logs out, and a job may run longer than that.
         let parents = [
             env::var_os("TMPDIR").unwrap_or_default(),
             "/tmp".into(),
@@ -42,7 +43,7 @@ impl DoneDirectory {
             "/dev/shm".into(),
         ];
         let paths = parents.iter().map(|parent| Path::new(parent).join(&name));
-        // A child that changes its working directory would not find a relative path.
+        // Skip relative paths, which would break if the child changed its working directory.
         let candidates = paths.filter(|path| path.is_absolute()).collect();
 
         let (reader, mut writer) = io::pipe()?;
@@ -50,8 +51,8 @@ impl DoneDirectory {
         Ok(Self { candidates, right_to_warn: Rc::new(reader) })
     }
 
-    /// The directory for one of many workers or items. If they shared one, the file of one item
-    /// could pass for the success of another.
+    /// Returns a separate directory for one worker or item. If they shared a directory, one item's
+    /// done file could be mistaken for another's.
     pub(crate) fn numbered(&self, number: u64) -> Self {
         let mut numbered = self.clone();
         for candidate in &mut numbered.candidates {
@@ -60,11 +61,13 @@ impl DoneDirectory {
         numbered
     }
 
-    /// Creates the directory. Most commands never use the file, so a failure is only a warning.
+    /// Creates the directory. Most commands never use the done file, so a failure is only a
+    /// warning.
     pub(super) fn create(&self) -> Option<DoneFile> {
         let mut errors = Vec::new();
         for candidate in &self.candidates {
-            // This fails if the path exists, even as a link, so the directory is certainly ours.
+            // This fails if the path exists, even as a symlink, so success proves that the
+            // directory is ours.
             match DirBuilder::new().mode(0o700).create(candidate) {
                 Ok(()) => return Some(DoneFile { directory: candidate.clone() }),
                 Err(error) => errors.push(format!("{}: {error}", candidate.display())),
@@ -81,7 +84,8 @@ impl DoneDirectory {
         None
     }
 
-    /// Cleans up after a crash. The watchdog does not know which candidate the supervisor has used.
+    /// Cleans up after a crash. Tries every candidate, because the watchdog doesn't know which one
+    /// the supervisor used.
     pub(crate) fn remove(&self) {
         for candidate in &self.candidates {
             remove(candidate);
@@ -89,7 +93,7 @@ impl DoneDirectory {
     }
 }
 
-/// The place of the file during one run of the child. Dropping this deletes the directory.
+/// The location of the done file for one run of the child. Dropping this deletes the directory.
 #[derive(Debug)]
 pub(super) struct DoneFile {
     directory: PathBuf,
@@ -107,15 +111,15 @@ impl Drop for DoneFile {
     }
 }
 
-/// Errors are expected, since the file or the directory may never have been created.
+/// Deletes `directory` and its done file. Ignores errors, since either may never have been created.
 fn remove(directory: &Path) {
-    // Anybody can take a name that we have not used, or whose directory was cleaned away. A link
-    // there would make us delete a file somewhere else.
+    // Another user can create this path if we never did, or if our directory was cleaned up. A
+    // symlink there would trick us into deleting a file somewhere else.
     let is_ours = fs::symlink_metadata(directory)
         .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw());
     if is_ours {
         let _ = fs::remove_file(directory.join(FILE_NAME));
     }
-    // This follows no link, and removes only an empty directory.
+    // This doesn't follow symlinks, and only removes an empty directory.
     let _ = fs::remove_dir(directory);
 }

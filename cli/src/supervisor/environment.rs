@@ -1,8 +1,8 @@
-//! The `LEASELOCK_*` variables that tell the child what it runs under. `leaselock run --help`
-//! describes them for users.
+//! The `LEASELOCK_*` variables that tell the child about its locks and stores. They are documented
+//! for users in `leaselock run --help`.
 //!
-//! A variable that does not apply is removed rather than left alone. We may be running inside the
-//! child of another `leaselock run`, and our child would take that one's values for its own.
+//! Unless noted otherwise, a variable that doesn't apply is removed rather than left alone. We may
+//! be nested in another `leaselock run`, and our child would mistake the outer values for its own.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -24,10 +24,12 @@ pub(super) struct ChildEnvironment {
 }
 
 impl ChildEnvironment {
-    /// Names the locks and their fencing tokens. A single lock gets `LEASELOCK_TOKEN`, and several
-    /// get lines of `NAME=TOKEN` in `LEASELOCK_TOKENS`. Each lock counts its own tokens, so a child
-    /// that used one token for all of them would fence with the wrong number. For the same reason
-    /// `LEASELOCK_HOLDER`, the id of our entry, is set only for a single lock.
+    /// Sets the lock names and fencing tokens.
+    ///
+    /// A single lock gets `LEASELOCK_TOKEN`, and several get `NAME=TOKEN` lines in
+    /// `LEASELOCK_TOKENS`. Each lock has its own token counter, so a child that used one token for
+    /// all of them would fence with the wrong number. Likewise, `LEASELOCK_HOLDER`, our entry's id,
+    /// is set only for a single lock.
     pub(super) fn set_locks(&mut self, locks: &[String], tokens: &Tokens) {
         let only_token = tokens.one().map(|token| token.to_string());
         let all_tokens = match only_token {
@@ -40,14 +42,15 @@ impl ChildEnvironment {
         self.set_or_remove("LEASELOCK_HOLDER", tokens.holder.as_ref());
     }
 
-    /// Names the stores with their options, so that a `leaselock` in the child locks in the same
-    /// place. The URL alone could lead to another endpoint. The stores of a quorum get one line each.
+    /// Passes on the stores and their options, so that a nested `leaselock` locks in the same
+    /// place. The URL alone could resolve to a different endpoint. A quorum gets one line per
+    /// store.
     pub(super) fn set_stores(&mut self, global: &GlobalArgs, stores: &[Store]) {
         let given_urls = global.stores();
         let inherited = std::env::var(STORE).unwrap_or_default();
         let mut addresses = Vec::new();
         for (index, store) in stores.iter().enumerate() {
-            // The user has given no URL for the default store.
+            // There is no URL if we're using the default store.
             let given_url = given_urls.get(index).copied().unwrap_or_default();
             let is_inherited = inherited.lines().any(|line| line.trim() == given_url);
             addresses.push(global.store_settings.address(given_url, store.url(), is_inherited));
@@ -55,14 +58,15 @@ impl ChildEnvironment {
         self.set(STORE, addresses.join("\n"));
     }
 
-    /// Names the settings file and the profile that the user has chosen. A `leaselock` in the child
-    /// would otherwise read the usual ones, and could act with their keys as somebody else.
+    /// Passes on the config file and profile that the user chose. Otherwise a nested `leaselock`
+    /// would use the default ones, and could act with another identity's credentials.
     pub(super) fn set_settings(&mut self, global: &GlobalArgs) {
         if let Some(file) = &global.config {
-            // The child may change its directory, and `/dev/stdin` is another file for it.
+            // The path has to work for the child, which may change directory and has its own
+            // `/dev/stdin`.
             let file = std::path::absolute(file).ok();
             let Some(file) = file.filter(|file| file.is_file() && !file.starts_with("/dev")) else {
-                // There is no file, or it is a pipe that we have emptied.
+                // There is no file, or it's a pipe that we've already drained.
                 self.set("LEASELOCK_CONFIG", "");
                 self.set("LEASELOCK_PROFILE", "");
                 return;
@@ -74,44 +78,49 @@ impl ChildEnvironment {
         }
     }
 
-    /// Names the file by which the child of `--once` can say that its work is complete. A plain
-    /// `run` does not remove the variable, so that work under an inner lock can say that too.
-    /// Without a file it is empty, which still tells an inner command that it is under `--once`.
+    /// Sets the path of the done file, which the child of `--once` can create to declare its work
+    /// complete.
+    ///
+    /// If `path` is `None` the variable is empty, which still tells a nested command that it's
+    /// under `--once`. A plain `run` doesn't remove the variable, so that work under an inner lock
+    /// can create the file too.
     pub(super) fn set_done_file(&mut self, path: Option<PathBuf>) {
         self.set(nested::DONE_FILE, path.unwrap_or_default());
     }
 
-    /// Adds our locks to those of outer runs, so that a `leaselock` in the child can tell when it
-    /// would wait for a lock that it runs under.
+    /// Adds our locks to those of outer runs, so that a nested `leaselock` can detect that it would
+    /// deadlock on one of them.
     pub(super) fn set_held_locks(&mut self, tokens: &Tokens) {
         self.set(nested::HELD, nested::held_with(tokens));
     }
 
-    /// Says how many permits of a semaphore the child holds. Other kinds of lock have none, and the
-    /// variable is then removed.
+    /// Sets the number of semaphore permits that the child holds, or removes the variable for other
+    /// kinds of lock.
     pub(super) fn set_permits(&mut self, permits: Option<u32>) {
         self.set_or_remove("LEASELOCK_PERMITS", permits.map(|permits| permits.to_string()));
     }
 
-    /// Names the item of `each`. A `run` does not remove the variable, so that work on the item can
-    /// take a lock.
+    /// Sets the current item of `each`. A `run` doesn't remove the variable, so that work on the
+    /// item still sees it under an inner lock.
     pub(super) fn set_item(&mut self, item: &str) {
         self.set("LEASELOCK_ITEM", item);
     }
 
-    /// Sets the term of an election, which is its fencing token. Unlike the other variables, a
-    /// plain `run` does not remove it, so that it stays valid anywhere inside a leader.
+    /// Sets the election's term, which is its fencing token. A plain `run` doesn't remove the
+    /// variable, so that it stays valid anywhere inside a leader.
     pub(super) fn set_election_term(&mut self, tokens: &Tokens) {
         self.set_or_remove("LEASELOCK_TERM", tokens.one().map(|token| token.to_string()));
     }
 
-    /// Says how the previous hold ended, so that the child can tell whether it has to recover from
-    /// work that failed or was cut short. It is `none` if the lock's history has no such hold.
+    /// Describes how the previous hold ended, so that the child can tell whether it has to recover
+    /// from failed or interrupted work. `LEASELOCK_PREVIOUS` is `none` if the lock's history has no
+    /// previous hold.
     pub(super) fn set_previous_holder(&mut self, guard: &AnyGuard) {
         let previous = guard.previous();
         let previous = previous.as_ref();
 
-        // Any client of the store can write these texts, and a variable cannot hold a NUL.
+        // Sanitise these strings: any client of the store can write them, and an environment
+        // variable can't contain a NUL.
         let ended = previous.map_or("none", |past| past.ended.as_str());
         self.set("LEASELOCK_PREVIOUS", format::printable(ended));
         let reason = previous.and_then(|past| past.reason.as_deref()).map(format::printable);
@@ -121,13 +130,13 @@ impl ChildEnvironment {
         self.set_or_remove("LEASELOCK_PREVIOUS_OWNER", owner);
     }
 
-    /// Tells the child of `--once` which attempt it is. For any other guard the variable is removed.
+    /// Sets the attempt number for `--once`, or removes the variable for any other guard.
     pub(super) fn set_attempt(&mut self, guard: &AnyGuard) {
         self.set_or_remove("LEASELOCK_ATTEMPT", guard.attempt().map(|number| number.to_string()));
     }
 
-    /// Tells the child of `--once-per` its period. Other runs do not remove the variables, so that
-    /// they stay valid under an inner lock.
+    /// Sets the period for `--once-per`. Other runs don't remove these variables, so that they stay
+    /// valid under an inner lock.
     pub(super) fn set_period(&mut self, guard: &AnyGuard) {
         let Some((period, missed)) = guard.period() else { return };
         self.set("LEASELOCK_PERIOD", period.start_text());
@@ -143,8 +152,8 @@ impl ChildEnvironment {
         self.set_or_remove(name, Some(value));
     }
 
-    /// Notes that the child gets `value`, or for `None` that it must not inherit the variable. Our
-    /// own environment stays as it is: the changes are applied in the child, just before its exec.
+    /// Sets `name` to `value` for the child or, for `None`, keeps the child from inheriting it. Our
+    /// own environment is unaffected: the changes are applied in the child, just before exec.
     fn set_or_remove(&mut self, name: &str, value: Option<impl Into<OsString>>) {
         self.changes.push((name.to_owned(), value.map(Into::into)));
     }

@@ -1,9 +1,9 @@
-//! A *job* is one invocation of `run` or `elect`: which command runs under which locks, and how.
-//! `each` has a job for its whole list, and derives one from it for each item.
+//! A *job* describes one invocation of `run` or `elect`: which command to run under which locks,
+//! and how. `each` has one job for its whole list, and derives another from it for each item.
 //!
-//! It is made before the fork, so the supervisor and the watchdog each have a copy, and it never
-//! changes. The supervisor uses it to run the child each time it has acquired the lock. Whichever
-//! of the two survives the other uses it to free the lock.
+//! A job is created before the fork and never changes, so the supervisor and the watchdog have
+//! identical copies. The supervisor uses it to run the child each time it acquires the lock. If
+//! either process dies, the survivor uses it to free the lock.
 
 use std::slice;
 
@@ -28,14 +28,14 @@ use crate::watchdog::deadlines::StopPolicy;
 use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::protocol::Item;
 
-/// What stands for the item in the command of `each`, as for `find -exec` and GNU parallel.
+/// Replaced by the item in the command line of `each`, as in `find -exec` and GNU parallel.
 pub(crate) const PLACEHOLDER: &str = "{}";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum JobKind {
     /// `leaselock run`, which ends when its lease is lost.
     Run,
-    /// `leaselock elect`, which then waits for the lock again.
+    /// `leaselock elect`, which waits for the lock again after losing its lease.
     Election,
 }
 
@@ -45,18 +45,18 @@ pub(crate) struct Job<'a> {
     pub(crate) args: &'a RunArgs,
     /// The names of the locks, sorted and without duplicates.
     pub(crate) locks: Vec<String>,
-    /// The same as one text, for messages. For an item of `each` it is its key.
+    /// The lock names as one string, for messages. For an item of `each`, this is the item's key.
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
     pub(crate) done_directory: DoneDirectory,
-    /// Whether `--keep-stderr` has an effect.
+    /// Whether `--keep-stderr` is in effect. It is ignored if stderr is a terminal.
     pub(crate) keeps_stderr: bool,
-    /// Set in the job for one item of `each`.
+    /// The item, if this job is for one item of `each`.
     pub(crate) item: Option<String>,
 }
 
 impl Job<'_> {
-    /// The `run --once` that `each` makes for `item`.
+    /// Returns the job that `each` runs for `item`, which is equivalent to a `run --once`.
     pub(crate) fn for_item(&self, item: &Item) -> Self {
         Self {
             locks: vec![item.key.clone()],
@@ -67,28 +67,29 @@ impl Job<'_> {
         }
     }
 
-    /// Whether this is an item of `each` whose child has not started for a reason that has nothing
-    /// to do with the item, such as a misspelt program.
+    /// Returns whether this is an item of `each` whose child failed to start for a reason unrelated
+    /// to the item, such as a misspelt program name.
     pub(crate) fn would_fail_for_every_item(&self, error: &CliError) -> bool {
         if self.item.is_none() || error.code == exit::LOST {
             return false;
         }
-        // With a blank, it is more likely a line for a shell, such as 'gzip {}', than a path.
+        // A word containing a space, such as 'gzip {}', is more likely a shell command than a path.
         let program = self.args.command.first().map(|word| word.to_string_lossy());
         let does_item_name_program =
             program.is_some_and(|word| word.contains(PLACEHOLDER) && !word.contains(' '));
         !(does_item_name_program && matches!(error.code, exit::NOT_FOUND | exit::NOT_EXECUTABLE))
     }
 
-    /// The reason for the history, if the child has not started because of `error`.
+    /// Returns the reason to record in the history when `error` kept the child from starting.
     pub(crate) fn why_not_started(&self, error: &CliError) -> String {
         let word = self.args.command.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         format!("cannot start {}: exit {}", redact::shown_program(&word), error.code)
     }
 
-    /// Adds advice to the `error` of a child that has not started, if we can guess the mistake.
+    /// Adds advice to the `error` from a failed start, if we can guess the user's mistake.
     pub(crate) fn advise_on_start(&self, mut error: CliError) -> CliError {
-        // The system takes the shell's command `.` for a directory, which it cannot execute.
+        // The shell builtin `.` isn't reported as "not found", because the OS treats it as a
+        // directory and refuses to execute it.
         if let Some(program) = self.args.command.first()
             && (error.code == exit::NOT_FOUND || program == ".")
             && let Some(advice) = not_found::advice(&program.to_string_lossy(), self.item.is_some())
@@ -98,14 +99,14 @@ impl Job<'_> {
         error
     }
 
-    /// The fencing tokens of `guard`, by the names of its locks.
+    /// Returns the fencing tokens of `guard`, by lock name.
     pub(crate) fn tokens(&self, guard: &AnyGuard) -> Tokens {
         guard.tokens(&self.locks.join(", "))
     }
 
-    /// The first step of a supervisor: it begins to handle signals, and to pass stderr on.
+    /// Starts handling signals and forwarding the child's stderr. A supervisor calls this first.
     pub(crate) fn listen(&self, watchdog: &WatchdogHandle) -> Result<Signals, CliError> {
-        // We listen before any thread starts, in which an early signal could be lost.
+        // Install the handlers before starting any thread, which could lose an early signal.
         let mut signals = Signals::listen()?;
         signals.reap_children(watchdog.pid());
         if let Some(capture) = watchdog.capture() {
@@ -118,9 +119,10 @@ impl Job<'_> {
 
     /// Opens the stores for the supervisor.
     pub(crate) async fn open_stores(&self) -> Result<Vec<Store>, CliError> {
-        // The library normally gives a lease up at its deadline. It may go on renewing if the work
-        // is stopped meanwhile, which the watchdog's pause sees to. Without pauses (`--max-pause 0`
-        // or `--on-lost warn`) it must not, since it would then not report a loss at the deadline.
+        // The library normally gives up a lease at its deadline. It may keep trying to renew after
+        // that only if the work is stopped meanwhile, which the watchdog ensures by pausing the
+        // child. Without pauses (`--max-pause 0` or `--on-lost warn`), late renewals must be off so
+        // that the loss is reported at the deadline.
         let may_pause = !self.policy.max_pause().is_zero();
         open::open_all_with(self.global, |store| store.late_renewals(may_pause)).await
     }
@@ -141,15 +143,15 @@ impl Job<'_> {
         format::key_with_item(&self.name, self.item.as_deref())
     }
 
-    /// Whether a `--once` depends on how the child ends. That is our own, or that of an outer run.
+    /// Returns whether a `--once`, either ours or an outer run's, depends on how the child ends.
     pub(crate) fn is_under_once(&self) -> bool {
         self.args.once || nested::is_under_outer_once()
     }
 
-    /// Runs the child once under `guard`, and waits for its end. It does not release the lock.
+    /// Runs the child once under `guard`, and waits for it to end. Doesn't release the lock.
     ///
     /// # Errors
-    /// The child was not started.
+    /// Fails if the child wasn't started.
     pub(crate) async fn run_child(
         &self,
         stores: &[Store],
@@ -163,9 +165,9 @@ impl Job<'_> {
         let now = Timestamp::now();
         let deadlines = self.policy.deadlines(&status, now);
 
-        // The lease may have been lost or run out since the acquisition. The watchdog would refuse
-        // to start the child only once KILL is due, and with `--on-lost warn` not at all, so the
-        // child could start without the lock.
+        // The lease may have been lost or run out since we acquired it. Check here, or the child
+        // could start without the lock: the watchdog only refuses to start it once SIGKILL is due,
+        // which with `--on-lost warn` is never.
         if !guard.is_held() {
             return Err(watchdog::lost_before_start());
         }
@@ -185,15 +187,16 @@ impl Job<'_> {
         tokio::select! {
             biased;
             outcome = supervisor.run(environment) => outcome,
-            // Under a ticket, renewals do not touch the lock's own record. Without these reads, the
-            // child would work on after that record was deleted or replaced. This never completes:
-            // a loss that it finds reaches the supervisor through `lease`.
+            // A holder whose lease is on its queue ticket renews only that ticket, not the lock's
+            // record. Without these reads, the child would keep working after the record was
+            // deleted or replaced. This never completes: the supervisor learns of a loss through
+            // `lease`.
             never = guard.confirm_at_each_renewal() => match never {},
         }
     }
 
-    /// The `LEASELOCK_*` variables to set or remove for the child, which tell it its locks, tokens
-    /// and stores. It inherits all other variables from us.
+    /// Returns the `LEASELOCK_*` variables to set or remove for the child, which describe its
+    /// locks, tokens and stores. The child inherits all other variables from us.
     fn environment(
         &self,
         stores: &[Store],
@@ -203,7 +206,7 @@ impl Job<'_> {
         done_file: Option<&DoneFile>,
     ) -> Environment {
         let mut environment = ChildEnvironment::default();
-        // Work may use this name to recognise a repetition, so the items of a group must not share it.
+        // Work may use this name to detect a repeat, so items in the same group must not share it.
         let names = if self.item.is_some() { slice::from_ref(&self.name) } else { &self.locks };
         environment.set_locks(names, tokens);
         environment.set_stores(self.global, stores);
@@ -216,8 +219,8 @@ impl Job<'_> {
         if let Some(item) = &self.item {
             environment.set_item(item);
         }
-        // Only an election sets `LEASELOCK_TERM`. A `run` inside the child of an election would
-        // otherwise replace the term of that election by the token of an unrelated lock.
+        // Only an election sets `LEASELOCK_TERM`. Otherwise a `run` nested in an election would
+        // overwrite the term with the token of an unrelated lock.
         if self.kind == JobKind::Election {
             environment.set_election_term(tokens);
         }
@@ -227,19 +230,19 @@ impl Job<'_> {
         environment.into_changes()
     }
 
-    /// Removes `holders` from every lock of this job, in every store, as if their leases had
-    /// expired. The next holder then need not wait for that.
+    /// Removes `holders` from all this job's locks in all stores, as if their leases had expired,
+    /// so that the next holder needn't wait for the expiry.
     ///
-    /// Call it only after a crash, and with no holders unless all processes of the child have
-    /// ended. They would otherwise work alongside the next holder (hazard H42).
+    /// Call this only after a crash. `holders` must be empty unless all the child's processes have
+    /// ended, or they would run concurrently with the next holder (hazard H42).
     pub(crate) async fn free_after_crash(&self, stores: &[Store], holders: &[HolderId]) {
         let expire = async |store: &Store, name: &String| store.lock(name).expire(holders).await;
         let expiries =
             stores.iter().flat_map(|store| self.locks.iter().map(|name| expire(store, name)));
 
-        // After one TTL the lease has expired by itself, so there is no point in trying for longer.
+        // After one TTL the lease has expired anyway, so there is no point in trying for longer.
         let Some(results) = clock::timeout(self.args.ttl, join_all(expiries)).await else { return };
-        // A failure only delays the next holder, so one line about the first is enough.
+        // A failure only delays the next holder, so reporting the first error is enough.
         if let Some(error) = results.into_iter().find_map(Result::err) {
             let cause = redact::redact(&error.without_hint());
             self.inform(&format!(

@@ -1,5 +1,5 @@
-//! What `--keep-stderr` does once the lock has been given up: it stores the end of a failed child's
-//! stderr, and waits until the rest of it has been passed on.
+//! The part of `--keep-stderr` that runs after we give up the lock: storing the tail of a failed
+//! child's stderr, and waiting for any remaining output to be forwarded.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use crate::supervisor::job::Job;
 use crate::sys::capture::Capture;
 use crate::sys::signals::{self, Signals};
 
-/// How long a slow reader may delay our exit if the child was stopped.
+/// How long a slow reader of our stderr may delay our exit if the child was stopped.
 const WAIT_AFTER_STOP: Duration = Duration::from_secs(2);
 
-/// Stores `text` under each lock of the job, in each store. A failure is only a warning, because the
-/// caller should get the child's exit code.
+/// Stores `text` under each of the job's locks, in each store. A failure is only a warning, because
+/// the caller should still get the child's exit code.
 pub(super) async fn store(
     job: &Job<'_>,
     stores: &[Store],
@@ -43,8 +43,11 @@ pub(super) async fn store(
     job.alert(&format!("the output was not kept ({cause})"));
 }
 
-/// Waits for the reader of our stderr, since our exit would lose what is still on its way. Without us
-/// the child would have waited, so we do so for as long as it takes, unless the child `was_stopped`.
+/// Waits until the captured output has been forwarded to our stderr, since exiting would lose it.
+///
+/// A child writing directly would have blocked on a slow reader, so we wait as long as it takes, or
+/// until a termination signal. If the child `was_stopped` or we've been asked to exit, we wait at
+/// most `WAIT_AFTER_STOP`.
 pub(super) async fn pass_on_rest(capture: &Capture, was_stopped: bool, signals: &mut Signals) {
     let is_in_a_hurry = was_stopped || signals.asked_to_end();
     tokio::select! {

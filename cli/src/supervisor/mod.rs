@@ -1,14 +1,18 @@
-//! The supervisor while the child runs.
+//! Supervises the child while it runs.
 //!
-//! This folder runs in the *supervisor*, which is the process that the user started with `run` or
-//! `elect`. It holds the lock, and the library renews the lease on a thread of its own. The user's
-//! command, the *child*, is started and signalled by a second process, the *watchdog*, so that it
-//! is stopped in time even if this process is frozen or dead (see [`crate::watchdog`]).
+//! The code in this directory runs in the *supervisor*, the process that the user started with
+//! `run` or `elect`. It holds the lock, and the library renews the lease on a background thread. A
+//! second process, the *watchdog*, starts and signals the user's command, the *child*. That way the
+//! child is stopped in time even if the supervisor is frozen or dead (see [`crate::watchdog`]).
 //!
-//! [`Supervisor`] is the event loop between the two sides. It tells the watchdog when the child
-//! must stop, what to free after a crash, and which signals have arrived. It tells the user what
-//! happens to the lease. Only if the watchdog dies does it end the child itself. A [`job`] sets up
-//! one such loop each time the lock has been acquired.
+//! [`Supervisor`] is the event loop that connects the lease to the watchdog. It:
+//!
+//! - tells the watchdog when the child must stop, what to free after a crash, and which signals
+//!   have arrived;
+//! - tells the user what happens to the lease;
+//! - terminates the child itself, but only if the watchdog dies.
+//!
+//! A [`job`] runs one such loop each time it acquires the lock.
 
 use std::time::Duration;
 
@@ -42,24 +46,24 @@ pub(crate) mod report;
 pub(crate) mod term;
 mod terminal_state;
 
-/// What stays the same while one child runs.
+/// Settings that are fixed for one run of the child.
 struct SupervisorConfig<'a> {
     /// The names of the locks, for messages.
     name: &'a str,
     policy: StopPolicy,
     max_hold: Option<Duration>,
-    /// Whether a `--once`, ours or that of an outer run, may record the child's success.
+    /// Whether a `--once`, either ours or an outer run's, may record the child's success.
     is_under_once: bool,
     quiet: bool,
 }
 
-/// The phase of the lease when we last heard of it.
+/// The last phase of the lease that we saw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaseView {
     Held,
-    /// The user has been told, and is not told again for each failed renewal.
+    /// We've warned the user, and won't repeat the warning for each failed renewal.
     AtRisk,
-    /// The lease will not change any more, so we no longer watch it.
+    /// The lease can't change any more, so we've stopped watching it.
     Ended,
 }
 
@@ -80,16 +84,18 @@ struct Supervisor<'a> {
 
     /// The pid of the child, once it has been forked.
     child: Option<Pid>,
-    /// Whether the watchdog has begun to end the child, because the lease is lost or about to end.
+    /// Whether the watchdog has started terminating the child because the lease is lost or about to
+    /// end.
     was_stopped_for_lease: bool,
-    /// The last signal from outside that has asked the child to stop.
+    /// The last external signal that asked the child to stop.
     stop_signal: Option<i32>,
     /// Whether the child has ended and left processes in its session.
     left_work_behind: bool,
-    /// What the user was first told about the end of the lease.
+    /// The first reason we gave the user for the end of the lease.
     lease_end_cause: Option<LeaseEndCause>,
-    /// The children that this process had while the watchdog was alive, which therefore are not
-    /// the child's. The first process of a container, for example, adopts every orphan in it.
+    /// Our child processes as of a time when the watchdog was alive, so none of them descends from
+    /// the user's command. For example, a container's init process adopts every orphan in the
+    /// container.
     unrelated_children: Vec<i32>,
 }
 
@@ -108,8 +114,8 @@ impl<'a> Supervisor<'a> {
             signals,
             terminal: TerminalState::new(Terminal::find()),
             lease,
-            // The caller has just checked that the lease is held. If it is already at risk, we
-            // report that at its next change.
+            // The caller has just checked that the lease is held. If it's already at risk, we'll
+            // report that when it next changes.
             lease_view: LeaseView::Held,
             deadlines,
             holders_at_watchdog: Vec::new(),
@@ -123,24 +129,24 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Has the watchdog start the child, and returns when the child and its descendants have ended
-    /// or the watchdog has died. The caller still has to release the lock.
+    /// Tells the watchdog to start the child, and returns when the child and its descendants have
+    /// ended or the watchdog has died. The caller still has to release the lock.
     ///
     /// # Errors
-    /// The child was not started.
+    /// Fails if the child wasn't started.
     async fn run(mut self, environment: Environment) -> Result<Outcome, CliError> {
         let mut events = self.watchdog.events().map_err(|error| {
             CliError::new(exit::INTERNAL, format!("cannot reach the watchdog: {error}"))
         })?;
 
-        // Without a terminal, TSTP, TTIN and TTOU can only be orders to a server such as gunicorn.
-        // Unhandled, they would stop this process, and with it the renewals. At a terminal we leave
-        // them alone, because ^Z must stop the job for the shell to show its prompt.
+        // Without a terminal, SIGTSTP, SIGTTIN and SIGTTOU can only be commands for a server such
+        // as gunicorn. Catch them, or they would stop this process and its renewals. At a terminal,
+        // leave them alone: ^Z must stop the job so that the shell shows its prompt.
         if !self.terminal.exists() {
             self.signals.listen_for_job_control();
         }
 
-        // Either process may die as soon as the child exists, so we prepare for that first.
+        // We or the watchdog may die as soon as the child exists, so prepare for that first.
         self.refresh_unrelated_children();
         self.send_holders_if_changed();
         self.watchdog.send(&ToWatchdog::Start {
@@ -150,8 +156,7 @@ impl<'a> Supervisor<'a> {
         });
 
         let outcome = loop {
-            // The watch never completes again once the lease has ended, so this condition is only
-            // defensive.
+            // Defensive: `changed` never completes again once the lease has ended.
             let lease_is_live = self.lease_view != LeaseView::Ended;
             tokio::select! {
                 biased;
@@ -181,48 +186,50 @@ impl<'a> Supervisor<'a> {
         // The child may have taken the terminal even if its exec failed.
         self.terminal.take_from_child();
 
-        // From here on the lock is ours to release. The watchdog cannot tell our exit from a crash,
-        // and would otherwise try to free the lock once more.
+        // From here on, we're responsible for releasing the lock. Clear the watchdog's list: it
+        // can't tell our exit from a crash, and would try to free the lock again.
         self.watchdog.send(&ToWatchdog::Holders(Vec::new()));
         outcome
     }
 
-    /// Notes the child's pid, which is also its process group. We need it to move the terminal, and
-    /// to end the child if the watchdog dies. Its exec may still fail.
+    /// Called when the child has been forked, though its exec may still fail. Its pid is also its
+    /// process group id, which we need to hand over the terminal, and to terminate the child if the
+    /// watchdog dies.
     fn on_child_forked(&mut self, pid: Pid) {
         self.child = Some(pid);
         self.terminal.on_child_forked(pid);
     }
 
-    /// Looks after what changes without a notification: the orphans that we adopt, and the members
-    /// of a quorum. It runs whenever nothing else has happened for `MAX_SLEEP`.
+    /// Polls for changes that come with no notification: newly adopted orphans, and the members of
+    /// a quorum. Called whenever nothing else has happened for `MAX_SLEEP`.
     fn on_tick(&mut self) {
         self.refresh_unrelated_children();
         self.send_holders_if_changed();
 
-        // We may have tried to stop along with the child, and are evidently running. The kernel
-        // ignores signals of job control in an orphaned process group, since no shell would
-        // continue it. No CONT will come then, and the child would stay stopped with the lock held.
+        // If we tried to stop along with the child but are still running, the kernel ignored our
+        // signal. It ignores job control signals in an orphaned process group, since no shell would
+        // continue it. No SIGCONT will come, so continue the child, or it would stay stopped with
+        // the lock held.
         if self.terminal.end_suspension_by_terminal() {
             self.forward(SIGCONT);
         }
     }
 
-    /// Passes a signal that this process has received on to the child. Even TERM does not end us:
-    /// we go on renewing until the child has ended, so that it can clean up under the lock.
+    /// Forwards a signal that we received to the child. Even SIGTERM doesn't make us exit: we keep
+    /// renewing until the child has ended, so that it can clean up under the lock.
     fn on_signal(&mut self, event: SignalEvent) {
         match event {
-            // A CONT is meant for the child only if job control has stopped it. Any other would
-            // also continue processes that the user's command has stopped on purpose.
+            // Forward SIGCONT only if job control stopped the child. Otherwise we would also
+            // continue processes that the user's command stopped on purpose.
             SignalEvent::Continued => {
                 if self.terminal.end_any_suspension() {
                     self.forward(SIGCONT);
                 }
             }
             SignalEvent::Forward(signal) => {
-                // The child's handler of TSTP, TTIN or TTOU may stop it. Unless we note that, we
-                // would drop the next CONT above, and the child would stay stopped with the lock
-                // held.
+                // The child's handler for SIGTSTP, SIGTTIN or SIGTTOU may stop it. Remember that,
+                // or the arm above would drop the next SIGCONT and leave the child stopped with the
+                // lock held.
                 if JOB_CONTROL.contains(&signal) {
                     self.terminal.on_job_control_forwarded();
                 }
@@ -232,30 +239,30 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Remembers a signal from outside, if the child's end may be its answer to it.
+    /// Records `signal` in `stop_signal` if it may cause the child to exit early.
     fn note_signal(&mut self, signal: i32) {
-        // A success of `--once` is final, so there even a signal that is usually routine casts
-        // doubt on it. A child that expects such signals can create its done file.
+        // A `--once` success is final, so under `--once` even a normally routine signal casts doubt
+        // on it. A child that expects such signals can create its done file.
         let casts_doubt = self.config.is_under_once && signals::is_termination(signal);
         if casts_doubt || signals::may_ask_to_stop(signal) {
             self.stop_signal = Some(signal);
         }
     }
 
-    /// Sends a signal to the child by way of the watchdog, which knows whether the child may run.
+    /// Sends a signal to the child via the watchdog, which knows whether the child may run.
     fn forward(&self, signal: i32) {
         self.watchdog.send(&ToWatchdog::Signal(signal));
     }
 
-    /// Passes a renewal, a failed renewal or a loss on to the watchdog and the user.
+    /// Reports a renewal, failed renewal or loss to the watchdog and the user.
     fn on_lease_changed(&mut self, status: &LeaseStatus) {
         let now = Timestamp::now();
 
-        // Once the watchdog is ending the child because of the lease, it ignores new deadlines. If
-        // we still moved ours, the death of the watchdog would give the child more time.
+        // Once the watchdog is terminating the child because of the lease, it ignores new
+        // deadlines. Don't move our copy either, or the child would gain time if the watchdog died.
         if !self.was_stopped_for_lease {
             self.deadlines = self.config.policy.deadlines(status, now);
-            // Deadlines in the future end a pause. The child needs its terminal back before it
+            // Deadlines in the future end a pause. Give the child the terminal back before it
             // continues, or its next read would stop it as a background job.
             if !self.deadlines.first().reached(now) {
                 self.terminal.return_after_pause();
@@ -266,9 +273,9 @@ impl<'a> Supervisor<'a> {
 
         match &status.phase {
             LeasePhase::Held => self.lease_view = LeaseView::Held,
-            // The watchdog reports the pause of an overdue lease.
+            // If an overdue lease pauses the child, the watchdog reports that separately.
             LeasePhase::AtRisk | LeasePhase::Overdue => {
-                // Every failed renewal comes here, and would repeat the message.
+                // Every failed renewal gets here, so only print the message for the first.
                 if self.lease_view != LeaseView::AtRisk {
                     self.inform(&format!("the lease is at risk: {}", renewal_error(status)));
                 }
@@ -278,14 +285,14 @@ impl<'a> Supervisor<'a> {
                 self.lease_view = LeaseView::Ended;
                 self.report_lease_end(self.cause_of_loss(reason));
             }
-            // `Released`, which we do not expect because the release comes after this loop, or a
-            // phase that the library may add. The deadlines above treat both as an end.
+            // Either `Released`, which shouldn't happen until after this loop, or a phase added in
+            // a later library version. The deadlines above treat both as the end of the lease.
             _ => self.lease_view = LeaseView::Ended,
         }
     }
 
-    /// The watchdog has stopped the child until a late renewal succeeds. We take the terminal
-    /// meanwhile, because a stopped child would not react to ^C.
+    /// Called when the watchdog has paused the child until a late renewal succeeds. We take the
+    /// terminal meanwhile, because a stopped child wouldn't react to ^C.
     fn on_paused(&mut self) {
         self.terminal.borrow_during_pause();
         let max_pause = humantime::format_duration(self.config.policy.max_pause());
@@ -294,55 +301,57 @@ impl<'a> Supervisor<'a> {
         ));
     }
 
-    /// A late renewal has succeeded, and the watchdog has continued the paused child.
+    /// Called when a late renewal has succeeded and the watchdog has resumed the child.
     fn on_resumed(&mut self) {
-        // Usually the renewal has done this. But we may have heard of the pause only after it.
+        // `on_lease_changed` has usually done this, but the renewal may have reached us before the
+        // pause did.
         self.terminal.return_after_pause();
         self.inform("the lease was renewed: the command continues");
     }
 
-    /// The watchdog has begun to end the child because of the lease.
+    /// Called when the watchdog has started terminating the child because of the lease.
     fn on_stopping(&mut self) {
         self.was_stopped_for_lease = true;
         self.deadlines = self.config.policy.stop_now(self.deadlines, Timestamp::now());
         let status = self.lease.status();
 
-        // If we have seen the lease end, `on_lease_changed` has told the user why. Otherwise we
-        // explain it now: the watchdog acts ahead of the lease's deadline, so the library may never
+        // If we saw the lease end, `on_lease_changed` has already told the user why. Otherwise
+        // explain now: the watchdog acts before the lease's deadline, so the library may never
         // report a loss.
         if self.lease_view != LeaseView::Ended {
             let cause = match (&status.phase, self.config.max_hold) {
                 (LeasePhase::Lost(reason), _) => self.cause_of_loss(reason),
-                // Renewals may be working, but none can move this deadline, so we must not blame
-                // the store.
+                // Don't blame the store: renewals may be working, but can't extend the lease past
+                // `--max-hold`.
                 (_, Some(max_hold)) if status.ends_at_max_hold => LeaseEndCause::MaxHold(max_hold),
-                // The lease is still live, but no renewal has come in time.
+                // The lease is still live, but wasn't renewed in time.
                 _ => LeaseEndCause::Other(format!("the lease ends ({})", renewal_error(&status))),
             };
             self.report_lease_end(cause);
         }
     }
 
-    /// Puts the library's reason for a loss, such as a takeover or a break, into words.
-    /// `--max-hold` is kept apart, because the user has asked for that end, and the lock's history
-    /// names it as the reason.
+    /// Converts the library's reason for a loss, such as a takeover or a break, into a cause to
+    /// show the user. `--max-hold` has its own variant, because the user asked for it and the
+    /// lock's history names it as the reason.
     fn cause_of_loss(&self, reason: &LossReason) -> LeaseEndCause {
         match (reason, self.config.max_hold) {
             (LossReason::MaxHold, Some(max_hold)) => LeaseEndCause::MaxHold(max_hold),
             _ => {
-                // The reason can quote a URL with a secret, or text that another process wrote.
+                // The reason may contain a URL with a secret, or text written by another process.
                 let reason = format::printable(&redact::redact(&reason.to_string()));
                 LeaseEndCause::Other(format!("the lease was lost ({reason})"))
             }
         }
     }
 
-    /// Tells the user why the lease ends.
+    /// Tells the user why the lease is ending.
     ///
-    /// We can learn that twice, from the watchdog and from the library. The same cause is not
-    /// repeated, and with `-q` only the first is printed, because a later one follows from it.
+    /// This can be called twice, since both the watchdog and the library may report the end. We
+    /// don't repeat the same cause. With `-q` we print only the first, because any later cause
+    /// follows from it.
     fn report_lease_end(&mut self, cause: LeaseEndCause) {
-        // With `--on-lost warn` nothing stops the child, and we must not claim so.
+        // With `--on-lost warn` nothing stops the child, so the message must not say that we do.
         let action = if self.config.policy.stops_child() {
             "stopping the command"
         } else {
@@ -360,47 +369,49 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Job control has stopped the child: after ^Z, or because it used the terminal from the
-    /// background. The user's shell watches only us, so we may have to stop as well.
+    /// Called when a signal has stopped the child, typically after ^Z or because it used the
+    /// terminal from the background. The user's shell only watches us, so we may have to stop too.
     fn on_child_suspended(&mut self, signal: i32) {
         match self.terminal.on_child_stopped(signal) {
-            // There is no terminal, or the signal is not one of job control. No shell would
-            // continue us, so we keep running and renewing.
+            // There is no terminal, or this isn't a job control signal. No shell would continue us,
+            // so keep running and renewing.
             AfterChildStop::Nothing => {}
             // The child only wanted the terminal, and has now been given it.
             AfterChildStop::ContinueChild => self.forward(SIGCONT),
             AfterChildStop::StopSupervisor(signal) => {
-                // With `--on-lost warn` there is no deadline to tell of.
+                // With `--on-lost warn` there is no deadline to report.
                 if self.config.policy.stops_child() {
                     let left = format::duration(self.deadlines.first().left(Timestamp::now()));
                     self.inform(&format!(
                         "the lease is not renewed while stopped: it has {left} left"
                     ));
                 }
-                // This stops us, until the user types `fg` or `bg`.
+                // This stops us until the user types `fg` or `bg`.
                 terminal::signal_own_group(signal);
             }
         }
     }
 
-    /// Sums up the run, after the watchdog has reported the end of the child and its descendants.
+    /// Called when the watchdog reports that the child and its descendants have ended. Returns a
+    /// summary of the run.
     async fn on_child_ended(&mut self, status: ChildStatus) -> ChildEnd {
         let had_terminal = self.terminal.take_from_child();
 
-        // Signals that are still queued were meant for the child. If we took them for a request to
-        // us, they would cut short the wait below, or the release.
-        // A service manager signals all processes at once, so the child may have answered a request
-        // to stop before we had read our copy of it.
+        // Drain any queued signals. They were meant for the child, and would otherwise interrupt
+        // the wait below or the release. Record them too: a service manager signals all processes
+        // at once, so the child may have obeyed a stop request before we read our copy of it.
         for signal in self.signals.take_pending() {
             self.note_signal(signal);
         }
 
-        // The child may have ended just after the host woke from a sleep, before the watchdog could
-        // pause it. The lease is then overdue, and only a renewal can show that nobody else had the
-        // lock in between. We wait for it for up to `--max-pause`, or until a termination signal.
-        // Without that renewal, the caller's release finds the lease lost, and reports that the
-        // child finished without the lock. A child that was stopped because of the lease counts as
-        // failed anyway, so we do not wait then.
+        // The child may have ended just after the host resumed from suspend, before the watchdog
+        // could pause it. The lease is then overdue, and only a renewal can prove that nobody else
+        // held the lock in between. Wait for one for up to `--max-pause`, or until a termination
+        // signal. Without it, the caller's release finds the lease lost, and reports that the child
+        // finished without the lock.
+        //
+        // Don't wait if we stopped the child because of the lease, since it counts as failed
+        // anyway.
         let timeout = if self.was_stopped_for_lease {
             Duration::ZERO
         } else {
@@ -428,25 +439,25 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Ends the child and its descendants, which we have adopted from the dead watchdog.
+    /// Terminates the child and its descendants, which we adopted when the watchdog died.
     ///
-    /// The lease may be healthy, but we cannot carry on: if this process were frozen or killed
-    /// next, nothing would stop the child at the end of the lease.
+    /// We can't carry on even if the lease is healthy: if this process were frozen or killed next,
+    /// nothing would stop the child at the end of the lease.
     ///
     /// # Errors
-    /// The watchdog died before it started the child.
+    /// Fails if the watchdog died before starting the child.
     async fn on_watchdog_died(&mut self) -> Result<Outcome, CliError> {
-        // Its pipe closes before the kernel has passed its children on to us. If we did not wait
-        // for that, we could find the tree empty while it is running.
+        // The watchdog's pipe closes before the kernel reparents its children to us. Wait for that,
+        // or the process tree could look empty while the child is still running.
         self.watchdog.kill_and_reap();
 
-        // The child reports its pid before its exec, so without a pid the user's command has never
-        // run. There is nothing to end, and the caller releases the lock as usual.
+        // The child reports its pid before exec, so if we have no pid, the user's command never
+        // ran. There is nothing to terminate, and the caller releases the lock as usual.
         let Some(child) = self.child else {
             return Err(CliError::new(exit::INTERNAL, "cannot start CMD: the watchdog is dead"));
         };
-        // With `--on-lost warn` the user has asked us never to stop the child. We free nothing
-        // then, because the next holder would start at once, alongside it.
+        // With `--on-lost warn`, the user asked us never to stop the child. Don't free the lock
+        // either, because the next holder would immediately run alongside it.
         if !self.config.policy.stops_child() {
             self.alert("the watchdog is dead: the command keeps running, and the lease expires");
             return Ok(Outcome::WatchdogDied {
@@ -461,7 +472,8 @@ impl<'a> Supervisor<'a> {
             Enforcer::after_watchdog_died(self.config.policy, tree, child, self.deadlines);
         let work_is_over = enforcer.end_after_crash().await;
 
-        // If some work may have survived, the next holder has to wait for the lease (hazard H42).
+        // If any process may have survived, make the next holder wait for the lease to expire
+        // (hazard H42).
         let holders_to_free = if work_is_over { self.lease.holders() } else { Vec::new() };
         Ok(Outcome::WatchdogDied { holders_to_free, has_said_done: self.has_child_said_done() })
     }
@@ -470,22 +482,25 @@ impl<'a> Supervisor<'a> {
         self.done_file.as_ref().is_some_and(|file| file.path().exists())
     }
 
-    /// Notes which of our children must be spared if we have to end the child's processes. The
-    /// watchdog is left out. We reap it before that, and one of those processes could get its pid.
+    /// Updates the list of our children to spare if we have to terminate the child's processes.
+    ///
+    /// The watchdog isn't listed: we will have reaped it by then, and one of those processes could
+    /// reuse its pid.
     fn refresh_unrelated_children(&mut self) {
         let mut children = procfs::children(getpid().as_raw());
         children.retain(|child| *child != self.watchdog.pid().as_raw());
 
-        // We check this after making the list. If the watchdog has died, the list may contain the
-        // child and its descendants, and we would spare the very processes that we must end.
+        // Check this only after building the list. If the watchdog has died, the list may include
+        // the child and its descendants, and we would spare the very processes that we must
+        // terminate.
         if self.watchdog.is_alive() {
             self.unrelated_children = children;
         }
     }
 
-    /// Tells the watchdog what to free if we die. The list changes with the members of a quorum.
-    /// With an old list, entries would stay until they expire. The comparison only saves a message
-    /// at every tick.
+    /// Tells the watchdog which entries to free if we die. The list changes with the members of a
+    /// quorum, and an outdated list would leave entries in place until they expire. The comparison
+    /// only avoids sending a message on every tick.
     fn send_holders_if_changed(&mut self) {
         let holders = self.lease.holders();
         if holders != self.holders_at_watchdog {
@@ -501,15 +516,15 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Prints a line even with `-q`. cron mails output and ignores exit codes, so a job that was
-    /// stopped in silence would look like a success.
+    /// Prints a line even with `-q`. cron mails output but ignores exit codes, so a job that was
+    /// stopped silently would look like a success.
     fn alert(&self, text: &str) {
         format::print_status(&format!("{}: {text}", self.config.name));
     }
 }
 
-/// Why the lease has not been renewed, in words for the user. There is no error if the store has
-/// simply not answered yet.
+/// Explains to the user why the lease hasn't been renewed. `last_error` is `None` if the store
+/// simply hasn't responded yet.
 fn renewal_error(status: &LeaseStatus) -> String {
     let no_answer = "the store did not confirm a renewal in time";
     redact::redact(status.last_error.as_deref().unwrap_or(no_answer))

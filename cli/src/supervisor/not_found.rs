@@ -1,4 +1,5 @@
-//! Guesses why the user's program was not found. The system gives one error for all these mistakes.
+//! Guesses why the user's program wasn't found. The OS returns the same error for several different
+//! mistakes.
 
 use std::env;
 use std::fs::File;
@@ -8,13 +9,14 @@ use std::path::{Path, PathBuf};
 use crate::args::quoted;
 use crate::output::format;
 
-/// Linux reads no more of a script's first line.
+/// The most bytes of a script's shebang line that Linux reads.
 const MAX_FIRST_LINE: u64 = 256;
 
-/// Commands that only a shell has, and with which the lines of a crontab often begin.
+/// Commands that exist only as shell builtins, and often start a crontab line.
 const SHELL_BUILTINS: [&str; 8] = [".", "cd", "exec", "export", "set", "source", "ulimit", "umask"];
 
-/// What the user should change. `is_for_item` says that `program` belongs to `each`.
+/// Suggests a fix, if we can guess the mistake. `is_for_item` is true if `each` was running
+/// `program`.
 pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
     if let Some(file) = find(program) {
         return Some(missing_interpreter(&file));
@@ -23,9 +25,10 @@ pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
         return Some(format!("it is not in PATH: write ./{}", format::printable(&quoted(program))));
     }
     if SHELL_BUILTINS.contains(&program) || program.contains([' ', '&', '|', ';', '<', '>', '$']) {
-        // Inside a script, the shell would execute what an item contains.
+        // Pass the item in a variable. If it were substituted into the script, the shell would
+        // execute its contents.
         let line = if is_for_item { r#"'… "$LEASELOCK_ITEM"'"# } else { "'LINE'" };
-        // With a plain `sh -c`, a pipe whose first program fails would count as a success.
+        // With a plain `sh -c`, a pipeline whose first program fails would count as a success.
         let shell = "bash -euo pipefail -c";
         return Some(format!("no shell runs the command: use {shell} {line} after the `--`"));
     }
@@ -35,7 +38,7 @@ pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
     None
 }
 
-/// The file that the system has tried to execute, if there is one.
+/// Returns the file that the OS tried to execute, if it exists.
 fn find(program: &str) -> Option<PathBuf> {
     let candidates = if program.contains('/') {
         vec![PathBuf::from(program)]

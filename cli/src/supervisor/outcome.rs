@@ -1,5 +1,5 @@
-//! How one run of the child ended. The supervisor returns this, and `run` turns it into a release,
-//! an entry in the lock's history and an exit code.
+//! The outcome of one run of the child. The supervisor returns it, and `run` turns it into a
+//! release, a history entry and an exit code.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::sys::signals;
 pub(crate) enum Outcome {
     /// The child has ended, and the lock can be released.
     ChildEnded(ChildEnd),
-    /// The watchdog died while the child ran, and the lock must not be released in the usual way.
+    /// The watchdog died while the child was running. The lock must not be released normally.
     WatchdogDied {
-        /// What may be removed from the store. It is empty if the lease has to expire instead, for
-        /// example because a process may have survived.
+        /// The entries that are safe to remove from the store. Empty if the lease must be left to
+        /// expire, for example because a process may have survived.
         holders_to_free: Vec<HolderId>,
         /// As in [`ChildEnd`].
         has_said_done: bool,
@@ -30,34 +30,34 @@ pub(crate) enum Outcome {
 pub(crate) struct ChildEnd {
     pub(crate) status: ChildStatus,
     /// Whether we stopped the child because the lease was lost or about to end. Its work then
-    /// counts as unfinished, even if it answered TERM by exiting with 0.
+    /// counts as unfinished, even if it exited with 0 on SIGTERM.
     ///
-    /// A request to end, such as INT, TERM or QUIT, sets this too if it comes during a pause for a
-    /// late renewal, because the watchdog then gives up waiting for that renewal.
+    /// Also set if a request to end, such as SIGINT, SIGTERM or SIGQUIT, arrives while the child is
+    /// paused for a late renewal, because the watchdog then stops waiting for that renewal.
     pub(crate) was_stopped_for_lease: bool,
-    /// The last signal from outside that we have passed on as a request to stop.
+    /// The last external signal that we forwarded as a request to stop.
     pub(crate) stop_signal: Option<i32>,
-    /// Whether the child has left processes in its session, which the watchdog has usually stopped.
+    /// Whether the child left processes in its session. The watchdog has usually stopped them.
     pub(crate) left_work_behind: bool,
-    /// Whether the child of `--once` has created its `LEASELOCK_DONE_FILE`. Its work is then
-    /// complete, however it has ended afterwards.
+    /// Whether the child of `--once` created its `LEASELOCK_DONE_FILE`. If so, its work counts as
+    /// complete no matter how it ended.
     pub(crate) has_said_done: bool,
-    /// Set if the user has been told that the lease ends. The child need not have been stopped for
-    /// it: it may have finished first, or run with `--on-lost warn`.
+    /// Set if we told the user that the lease was ending. This doesn't imply that we stopped the
+    /// child: it may have finished first, or run with `--on-lost warn`.
     pub(crate) lease_end_cause: Option<LeaseEndCause>,
     /// Whether the child was in the foreground, so that a ^C went to it and not to us.
     pub(crate) had_terminal: bool,
 }
 
 impl ChildEnd {
-    /// Whether the child, or work that it left in the background, was asked to stop: by a signal
-    /// that we passed on, or by us for any reason. Many programs answer that with exit code 0, so
-    /// that code then does not prove that the work was done.
+    /// Returns whether the child or its background processes were asked to stop, either by a
+    /// forwarded signal or by us for any reason. Many programs then exit with 0, so that exit code
+    /// doesn't prove that the work was done.
     fn was_asked_to_stop(&self) -> bool {
         self.was_stopped_for_lease || self.stop_signal.is_some() || self.left_work_behind
     }
 
-    /// What the lock's history should say about the work.
+    /// Returns the outcome to record in the lock's history.
     pub(crate) fn work_end(&self) -> WorkEnd {
         if self.has_said_done {
             return WorkEnd::Succeeded;
@@ -70,7 +70,7 @@ impl ChildEnd {
 
         if !self.was_asked_to_stop() {
             return match self.fatal_signal() {
-                // The terminal sends these to the child alone, so we only see their effect.
+                // The terminal sends these only to the child, so we see just their effect.
                 Some(SIGINT | SIGQUIT | SIGHUP) if self.had_terminal => {
                     WorkEnd::Interrupted(status)
                 }
@@ -89,7 +89,7 @@ impl ChildEnd {
         } else if let Some(signal) = self.stop_signal {
             format!("stopped by {}", signals::name(signal))
         } else if self.exit_code() != 0 {
-            // Only its leftovers were stopped. The child's own failure came first.
+            // We only stopped its leftover processes. The child itself had already failed.
             return WorkEnd::Failed(status);
         } else {
             "it left processes running".to_owned()
@@ -97,9 +97,10 @@ impl ChildEnd {
         WorkEnd::Interrupted(format!("{cause}, {status}"))
     }
 
-    /// As [`work_end`](Self::work_end), for an item of `each`. Other workers take up an item that was
-    /// interrupted. So one that has outlasted `--max-hold` or has left processes running counts as
-    /// failed, or every worker would try it in turn.
+    /// Like [`work_end`](Self::work_end), but for an item of `each`.
+    ///
+    /// Other workers pick up interrupted items. So an item that exceeded `--max-hold` or left
+    /// processes running counts as failed instead, or every worker would try it in turn.
     pub(crate) fn item_end(&self) -> WorkEnd {
         let is_own_fault = if self.was_stopped_for_lease {
             matches!(self.lease_end_cause, Some(LeaseEndCause::MaxHold(_)))
@@ -112,19 +113,19 @@ impl ChildEnd {
         }
     }
 
-    /// The child's exit code, as a shell would report it. After a signal, that is 128 plus its
-    /// number.
+    /// Returns the child's exit code as a shell would report it: 128 plus the signal number if it
+    /// died of a signal.
     pub(crate) fn exit_code(&self) -> u8 {
         match self.status {
             // An exit code has eight bits, so the conversion cannot fail.
             ChildStatus::Exited(code) => u8::try_from(code & 0xff).unwrap_or(u8::MAX),
-            // `Stopped` does not occur, because the watchdog does not take a stop for an end.
+            // `Stopped` can't occur, because the watchdog doesn't report a stopped child as ended.
             ChildStatus::Killed(signal) | ChildStatus::Stopped(signal) => exit::for_signal(signal),
         }
     }
 
-    /// The signal that the child died of, or `None` if it exited, even from a signal's handler. As
-    /// in `exit_code`, `Stopped` does not occur.
+    /// Returns the signal that killed the child, or `None` if it exited, even from a signal
+    /// handler. As in `exit_code`, `Stopped` can't occur.
     pub(crate) fn fatal_signal(&self) -> Option<i32> {
         match self.status {
             ChildStatus::Exited(_) => None,
@@ -133,10 +134,10 @@ impl ChildEnd {
     }
 }
 
-/// Why a lease ends while the child runs. It is displayed in words for the user.
+/// Why the lease ended while the child was running. `Display` gives the message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseEndCause {
-    /// The time of `--max-hold` is over.
+    /// The `--max-hold` limit was reached.
     MaxHold(Duration),
     /// The lease was lost or could not be renewed.
     Other(String),

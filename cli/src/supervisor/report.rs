@@ -1,7 +1,7 @@
-//! The summary of a `run` or `elect`, which `--json` prints at the end.
+//! The summary that `--json` prints at the end of `run` or `elect`.
 //!
-//! It goes to stderr, because stdout belongs to the child. Scripts depend on its keys and on the
-//! names of the outcomes, which `docs/reference/json.md` lists.
+//! It goes to stderr, because stdout belongs to the child. Scripts depend on its keys and outcome
+//! names, which are listed in `docs/reference/json.md`.
 
 use std::time::Duration;
 
@@ -13,49 +13,49 @@ use crate::acquire::guard::Tokens;
 use crate::acquire::work_end::WorkEnd;
 use crate::output::stderr;
 
-/// How a job ended. An exit code cannot always tell, since the child may exit with any code.
+/// How a job ended. Our exit code alone can be ambiguous, since the child may exit with any code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RunOutcome {
-    /// An error that has no outcome of its own, such as a store that cannot be reached.
+    /// Any error without a more specific outcome, such as an unreachable store.
     #[default]
     Failed,
-    /// The child ran under the lock until it ended, with whatever exit code.
+    /// The child ran to its end under the lock, with any exit code.
     Completed,
-    /// The lock was taken, and we were told not to wait. With `--skip-if-busy`, the work for which
-    /// it is kept has not succeeded.
+    /// The lock was busy, and the user asked us not to wait.
     Busy,
-    /// The lock was still taken when `--wait` was over.
+    /// The lock was still busy when `--wait` expired.
     TimedOut,
-    /// The lock was taken, and `--skip-if-busy` makes that a success.
+    /// The lock was busy, which `--skip-if-busy` treats as a success.
     Skipped,
-    /// An earlier run of `--once` has succeeded.
+    /// An earlier `--once` run already succeeded.
     AlreadyDone,
     /// A signal ended the wait for the lock.
     Interrupted,
-    /// We had the lock, but could not start the child.
+    /// We acquired the lock, but couldn't start the child.
     NotStarted,
     /// The child was stopped because of the lease, or the watchdog died.
     Lost,
     /// The child ended by itself, but the lease had been lost by then.
     Overrun,
-    /// The child exited with 0 under a `--once`, ours or an outer one, but may not have finished.
+    /// The child exited with 0 under a `--once`, ours or an outer one, but may not have finished
+    /// its work.
     Unfinished,
-    /// The child of `--once` succeeded, but we do not know whether the store has recorded that.
+    /// The child of `--once` succeeded, but we don't know whether the store recorded the success.
     Unrecorded,
 }
 
-/// An election can run the child many times. The outcome and the tokens are the latest ones, and
-/// the times are sums.
+/// The data for the summary. An election can run the child many times, in which case the outcome
+/// and tokens are from the latest term, and the durations are totals.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     outcome: RunOutcome,
     work_end: WorkEnd,
-    /// Whether this run has recorded a success of `--once`, which its exit code need not show.
+    /// Whether this run recorded a `--once` success. The exit code doesn't always show that.
     is_recorded: bool,
     /// The fencing token, if one lock was acquired.
     token: Option<u64>,
-    /// The tokens by name, if several were.
+    /// The tokens by lock name, if several locks were acquired.
     tokens: Option<Value>,
     waited: Duration,
     held: Duration,
@@ -86,8 +86,8 @@ impl Report {
         self.is_recorded = true;
     }
 
-    /// Notes the fencing tokens of the latest acquisition. A single lock fills `token`, several
-    /// fill `tokens`, and the other field is cleared.
+    /// Records the fencing tokens of the latest acquisition. Sets `token` for a single lock or
+    /// `tokens` for several, and clears the other.
     pub(crate) fn set_tokens(&mut self, tokens: &Tokens) {
         self.token = tokens.one().map(FencingToken::get);
         self.tokens = tokens.to_json();
@@ -101,8 +101,8 @@ impl Report {
         self.held += time;
     }
 
-    /// Writes the report to stderr as one line of JSON. `exit_code` is that of `leaselock`, which
-    /// differs from the child's after a lost lease, for example.
+    /// Writes the report to stderr as one line of JSON. `exit_code` is our own exit code, which can
+    /// differ from the child's, for example after a lost lease.
     pub(crate) fn print(&self, exit_code: u8) {
         stderr::write(format!("{}\n", self.to_json(exit_code)));
     }
@@ -115,7 +115,7 @@ impl Report {
             "waited_ms": millis(self.waited),
             "held_ms": millis(self.held),
         });
-        // Only a run with several locks has this key. Its `token` is null.
+        // This key is present only with several locks, in which case `token` is null.
         if let Some(tokens) = &self.tokens {
             object["tokens"] = tokens.clone();
         }

@@ -1,12 +1,13 @@
 //! Job control: makes the supervisor and the child look like one job to the user's shell.
 //!
-//! The shell knows only the supervisor's process group, but the child has a group of its own. Only
-//! one group at a time *has the terminal*, that is, is in its foreground: it may read from it, and
-//! gets the signals of ^C and ^Z. So the supervisor acts as a small shell for the child. It passes
-//! the terminal on, stops itself when the terminal has stopped the child, and continues the child
-//! when the shell continues the supervisor.
+//! The shell only knows about the supervisor's process group, but the child has its own. Only the
+//! foreground process group *has the terminal*: it may read from it, and gets the signals for ^C
+//! and ^Z. So the supervisor acts as a small shell for the child. It hands over the terminal, stops
+//! itself when the terminal stops the child, and continues the child when the shell continues the
+//! supervisor.
 //!
-//! This file moves the terminal and decides. Its caller sends the signals.
+//! This module changes the foreground group and decides which signals are needed. The caller sends
+//! them.
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
@@ -23,15 +24,15 @@ pub(super) struct TerminalState {
     is_borrowed: bool,
 }
 
-/// Whether job control has stopped the child. A pause for a late renewal is a different matter,
-/// which the watchdog begins and ends.
+/// Whether job control has stopped the child. This is separate from a *pause*, in which the
+/// watchdog stops the child while waiting for a late renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Suspension {
     None,
     /// The terminal has stopped the child, and we are stopping along with it.
     ByTerminal,
-    /// There is no terminal, and we have forwarded TSTP, TTIN or TTOU. A handler of these often
-    /// stops its own process, so the child may be waiting for the next CONT.
+    /// There is no terminal, and we've forwarded SIGTSTP, SIGTTIN or SIGTTOU. Handlers for these
+    /// often stop their own process, so the child may be waiting for the next SIGCONT.
     Possible,
 }
 

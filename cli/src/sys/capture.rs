@@ -1,15 +1,16 @@
-//! Passes the stderr of the child on, and remembers its end for `--keep-stderr`.
+//! Forwards the child's stderr, and keeps its tail for `--keep-stderr`.
 //!
-//! The child writes to a pipe, which is made before the watchdog is forked and serves all its children. In
-//! the supervisor, a thread copies from it to our own stderr. Only that thread ever waits for the reader
-//! of our stderr. The pipe then fills up and the child waits too, as it would have without us, while the
-//! lease is renewed and the child can be stopped.
+//! The child writes to a pipe, which is created before the watchdog is forked and is shared by all
+//! its children. A thread in the supervisor copies from the pipe to our own stderr, and only that
+//! thread ever blocks on a slow reader. The pipe then fills up and the child blocks too, just as if
+//! it were writing directly. Meanwhile, we can still renew the lease and stop the child.
 //!
-//! We never wait for the end of the pipe, because a process that the child has left behind may hold it open.
-//! When the child has ended, all that it wrote is either read or in the pipe, and one more read gets that.
+//! We never wait for EOF on the pipe, because a process that the child left behind may hold it
+//! open. Once the child has ended, everything it wrote has either been read or is in the pipe, so
+//! one more read is enough.
 //!
-//! Stdout is never captured. It may carry the job's data, which has to be written under the lock, and
-//! the job has to learn if that write fails.
+//! Stdout is never captured. It may carry the job's data, which must be written under the lock, and
+//! the job must find out if that write fails.
 
 use std::io::{self, PipeReader, PipeWriter, Read};
 use std::os::fd::AsFd;
@@ -23,7 +24,8 @@ use tokio::sync::Notify;
 use crate::output::stdout::PIPE_BYTES;
 use crate::output::{stderr, stdout};
 
-/// How often the idle thread looks whether its reader has gone, or we have read the pipe for it.
+/// How often the idle thread checks whether our stderr has lost its reader, or `take_end` has read
+/// output for it to forward.
 const IDLE_MILLISECONDS: u8 = 100;
 
 /// The supervisor's end of the pipe.
@@ -32,27 +34,27 @@ pub(crate) struct Capture(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// Nothing that can block is done while this is locked.
+    /// Never block while holding this lock.
     state: Mutex<State>,
-    /// Notified when the thread has passed something on, or has ended.
+    /// Notified when the thread has forwarded some output, or has exited.
     progress: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None` once the thread has ended. The child then meets a closed pipe.
+    /// `None` once the thread has exited. The child then sees a closed pipe.
     pipe: Option<Arc<PipeReader>>,
     buffer: Vec<u8>,
-    /// What has been read, and not yet taken by the thread.
+    /// Output that has been read from the pipe, but not yet picked up by the thread.
     unsent: Vec<u8>,
     bytes_read: u64,
     bytes_sent: u64,
-    /// The last `max_bytes` that have been read.
+    /// The last `max_bytes` bytes read.
     end: Vec<u8>,
     max_bytes: usize,
 }
 
-/// Makes the pipe. The capture remembers the last `max_bytes` that pass through it.
+/// Creates the pipe. The capture keeps the last `max_bytes` bytes that pass through it.
 pub(crate) fn pipe(max_bytes: usize) -> io::Result<(Capture, PipeWriter)> {
     let (reader, writer) = io::pipe()?;
     let pipe = Some(Arc::new(reader));
@@ -62,7 +64,7 @@ pub(crate) fn pipe(max_bytes: usize) -> io::Result<(Capture, PipeWriter)> {
 }
 
 impl Capture {
-    /// Starts the thread. Call it once, after the fork of the watchdog.
+    /// Starts the forwarding thread. Call this once, after forking the watchdog.
     pub(crate) fn start(&self) -> io::Result<()> {
         let capture = self.clone();
         thread::Builder::new().spawn(move || {
@@ -73,19 +75,19 @@ impl Capture {
         Ok(())
     }
 
-    /// Returns the end of what was written since the last call. It never waits.
+    /// Returns the tail of the output written since the last call. Never blocks.
     pub(crate) fn take_end(&self) -> String {
         let mut state = self.state();
         state.read();
         String::from_utf8_lossy(&std::mem::take(&mut state.end)).into_owned()
     }
 
-    /// Waits until all that has been read so far is passed on, or has no reader any more.
+    /// Waits until everything read so far has been forwarded, or our stderr has lost its reader.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub(crate) async fn flush(&self) {
-        // A process that was left behind may write without end, so later output does not count.
+        // Don't wait for later output, because a leftover process may write forever.
         let goal = self.state().bytes_read;
         while !self.has_sent(goal) {
             self.0.progress.notified().await;
@@ -97,7 +99,7 @@ impl Capture {
         state.pipe.is_none() || state.bytes_sent >= bytes
     }
 
-    /// The main function of the thread. It returns when the pipe has no writer or our stderr no reader.
+    /// The thread's main loop. Returns when the pipe has no writer, or our stderr has no reader.
     fn pass_on(&self) {
         let pipe = self.state().pipe.clone().expect("only this thread closes it");
         let target = io::stderr();
@@ -116,8 +118,8 @@ impl Capture {
                 continue;
             }
 
-            // After any other error we read on, because a closed pipe would kill a job whose only
-            // trouble is a full log.
+            // Keep reading after any other error. Closing the pipe would kill a job whose only
+            // problem is a full log.
             let written = stderr::write_to(target.as_fd(), &bytes, None);
             if matches!(written, Err(Errno::EPIPE | Errno::ECONNRESET)) {
                 return;
@@ -133,14 +135,14 @@ impl Capture {
 }
 
 impl State {
-    /// Empties the pipe without waiting, and returns whether more may come.
+    /// Drains the pipe without blocking. Returns whether more output may follow.
     fn read(&mut self) -> bool {
         let Some(mut pipe) = self.pipe.as_deref() else { return false };
-        // Nobody reads without the mutex, so what the poll has found is still there.
+        // Every read holds the mutex, so the data that `poll` finds is still there when we read.
         if !is_readable(pipe, PollTimeout::ZERO) {
             return true;
         }
-        // After an error, such as a signal, the next round reads again.
+        // After an error, such as `EINTR`, the next call tries again.
         let Ok(length) = pipe.read(&mut self.buffer) else { return true };
 
         let new = &self.buffer[..length];
@@ -152,7 +154,7 @@ impl State {
     }
 }
 
-/// Whether a read would return at once, after waiting up to `timeout` for that.
+/// Waits up to `timeout` for `pipe` to become readable, and returns whether it did.
 fn is_readable(pipe: &PipeReader, timeout: PollTimeout) -> bool {
     poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], timeout) == Ok(1)
 }

@@ -1,30 +1,32 @@
-//! Tells a repeated request to end from a duplicate of the first one, on Unix and on Windows.
+//! Distinguishes a deliberate second termination signal from a duplicate of the first, on Unix and
+//! Windows.
 
 use std::time::Duration;
 
 use crate::clock::Timestamp;
 
-/// Signals within this time count as one request. One request often arrives several times:
-/// `timeout` signals its command and then its whole group, a service manager signals every process,
-/// and a program that is told to end often tells its children too. The value is a judgment: a
-/// shorter time lets more duplicates through, and a longer one ignores a user who really asks
-/// twice.
+/// Signals within this window count as one request.
+///
+/// A single request often arrives several times: `timeout` signals its command and then the whole
+/// process group, a service manager signals every process, and many programs forward the signal to
+/// their children. The value is a judgment call. A shorter window lets more duplicates through, and
+/// a longer one ignores a user who really does ask twice.
 pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// The time after a termination signal in which a further one is a duplicate.
+/// Tracks the window after a termination signal in which another one counts as a duplicate.
 #[derive(Debug, Default)]
 pub(super) struct Debounce {
     started: Option<Timestamp>,
 }
 
 impl Debounce {
-    /// Begins that time anew.
+    /// Starts a new window.
     pub(super) fn restart(&mut self) {
         self.started = Some(Timestamp::now());
     }
 
-    /// Whether a signal that arrives now is a duplicate. The caller must not restart the time for
-    /// one, or a user who keeps pressing ^C would never get through.
+    /// Returns whether a signal arriving now is a duplicate. The caller must not restart the window
+    /// for a duplicate, or a user who keeps pressing ^C would never get through.
     pub(super) fn is_duplicate(&self) -> bool {
         self.started.is_some_and(|start| !start.plus(SIGNAL_DEBOUNCE).reached(Timestamp::now()))
     }

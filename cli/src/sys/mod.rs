@@ -1,7 +1,8 @@
-//! The operating system: processes, `/proc`, signals, the terminal, files and the async runtime.
+//! Operating system interfaces: processes, `/proc`, signals, the terminal, files and the async
+//! runtime.
 //!
-//! These modules know nothing of locks. Every process of the command uses them, including the
-//! watchdog, and the child between its fork and its exec.
+//! These modules know nothing about locks. All the CLI's processes use them, including the
+//! watchdog, and the child between fork and exec.
 
 #[cfg(unix)]
 pub(crate) mod capture;

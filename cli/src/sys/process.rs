@@ -1,8 +1,8 @@
-//! The system calls for processes that have no safe wrapper, or none that suits us.
+//! Process-related system calls that have no suitable safe wrapper.
 //!
-//! They fork the watchdog, set up the child between its fork and its exec, wait for children, and
-//! send signals. Signals are plain numbers here, because the enum of `nix` lacks the real-time
-//! signals, which we forward and of which a child can die.
+//! We use them to fork the watchdog, set up the child between fork and exec, wait for children, and
+//! send signals. Signals are plain integers here, because the `nix` enum lacks the real-time
+//! signals, which we forward and which can kill a child.
 #![allow(unsafe_code, reason = "the one file with unsafe code; each block says why it is sound")]
 
 use std::ffi::{CStr, CString, OsString};
@@ -26,7 +26,7 @@ use crate::sys::procfs;
 /// Changes to the environment that a child inherits, in order. `None` removes a variable.
 pub(crate) type Environment = Vec<(String, Option<OsString>)>;
 
-/// What has happened to a child process.
+/// A change in a child process's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ChildStatus {
     /// Ended with this exit code.
@@ -37,55 +37,56 @@ pub(crate) enum ChildStatus {
     Stopped(i32),
 }
 
-/// Copies this process. Call it before any other thread exists.
+/// Forks this process. Must be called before any other thread exists.
 pub(crate) fn fork() -> nix::Result<ForkResult> {
-    // SAFETY: the caller has started no thread yet (`run` forks before it builds its runtime or
-    // calls the library), so no lock of the allocator or of anything else can be held by a thread
-    // that does not exist in the new process.
+    // SAFETY: the caller hasn't started any threads yet (`run` forks before building its runtime or
+    // calling the library). So no lock, in the allocator or elsewhere, can be held by a thread that
+    // doesn't exist in the new process.
     unsafe { nix::unistd::fork() }
 }
 
-/// Numbers that begin at 0, and that this process shares with all that it forks from now on.
+/// Allocates `count` zeroed atomics in memory shared with all processes that we fork from now on.
 pub(crate) fn shared_numbers(count: NonZeroUsize) -> nix::Result<&'static [AtomicUsize]> {
     let bytes = count.saturating_mul(const { NonZeroUsize::new(size_of::<usize>()).unwrap() });
     let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
     // SAFETY: the kernel chooses the address, so the mapping replaces nothing.
     let memory = unsafe { mmap_anonymous(None, bytes, protection, MapFlags::MAP_SHARED) }?;
-    // SAFETY: the memory is aligned to a page, filled with zeros and never unmapped, and every process
-    // uses it only through these atomics.
+    // SAFETY: the memory is page-aligned, zero-filled and never unmapped, and every process
+    // accesses it only through these atomics.
     Ok(unsafe { std::slice::from_raw_parts(memory.as_ptr().cast(), count.get()) })
 }
 
-/// Replaces the name that `ps` and `killall` see, and the command line that `pkill -f` sees. Call
-/// it before any other thread exists.
+/// Changes the process name that `ps` and `killall` see, and the command line that `pkill -f` sees.
+/// Must be called before any other thread exists.
 #[cfg(target_os = "linux")]
 pub(crate) fn rename(name: &CStr) {
     let _ = nix::sys::prctl::set_name(name);
 
-    // The kernel reads the command line from our memory, so we change it by overwriting it there.
-    // If `/proc` does not say where it is, we keep the old one, and `pkill -f leaselock` then
-    // matches the watchdog too.
+    // The kernel reads the command line from our memory, so overwrite it in place. If `/proc`
+    // doesn't give its address, we keep the old one, and `pkill -f leaselock` then matches the
+    // watchdog too.
     let Some(addresses) = procfs::own_arguments() else { return };
     let start = std::ptr::with_exposed_provenance_mut::<u8>(addresses.start);
-    // SAFETY: the kernel has put the arguments there, in writable memory that lasts as long as the
-    // process. The program has copies of them, and no reference.
+    // SAFETY: the kernel placed the arguments there, in writable memory that lives as long as the
+    // process. The program holds only copies of them, not references.
     let arguments = unsafe { std::slice::from_raw_parts_mut(start, addresses.len()) };
 
-    // We cut the name to the room that there is. The last byte stays zero, so that the text is
-    // terminated.
+    // Truncate the name to fit, leaving the last byte as a NUL terminator.
     let length = name.count_bytes().min(arguments.len() - 1);
     arguments.fill(0);
     arguments[..length].copy_from_slice(&name.to_bytes()[..length]);
 }
 
-/// Other systems keep the name, so `pkill leaselock` matches the watchdog too.
+/// Does nothing on other systems, so `pkill leaselock` matches the watchdog there too.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn rename(_name: &CStr) {}
 
-/// Makes the child of `command` run `prepare` before its exec, and apply the changes of the
-/// environment that `prepare` returns. Unlike those of `Command::env`, they can contain its pid.
+/// Makes the process spawned by `command` call `prepare` before exec, and apply the environment
+/// changes that it returns. Unlike values set with `Command::env`, these can contain the child's
+/// pid.
 ///
-/// Only a process with one thread may spawn `command`, because this allocates after the fork.
+/// `command` may only be spawned by a single-threaded process, because this allocates after the
+/// fork.
 pub(crate) fn before_exec(
     command: &mut Command,
     mut prepare: impl FnMut() -> io::Result<Environment> + Send + Sync + 'static,
@@ -95,8 +96,8 @@ pub(crate) fn before_exec(
             let name = CString::new(name)?;
             let value = value.map(|value| CString::new(value.as_bytes())).transpose()?;
 
-            // `env::set_var` would wait forever for a lock that `spawn` held during the fork.
-            // SAFETY: the child has one thread, and both calls only read their strings.
+            // `env::set_var` would deadlock on a lock that `spawn` held during the fork.
+            // SAFETY: the child is single-threaded, and both calls only read their strings.
             Errno::result(unsafe {
                 match value {
                     Some(value) => libc::setenv(name.as_ptr(), value.as_ptr(), 1),
@@ -106,25 +107,26 @@ pub(crate) fn before_exec(
         }
         Ok(())
     };
-    // SAFETY: the parent has one thread, so the child finds no lock that another thread holds.
+    // SAFETY: the parent is single-threaded, so the child can't inherit a lock held by another
+    // thread.
     unsafe {
         command.pre_exec(prepare_and_set_variables);
     }
 }
 
-/// Sends any signal, including a real-time one. `target` is a pid, or the negative id of a group.
+/// Sends any signal, including a real-time one. `target` is a pid, or a negated process group id.
 pub(crate) fn send_signal(target: i32, signal: i32) -> nix::Result<()> {
-    // SAFETY: the call takes two numbers.
+    // SAFETY: the call takes only two integers.
     Errno::result(unsafe { libc::kill(target, signal) }).map(drop)
 }
 
-/// Reaps one child that has ended, or reports one that has stopped, without blocking. That child is
-/// `awaited` or an orphan that we have adopted. Call it on the main thread.
+/// Reaps one child that has ended, or reports one that has stopped, without blocking. The child is
+/// either `awaited` or an orphan that we adopted. Must be called on the main thread.
 ///
-/// The library has children too, such as a `credential_process`, and would fail if we took their
-/// exit codes. It waits for each of them on the thread that has started it, whereas Linux gives
-/// orphans to the main thread. We therefore ask only for the children of this thread. Other systems
-/// give us no orphans, so there we ask only for `awaited`.
+/// The library spawns children too, such as a `credential_process`, and would fail if we reaped
+/// them. It waits for each on the thread that started it, whereas Linux reparents orphans to the
+/// main thread. So we wait only for this thread's children. On other systems we never adopt
+/// orphans, so we wait only for `awaited`.
 pub(crate) fn reap_next(awaited: Pid) -> Option<(Pid, ChildStatus)> {
     #[cfg(target_os = "linux")]
     const OF_THIS_THREAD: libc::c_int = libc::__WNOTHREAD;
@@ -134,11 +136,10 @@ pub(crate) fn reap_next(awaited: Pid) -> Option<(Pid, ChildStatus)> {
     let target = if cfg!(target_os = "linux") { -1 } else { awaited.as_raw() };
     let options = libc::WNOHANG | libc::WUNTRACED | OF_THIS_THREAD;
     let mut status = 0;
-    // The safe wrapper would reap a child that died of a real-time signal, and then fail to tell
-    // us.
+    // The safe wrapper would reap a child killed by a real-time signal, and then fail to report it.
     // SAFETY: `status` is valid for writing.
     let child = unsafe { libc::waitpid(target, &raw mut status, options) };
-    // Zero means that no child has changed, and -1 that there is none.
+    // Zero means that no child has changed state, and -1 that we have no such child.
     if child <= 0 {
         return None;
     }
@@ -148,32 +149,35 @@ pub(crate) fn reap_next(awaited: Pid) -> Option<(Pid, ChildStatus)> {
     } else if libc::WIFSTOPPED(status) {
         ChildStatus::Stopped(libc::WSTOPSIG(status))
     } else {
-        // We do not ask about continued children, so only death by a signal remains.
+        // We don't pass `WCONTINUED`, so the child must have been killed by a signal.
         ChildStatus::Killed(libc::WTERMSIG(status))
     };
     Some((Pid::from_raw(child), status))
 }
 
-/// Whether this process has any child, including zombies. It reaps none.
+/// Returns whether this process has any children, including zombies. Doesn't reap them.
 ///
-/// Only ECHILD proves that there is none. After any other error we assume that work may go on.
+/// Only `ECHILD` proves that there are none. After any other error, we assume that work may still
+/// be running.
 pub(crate) fn has_children() -> bool {
     waitid(None, libc::WEXITED | libc::WNOWAIT) != Err(Errno::ECHILD)
 }
 
-/// Whether `child` is a child of this process and has not ended. A stopped child is alive.
+/// Returns whether `child` is a child of this process and hasn't ended. A stopped child counts as
+/// alive.
 ///
-/// It does not reap the child, so its exit status is still there for [`reap_next`].
+/// Doesn't reap the child, so its exit status remains available to [`reap_next`].
 pub(crate) fn is_child_alive(child: Pid) -> bool {
     let change = waitid(Some(child), libc::WEXITED | libc::WNOWAIT);
-    // `None` means that it has no end to report. We do not ask for stops, so that case is only
-    // defensive. An error means that it has been reaped, or never was our child.
+    // `None` means that it hasn't ended. Matching `Stopped` is defensive, since we don't ask for
+    // stops. An error means that it has been reaped, or was never our child.
     matches!(change, Ok(None | Some((_, ChildStatus::Stopped(_)))))
 }
 
-/// Returns a change of `child`, or of any child for `None`, if there is one. It does not block.
-/// `options` say which changes count, and with `WNOWAIT` the child is not reaped. The error ECHILD
-/// means that we have no such child.
+/// Polls for a state change in `child`, or in any child if it is `None`, without blocking.
+///
+/// `options` selects which changes to report. With `WNOWAIT`, the child isn't reaped. Fails with
+/// `ECHILD` if we have no such child.
 fn waitid(child: Option<Pid>, options: libc::c_int) -> nix::Result<Option<(Pid, ChildStatus)>> {
     // SAFETY: siginfo_t is plain data, for which all zeros is a valid value.
     let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
@@ -185,7 +189,7 @@ fn waitid(child: Option<Pid>, options: libc::c_int) -> nix::Result<Option<(Pid, 
 
     // SAFETY: `info` is valid for writing a siginfo_t.
     Errno::result(unsafe { libc::waitid(which, id, &raw mut info, options | libc::WNOHANG) })?;
-    // SAFETY: waitid succeeded: either the structure was left zeroed, or its SIGCHLD fields set.
+    // SAFETY: waitid succeeded, so it either left `info` zeroed or set its SIGCHLD fields.
     let (pid, status) = unsafe { (info.si_pid(), info.si_status()) };
 
     let status = match info.si_code {
@@ -198,8 +202,8 @@ fn waitid(child: Option<Pid>, options: libc::c_int) -> nix::Result<Option<(Pid, 
     Ok((pid != 0).then_some((Pid::from_raw(pid), status)))
 }
 
-/// Makes this process a subreaper: a descendant whose parent ends becomes our child, and not that
-/// of init. Returns whether the system supports this. A fork does not inherit it.
+/// Makes this process a subreaper, so that orphaned descendants are reparented to us rather than to
+/// init. Returns whether the system supports this. The setting isn't inherited across a fork.
 pub(crate) fn adopt_orphans() -> bool {
     #[cfg(target_os = "linux")]
     return nix::sys::prctl::set_child_subreaper(true).is_ok();
@@ -207,23 +211,24 @@ pub(crate) fn adopt_orphans() -> bool {
     false
 }
 
-/// Whether our parent has made us ignore `signal`, as `nohup` does with HUP, and a shell with the
-/// INT of a background job. Ask before installing a handler, which replaces that setting.
+/// Returns whether our parent set `signal` to be ignored, as `nohup` does for SIGHUP, and a shell
+/// does for SIGINT in a background job. Call this before installing a handler, which replaces that
+/// setting.
 pub(crate) fn is_ignored(signal: i32) -> bool {
     // SAFETY: sigaction is plain data, for which all zeros is a valid value.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
     // SAFETY: without a new action the call only writes the current one to `action`.
     let result = unsafe { libc::sigaction(signal, std::ptr::null(), &raw mut action) };
-    // The call fails for a number that is no valid signal, which counts as not ignored.
+    // The call fails for an invalid signal number, which we treat as not ignored.
     result == 0 && action.sa_sigaction == libc::SIG_IGN
 }
 
-/// Removes the handler of `signal`, which tokio has no way to do. We need that to die of INT after
-/// a ^C, since the handler would swallow the signal that we send ourselves.
+/// Removes the handler for `signal`, which tokio can't do. We need this to die of SIGINT after a
+/// ^C, since the handler would swallow the signal that we send ourselves.
 pub(crate) fn restore_default_action(signal: Signal) {
     // SAFETY: the default action runs no code of this process.
     let before = unsafe { nix::sys::signal::signal(signal, nix::sys::signal::SigHandler::SigDfl) };
-    // The call fails only for KILL and STOP, which always have their default action.
+    // The call fails only for SIGKILL and SIGSTOP, which always have their default action.
     debug_assert!(before.is_ok());
 }
 

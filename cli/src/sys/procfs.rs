@@ -1,12 +1,13 @@
-//! What Linux's `/proc` says about processes.
+//! Reads process information from Linux's `/proc`.
 //!
-//! Everything here can be out of date by the time it is returned, because processes fork and end at
-//! any moment, and the kernel reuses their pids. `/proc` may also be missing, as on macOS, or hide
-//! the processes of other users. So no read here fails: what cannot be read is `None`, false or
-//! empty.
+//! Any result can be out of date by the time it is returned, because processes fork and exit at any
+//! moment, and the kernel reuses pids. `/proc` may also be missing, as on macOS, or hide other
+//! users' processes. So reads never return an error: anything unreadable gives `None`, false or an
+//! empty list.
 //!
-//! `procfs_core` parses the file `stat`. From `status` we pick the few lines that we need, because
-//! its parser for that file takes twenty times as long, and every `run` reads it several times.
+//! We parse `stat` with `procfs_core`, but extract the few lines that we need from `status` by
+//! hand. The crate's parser for that file is twenty times slower, and every `run` reads it several
+//! times.
 
 use std::ffi::CStr;
 use std::fmt::Display;
@@ -22,14 +23,14 @@ use procfs_core::process::Stat;
 
 use crate::sys::shell;
 
-/// The process name of watchdogs. It does not contain `leaselock`, because `pkill leaselock` would
-/// then end both the supervisor and the watchdog, and nobody would be left to stop the child.
+/// The watchdog's process name. It doesn't contain `leaselock`, or `pkill leaselock` would kill
+/// both the supervisor and the watchdog, leaving nothing to stop the child.
 pub(crate) const WATCHDOG_NAME: &CStr = c"lease-watchdog";
 
-/// The start time that stands for "cannot be read".
+/// Sentinel for a start time that can't be read.
 const UNKNOWN_START: u64 = 0;
 
-/// Tells a process from a later one with the same pid.
+/// Distinguishes a process from a later one that reuses its pid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ProcessIdentity {
     pid: i32,
@@ -45,20 +46,20 @@ pub(crate) struct ProcessInfo {
     pub(crate) parent: i32,
     /// In clock ticks since boot.
     start_time: u64,
-    /// False for a zombie, which has ended and only waits to be reaped.
+    /// False for a zombie, which has ended but hasn't been reaped yet.
     pub(crate) is_alive: bool,
     /// Whether a signal has stopped it.
     pub(crate) is_stopped: bool,
 }
 
 impl ProcessInfo {
-    /// Returns `None` if the process is gone or hidden.
+    /// Takes a snapshot of process `pid`. Returns `None` if it is gone or hidden.
     pub(crate) fn read(pid: i32) -> Option<Self> {
         read_stat(pid).map(Self::from_stat)
     }
 
-    /// A stand-in for a process that exists, but that `/proc` hides (`hidepid`). It counts as
-    /// running, which is the cautious assumption.
+    /// Returns a placeholder for a process that exists but is hidden in `/proc` (`hidepid`). To be
+    /// safe, we assume that it's running.
     pub(crate) fn hidden(pid: i32) -> Self {
         Self {
             pid,
@@ -76,30 +77,30 @@ impl ProcessInfo {
             name: stat.comm,
             parent: stat.ppid,
             start_time: stat.starttime,
-            // The state is that of the first thread. It can be a zombie while the others work on.
-            // Such a process would be left out of a pause or a kill if we took it for ended. Z is a
-            // zombie, and X is being removed.
+            // Z is a zombie, and X is being removed. But the state is the main thread's, which can
+            // be a zombie while other threads keep running. If we treated such a process as ended,
+            // we would fail to pause or kill it.
             is_alive: !matches!(stat.state, 'Z' | 'X') || stat.num_threads > 1,
-            // A stop by a debugger is `t`. That does not count, as the debugger can end it at any
-            // time.
+            // A debugger stop (`t`) doesn't count, because the debugger can resume the process at
+            // any time.
             is_stopped: stat.state == 'T',
         }
     }
 
-    /// A key by which to remember this process. With the pid alone, a later process could be taken
-    /// for one that has had its TERM, or that we have paused.
+    /// Returns a key for tracking this process. With the pid alone, a later process could be
+    /// mistaken for one that we've already paused or sent SIGTERM.
     pub(crate) fn identity(&self) -> ProcessIdentity {
         ProcessIdentity { pid: self.pid, start_time: self.start_time }
     }
 
-    /// Whether it is the watchdog of some `leaselock run`, going by its name alone. Callers leave
-    /// it to such a process to continue its own tree, which depends on another lease.
+    /// Returns whether this is the watchdog of some `leaselock run`, judging only by its name.
+    /// Callers leave such a process to resume its own tree, which depends on a different lease.
     pub(crate) fn is_watchdog(&self) -> bool {
         self.name.as_bytes() == WATCHDOG_NAME.to_bytes()
     }
 
-    /// Whether its `argv[0]` names a shell. Its `name` would not tell, because a shell that runs
-    /// `./job` is called `job`.
+    /// Returns whether the process's `argv[0]` names a shell. We can't use `name`, because a shell
+    /// running `./job` is called `job`.
     pub(crate) fn is_shell(&self) -> bool {
         let command_line = read(&format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         let program = command_line.split('\0').next().unwrap_or_default();
@@ -107,39 +108,40 @@ impl ProcessInfo {
         shell::is_shell(program.trim_start_matches('-'))
     }
 
-    /// Whether this is a stand-in from [`hidden`](Self::hidden), whose children we cannot list.
+    /// Returns whether this is a placeholder from [`hidden`](Self::hidden), whose children we can't
+    /// list.
     pub(crate) fn is_hidden(&self) -> bool {
         self.start_time == UNKNOWN_START
     }
 
-    /// Whether we lack the permission to signal it. For root, this is normally false.
+    /// Returns whether we lack permission to signal this process. Normally false if we're root.
     pub(crate) fn belongs_to_another_user(&self) -> bool {
         kill(Pid::from_raw(self.pid), None) == Err(Errno::EPERM)
     }
 
-    /// Signals this process, unless its pid has gone to another one since the snapshot. We would
-    /// then stop or kill a stranger. Our process has ended in that case, so sending nothing counts
-    /// as success.
+    /// Signals this process, unless its pid has been reused since the snapshot, in which case we
+    /// would stop or kill an unrelated process. The original has ended by then, so sending nothing
+    /// counts as success.
     pub(crate) fn signal(&self, signal: Signal) -> nix::Result<()> {
         #[cfg(target_os = "linux")]
         if let Some(result) = self.signal_by_pidfd(signal) {
             return result;
         }
 
-        // Without a pidfd, the pid could be reused between the check and the signal. That is the
-        // best we can do on another system, on an old kernel, or with too many open files.
+        // Without a pidfd, the pid could be reused between the check and the signal. That's the
+        // best we can do on other systems, on old kernels, or when out of file descriptors.
         if self.still_has_its_pid() { kill(Pid::from_raw(self.pid), signal) } else { Ok(()) }
     }
 
-    /// Returns `None` if no pidfd can be opened, also because the process is gone. The caller then
-    /// falls back on `kill`. The two conversions of numbers fail only for values that we do not
-    /// pass.
+    /// Signals this process through a pidfd. Returns `None` if one can't be opened, including when
+    /// the process is gone, and the caller then falls back to `kill`. The two integer conversions
+    /// fail only for values that we never pass.
     #[cfg(target_os = "linux")]
     fn signal_by_pidfd(&self, signal: Signal) -> Option<nix::Result<()>> {
         use rustix::process::{self as system, PidfdFlags};
 
-        // A pidfd always refers to the same process. We open it before the check, so the signal
-        // reaches the process that we checked, even if we are frozen for a long time in between.
+        // A pidfd always refers to the same process. Open it before the check, so that the signal
+        // reaches the process that we checked even if we're frozen for a long time in between.
         let pid = system::Pid::from_raw(self.pid)?;
         let pidfd = system::pidfd_open(pid, PidfdFlags::empty()).ok()?;
         let signal = system::Signal::from_named_raw(signal as i32)?;
@@ -151,19 +153,19 @@ impl ProcessInfo {
         Some(sent.map_err(|error| Errno::from_raw(error.raw_os_error())))
     }
 
-    /// Whether the pid still belongs to this process: a later one would have another start time,
-    /// and a reaped one has none. A hidden process passes this check for as long as its pid cannot
-    /// be read.
+    /// Returns whether the pid still belongs to this process. A later process would have a
+    /// different start time, and a reaped one has none. A hidden process passes this check for as
+    /// long as its `/proc` entry is unreadable.
     fn still_has_its_pid(&self) -> bool {
         let start_time = Self::read(self.pid).map_or(UNKNOWN_START, |current| current.start_time);
         start_time == self.start_time
     }
 }
 
-/// Whether `/proc` shows the pids of our own namespace.
+/// Returns whether `/proc` shows the pids of our own namespace, or false if it can't be read.
 ///
-/// A new pid namespace keeps the outer `/proc` until someone mounts another. The pids in it mean
-/// other processes to us, so we must not signal them. If `/proc` cannot be read, the answer is no.
+/// A new pid namespace keeps the outer `/proc` until another is mounted. The pids listed there
+/// refer to different processes in our namespace, so we must not signal them.
 pub(crate) fn is_proc_of_this_namespace() -> bool {
     let own_pid = getpid().to_string();
     let Some(status) = read("/proc/self/status") else { return false };
@@ -172,71 +174,77 @@ pub(crate) fn is_proc_of_this_namespace() -> bool {
         Some(line.split_ascii_whitespace().collect::<Vec<_>>())
     };
 
-    // We could have the same pid in both namespaces by chance. `NSpid` settles that, since it lists
-    // one pid for each namespace from that of `/proc` down to ours, but old kernels lack it.
+    // We could have the same pid in both namespaces by chance. `NSpid` rules that out, since it
+    // lists one pid per namespace, from that of `/proc` down to ours. Old kernels don't have it.
     pids_in("Pid:") == Some(vec![&own_pid]) && pids_in("NSpid:").is_none_or(|pids| pids.len() == 1)
 }
 
-/// Whether a process has the same user and group ids as we do. False if we cannot see that. If the
-/// child's differ, as after `sudo`, Linux has forgotten its request for a TERM at the death of the
-/// watchdog, and the supervisor has to send one.
+/// Returns whether a process has the same user and group ids as we do, or false if we can't tell.
+///
+/// If the child's ids have changed, as after `sudo`, Linux has cleared its parent-death signal. The
+/// supervisor must then send SIGTERM itself when the watchdog dies.
 pub(crate) fn has_our_credentials(pid: i32) -> bool {
     let credentials = |pid: i32| {
         let status = read(&format!("/proc/{pid}/status"))?;
         let has_ids = |line: &&str| line.starts_with("Uid:") || line.starts_with("Gid:");
         Some(status.lines().filter(has_ids).collect::<String>())
     };
-    // Without this, two files that cannot be read would compare as equal.
+    // Return early, or two unreadable files would compare as equal.
     let Some(theirs) = credentials(pid) else { return false };
     credentials(getpid().as_raw()) == Some(theirs)
 }
 
-/// Whether a process has a handler for `signal`. False if we cannot see that, as for any real-time
-/// signal. The watchdog asks before it forwards TSTP, TTIN or TTOU, which would stop a child without
-/// a handler while it holds the lock.
+/// Returns whether a process has a handler for `signal`. Returns false if we can't tell, which is
+/// always the case for real-time signals.
+///
+/// The watchdog checks this before forwarding SIGTSTP, SIGTTIN or SIGTTOU. Without a handler, they
+/// would stop the child while it holds the lock.
 pub(crate) fn catches_signal(pid: i32, signal: i32) -> bool {
     // The lowest bit stands for signal 1.
     read_stat(pid).is_some_and(|stat| (stat.sigcatch >> (signal - 1)) & 1 == 1)
 }
 
-/// The children that a process has started or adopted, including zombies. The list is also empty if
-/// the process is gone or hidden, or if there is no `/proc`.
+/// Returns the children that `parent` has started or adopted, including zombies. Returns an empty
+/// list if it is gone or hidden, or if there is no `/proc`.
 pub(crate) fn children(parent: i32) -> Vec<i32> {
     static KERNEL_LISTS_CHILDREN: OnceLock<bool> = OnceLock::new();
     let kernel_lists_children =
         *KERNEL_LISTS_CHILDREN.get_or_init(|| fs::metadata("/proc/thread-self/children").is_ok());
 
-    // Without CONFIG_PROC_CHILDREN we have to read every process of the host, which is much slower.
+    // Without CONFIG_PROC_CHILDREN we have to scan every process on the host, which is much slower.
     if !kernel_lists_children {
         let processes = numbered_entries("/proc").filter_map(ProcessInfo::read);
         let children = processes.filter(|process| process.parent == parent);
         return children.map(|process| process.pid).collect();
     }
 
-    // Each thread has a list of its own, in which every pid is followed by a space.
+    // Each thread has its own list. Every pid is followed by a space, so the lists can be
+    // concatenated.
     let list_of = |thread| read(&format!("/proc/{parent}/task/{thread}/children"));
     let threads = numbered_entries(&format!("/proc/{parent}/task"));
     let lists: String = threads.filter_map(list_of).collect();
     lists.split(' ').filter_map(|pid| pid.parse().ok()).collect()
 }
 
-/// The addresses at which the kernel has put our command line. The range is never empty. The
-/// watchdog overwrites them to change its name. `None` if `/proc` is missing or does not tell.
+/// Returns the address range of our command line, which the watchdog overwrites to change its name.
+/// The range is never empty. Returns `None` if `/proc` is missing or doesn't report it.
 #[cfg(target_os = "linux")]
 pub(super) fn own_arguments() -> Option<std::ops::Range<usize>> {
     let stat = read_stat("self")?;
     let start = usize::try_from(stat.arg_start?).ok()?;
     let end = usize::try_from(stat.arg_end?).ok()?;
 
-    // The kernel shows zeros if it does not tell, and the caller writes to these addresses.
+    // The kernel reports zeros if it withholds the addresses. Reject those, because the caller
+    // writes to this range.
     (0 < start && start < end).then_some(start..end)
 }
 
-/// Reads a file of `/proc`. Names of processes need not be UTF-8, so invalid bytes are replaced.
-/// `None` usually means that the process is gone or hidden, or that there is no `/proc`.
+/// Reads a file in `/proc`, replacing invalid UTF-8, which process names may contain. `None`
+/// usually means that the process is gone or hidden, or that there is no `/proc`.
 pub(crate) fn read(path: &str) -> Option<String> {
-    // These files report a size of zero, so `fs::read` would ask for it in vain and then begin with
-    // 32 bytes. `take` skips that question, and most files fit into our buffer at once.
+    // These files report a size of zero, so `fs::read` would waste a call to get the size and then
+    // start with a read of 32 bytes. `take` avoids that call, and most files fit our buffer in one
+    // read.
     let mut bytes = Vec::with_capacity(4096);
     fs::File::open(path).ok()?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
@@ -249,8 +257,8 @@ fn read_stat(process: impl Display) -> Option<Stat> {
     Stat::from_read(line.as_bytes()).ok()
 }
 
-/// The entries of a directory whose names are numbers, which are pids or ids of threads. A
-/// directory that cannot be read, such as that of a process which has just ended, has none.
+/// Lists the numeric entries of a directory, which are pids or thread ids. Yields nothing if the
+/// directory can't be read, for example because its process has just ended.
 fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
@@ -277,7 +285,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn name_need_not_be_utf_8() {
-        // Each thread has a name of its own, and can be read like a process.
+        // Each thread has its own name, and can be read from `/proc` like a process.
         let read_renamed_thread = || {
             nix::sys::prctl::set_name(c"caf\xe9").unwrap();
             ProcessInfo::read(nix::unistd::gettid().as_raw())

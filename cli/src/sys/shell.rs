@@ -3,7 +3,7 @@
 const SHELLS: [&str; 12] =
     ["sh", "ash", "bash", "csh", "dash", "fish", "ksh", "mksh", "rbash", "tcsh", "yash", "zsh"];
 
-/// Whether `word` names a shell, perhaps by its path or with its version, as `/bin/ksh93` does.
+/// Returns whether `word` names a shell. It may include a path and a version, as in `/bin/ksh93`.
 pub(crate) fn is_shell(word: &str) -> bool {
     let name = word.rsplit('/').next().unwrap_or(word);
     let is_in_version = |it: char| it.is_ascii_digit() || it == '.' || it == '-';

@@ -1,8 +1,8 @@
-//! The controlling terminal, and what ^C means for a command that wraps another.
+//! The controlling terminal, and ^C handling for a command that wraps another.
 //!
-//! One process group at a time *has* the terminal, that is, is in its foreground. That group gets
-//! the signals of ^C and ^Z, and any other is stopped if it reads from the terminal. The child has
-//! a group of its own, so we must give it the terminal, as a shell does for a job.
+//! Only the foreground process group *has* the terminal. It gets the signals for ^C and ^Z, and any
+//! other group is stopped if it reads from the terminal. The child has its own process group, so we
+//! must give it the terminal, as a shell does for a job.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -22,8 +22,8 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    /// Opens the controlling terminal, which need not be any of the standard streams. The open
-    /// fails if there is none, as under cron, which is no error.
+    /// Opens the controlling terminal, which may differ from all the standard streams. Having none,
+    /// as under cron, isn't an error.
     pub(crate) fn find() -> Self {
         Self { device: File::options().read(true).write(true).open("/dev/tty").ok() }
     }
@@ -32,34 +32,37 @@ impl Terminal {
         self.device.is_some()
     }
 
-    /// Whether our own process group has the terminal. It has not if the job is in the background,
-    /// if we have given the terminal to the child, or if there is none.
+    /// Returns whether our own process group has the terminal. False if the job is in the
+    /// background, if we've given the terminal to the child, or if there is no terminal.
     pub(crate) fn is_ours(&self) -> bool {
         self.belongs_to(getpgrp())
     }
 
-    /// Whether the child should have the terminal from its start.
+    /// Returns whether the child should start in the foreground. It shouldn't if:
     ///
-    /// It should not if we are in the background, because it would take the terminal from the
-    /// shell. Nor should it if stdin or stdout suggest a pipeline, whose other programs share our
-    /// group: in `leaselock run … | less`, it is `less` that reads the keyboard. If the child reads
-    /// it after all, the kernel stops the child, and the supervisor gives it the terminal then.
+    /// - We're in the background. The child would take the terminal from the shell.
+    /// - stdin or stdout suggests a pipeline, whose other programs share our process group. In
+    ///   `leaselock run … | less`, it is `less` that reads the keyboard.
+    ///
+    /// If a child in a pipeline does read from the terminal, the kernel stops it, and the
+    /// supervisor hands over the terminal then.
     pub(crate) fn should_go_to_child(&self) -> bool {
         std::io::stdin().is_terminal() && self.is_ours() && !stdout_is_piped()
     }
 
-    /// Brings `group` to the foreground. It does not check who has the terminal now, so the caller
-    /// must, or it could take it from the shell. Without a terminal it does nothing.
+    /// Moves `group` to the foreground. Does nothing if there is no terminal.
+    ///
+    /// The caller must first check who has the terminal, or this could take it from the shell.
     pub(crate) fn give(&self, group: Pid) {
         if let Some(device) = &self.device {
-            // We may be in the background, where this call would stop us with TTOU. An error means
-            // that the group or the terminal is gone.
+            // If we're in the background, this call would normally stop us with SIGTTOU. An error
+            // means that the group or the terminal is gone.
             let _ = stderr::without_stopping(|| tcsetpgrp(device.as_fd(), group));
         }
     }
 
-    /// Takes the terminal if `group` has it, and returns whether it had. If another group has it,
-    /// such as the shell after `bg`, it is not ours to take.
+    /// Takes the terminal if `group` has it, and returns whether it did. We must not take it from
+    /// any other group, such as the shell's after `bg`.
     pub(crate) fn take_back(&self, group: Pid) -> bool {
         let had_terminal = self.belongs_to(group);
         if had_terminal {
@@ -68,51 +71,54 @@ impl Terminal {
         had_terminal
     }
 
-    /// Whether `group` is in the foreground. False if there is no terminal, or if it cannot be
-    /// asked, as after a hang-up.
+    /// Returns whether `group` is in the foreground. False if there is no terminal or it can't be
+    /// queried, as after a hang-up.
     fn belongs_to(&self, group: Pid) -> bool {
         self.device.as_ref().is_some_and(|device| tcgetpgrp(device.as_fd()) == Ok(group))
     }
 }
 
-/// Whether stdout leads to another program. Some shells build their pipelines from sockets. A
-/// stdout that cannot be examined, such as a closed one, leads to no program.
+/// Returns whether stdout is piped to another program. Sockets count, because some shells use them
+/// for pipelines. False if stdout can't be examined, for example because it is closed.
 fn stdout_is_piped() -> bool {
     let stdout = std::io::stdout().as_fd().try_clone_to_owned().map(File::from);
     let Ok(metadata) = stdout.and_then(|file| file.metadata()) else { return false };
     metadata.file_type().is_fifo() || metadata.file_type().is_socket()
 }
 
-/// Sends a signal to the job that the user's shell knows, as the terminal would have done if the
-/// child's group had not been in the foreground. That includes this process: INT without a handler
-/// kills us here, and TSTP normally stops us until `fg` or `bg`.
+/// Sends `signal` to our process group, which is the job as the user's shell sees it. The terminal
+/// would have done this if the child's group hadn't been in the foreground.
+///
+/// We get the signal too: an unhandled SIGINT kills us here, and SIGTSTP normally stops us until
+/// `fg` or `bg`.
 pub(crate) fn signal_own_group(signal: Signal) {
     // This cannot fail, since our own group always exists.
     let _ = killpg(getpgrp(), signal);
 }
 
-/// Which processes got the INT of a typed ^C.
+/// Which process group got the SIGINT from a typed ^C.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CtrlC {
     /// Only the child's group, because it had the terminal.
     ToChild,
-    /// Our own group, which includes a script that has called us.
+    /// Our own group, which includes any script that called us.
     ToJob,
 }
 
-/// Dies of INT, like a program without a handler.
+/// Kills this process with SIGINT, as if it had no handler.
 ///
-/// Exiting with 130 would give the same `$?`. But a shell ends its loop or script only if the
-/// command has died of the signal, so the user could not get out of `while :; do leaselock run …`.
+/// Exiting with 130 would give the same `$?`. But a shell breaks out of a loop or script only if
+/// the command died of the signal, so the user couldn't interrupt `while :; do leaselock run …`.
 pub(crate) fn die_of(ctrl_c: CtrlC) {
-    // We will not return to `main`, which would do this.
+    // `main` normally flushes, but we won't return there.
     stderr::flush();
     process::restore_default_action(Signal::SIGINT);
 
     match ctrl_c {
-        // Without us in between, a calling script would have got the INT too, so we send it one.
+        // If it had run the child directly, a calling script would have got the SIGINT too, so send
+        // it one.
         CtrlC::ToChild => signal_own_group(Signal::SIGINT),
-        // The others have had theirs. `raise` fails only for signals that do not exist.
+        // The rest of our group already got the signal. `raise` fails only for invalid signals.
         CtrlC::ToJob => {
             let _ = raise(Signal::SIGINT);
         }
@@ -121,7 +127,7 @@ pub(crate) fn die_of(ctrl_c: CtrlC) {
 
 #[cfg(test)]
 impl Terminal {
-    /// What [`find`](Self::find) returns under cron, wherever the tests run.
+    /// Returns what [`find`](Self::find) would under cron, even if the tests run in a terminal.
     pub(crate) fn absent() -> Self {
         Self { device: None }
     }

@@ -1,7 +1,7 @@
 //! Starts the user's command as a child of the watchdog.
 //!
-//! Most of the work happens in the new process between its fork and its exec. It needs the child's
-//! pid, and it must be finished before the first instruction of the user's command runs.
+//! Most of the setup happens in the new process, between fork and exec, because it needs the
+//! child's pid and must finish before any of the user's code runs.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, PipeWriter};
@@ -16,9 +16,9 @@ use crate::output::exit::{self, CliError};
 use crate::sys::process::{self, Environment};
 use crate::sys::terminal::Terminal;
 
-/// systemd puts the pid of the process that it starts into these variables, and that process is the
-/// supervisor. A program ignores its sockets or systemd's watchdog if the pid is not its own: see
-/// sd_listen_fds(3), sd_watchdog_enabled(3) and systemd.exec(5).
+/// systemd sets these to the pid of the process it starts, which is the supervisor. A program
+/// ignores its sockets or systemd's watchdog if the pid isn't its own, so we rewrite them for the
+/// child. See sd_listen_fds(3), sd_watchdog_enabled(3) and systemd.exec(5).
 const SYSTEMD_PID_VARIABLES: [&str; 3] = ["LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID"];
 
 #[derive(Debug)]
@@ -26,21 +26,21 @@ pub(super) struct ChildSetup {
     pub(super) environment: Environment,
     /// Whether the child starts in the foreground of the terminal.
     pub(super) gets_terminal: bool,
-    /// Whether the kernel sends the child TERM when the watchdog dies. This is the only protection
-    /// that is left if the supervisor dies at the same time.
+    /// Whether the kernel sends the child SIGTERM when the watchdog dies. This is the only
+    /// protection left if the supervisor dies at the same time.
     pub(super) dies_with_parent: bool,
 }
 
-/// Starts `command` without a shell, in a process group of its own, and returns its pid.
+/// Starts `command` in its own process group, without a shell, and returns its pid.
 ///
-/// The new process calls `report_pid` before its exec. The caller must have only one thread.
+/// The new process calls `report_pid` before exec. The calling process must be single-threaded.
 pub(super) fn start(
     command: &[OsString],
     setup: ChildSetup,
     stderr: Option<&PipeWriter>,
     report_pid: impl Fn(Pid) + Send + Sync + 'static,
 ) -> Result<Pid, CliError> {
-    // Only defensive: the parser of the command line requires CMD.
+    // Defensive: the command-line parser requires CMD.
     let Some((program, arguments)) = command.split_first() else {
         return Err(CliError::new(exit::USAGE, "CMD is missing"));
     };
@@ -56,25 +56,27 @@ pub(super) fn start(
     let watchdog = getpid();
     let pid_variables = variables_that_name(getppid());
     process::before_exec(&mut command, move || {
-        // A group of its own can be signalled, and given the terminal, without the watchdog.
+        // A separate process group can be signalled or given the terminal without affecting the
+        // watchdog.
         let child = getpid();
         setpgid(child, child)?;
-        // This is off with `--on-lost warn`, under which we never stop the child.
+        // This is off with `--on-lost warn`, where we never stop the child.
         if setup.dies_with_parent {
             request_term_at_death_of(watchdog)?;
         }
 
-        // The supervisor needs the pid to take the terminal back, so it is told first.
+        // Report the pid before taking the terminal, since the supervisor needs it to take the
+        // terminal back.
         report_pid(child);
-        // The new group is in the background, where the command's first read from the terminal
-        // would stop it. We leave it there if the job is in the background or in a pipeline, since
-        // we would take the terminal from the shell or from a pager.
+        // The new group starts in the background, where the command's first read from the terminal
+        // would stop it. Leave it there if the job is in the background or in a pipeline, or we
+        // would take the terminal from the shell or a pager.
         if setup.gets_terminal {
             Terminal::find().give(child);
         }
 
-        // The watchdog blocks nearly all signals, and the mask survives an exec. The command would
-        // never see TERM or ^C.
+        // Unblock all signals. The watchdog blocks nearly all of them and the mask survives exec,
+        // so the command would otherwise never see SIGTERM or ^C.
         SigSet::empty().thread_set_mask()?;
 
         let mut environment = setup.environment.clone();
@@ -86,48 +88,48 @@ pub(super) fn start(
     Ok(Pid::from_raw(child.id().cast_signed()))
 }
 
-/// The variables of systemd that hold the pid of `supervisor`. One that holds another pid was meant
-/// for some process above us, and the child must go on ignoring it.
+/// Returns the systemd variables that contain the pid of `supervisor`. A variable with any other
+/// pid was meant for one of our ancestors, and the child must keep ignoring it.
 fn variables_that_name(supervisor: Pid) -> Vec<&'static str> {
     let pid = supervisor.to_string();
     let names_supervisor = |name: &&str| std::env::var(name).is_ok_and(|value| value == pid);
     SYSTEMD_PID_VARIABLES.into_iter().filter(names_supervisor).collect()
 }
 
-/// The changes of the environment that make `pid_variables` name the child.
+/// Returns the environment changes that point `pid_variables` at the child.
 fn point_at_child(pid_variables: &[&str], child: Pid) -> Environment {
     let mut changes = Environment::new();
     for name in pid_variables {
         changes.push((name.to_string(), Some(child.to_string().into())));
     }
 
-    // This optional variable identifies the same process in a second way. It would still identify
-    // the supervisor, and so contradict `LISTEN_PID`, and a program that checks it would ignore its
-    // sockets.
+    // The optional `LISTEN_PIDFDID` is a second way to identify the same process. Remove it: it
+    // would still identify the supervisor and contradict `LISTEN_PID`, so a program that checks it
+    // would ignore its sockets.
     if pid_variables.contains(&"LISTEN_PID") {
         changes.push(("LISTEN_PIDFDID".to_owned(), None));
     }
     changes
 }
 
-/// Asks Linux to send this process TERM when `parent` dies. Fails if it is dead already.
+/// Asks Linux to send this process SIGTERM when `parent` dies. Fails if it has already died.
 fn request_term_at_death_of(parent: Pid) -> nix::Result<()> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGTERM)?;
 
     // If the parent died before the request, no signal will come, and the command would start with
-    // no watchdog at all. We have another parent in that case.
+    // no watchdog. We can detect that, because we will have been reparented.
     if getppid() == parent { Ok(()) } else { Err(Errno::ESRCH) }
 }
 
-/// Chooses the exit code that a shell would give.
+/// Converts a spawn failure into an error with the exit code that a shell would use.
 fn start_error(program: &OsStr, error: &io::Error) -> CliError {
     let code = match error.kind() {
         io::ErrorKind::NotFound => exit::NOT_FOUND,
         // The host is out of processes or memory, which says nothing about the program.
         io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory => exit::INTERNAL,
-        // Usually the file lacks the permission or is no program. A failure of our own setup before
-        // the exec also ends up here.
+        // Usually the file lacks execute permission or isn't a program. Failures in our own setup
+        // before exec also end up here.
         _ => exit::NOT_EXECUTABLE,
     };
     CliError::new(code, format!("cannot start {}: {error}", Path::new(program).display()))

@@ -1,8 +1,8 @@
-//! When the child gets TERM and KILL, so that it never outlives the lease.
+//! Computes when the child gets SIGTERM and SIGKILL, so that it never outlives the lease.
 //!
-//! We count backwards from the deadline of the lease, after which another process may hold the
-//! lock. Each renewal moves all three times, so a healthy child sees neither signal unless it
-//! reaches `--max-hold`. With `--on-lost warn` the user has chosen to do without both.
+//! We count backwards from the lease's deadline, after which another process may hold the lock.
+//! Each renewal moves all three times, so a healthy child gets neither signal unless it reaches
+//! `--max-hold`. `--on-lost warn` disables both signals.
 //!
 //! ```text
 //! ──── renewal ─────────── TERM ──────────── KILL ──────────── deadline of the lease ────►
@@ -19,42 +19,45 @@ use serde::{Deserialize, Serialize};
 use crate::args::OnLost;
 use crate::clock::Timestamp;
 
-/// The default of `--kill-grace`, unless the lease is short. A longer grace gives the child more
-/// time to clean up, but brings TERM forward, so that a shorter outage of the store interrupts it.
+/// The default `--kill-grace`, unless the lease is short. A longer grace period gives the child
+/// more time to clean up, but brings SIGTERM forward, so a shorter store outage is enough to
+/// interrupt it.
 const DEFAULT_GRACE: Duration = Duration::from_secs(5);
-/// The time between KILL and the deadline of the lease, unless the lease is short. It trades
-/// tolerance of a busy host against the time that is left for a renewal.
+/// The time between SIGKILL and the lease's deadline, unless the lease is short. A longer margin
+/// tolerates a busier host, but leaves less time for a renewal.
 const MAX_MARGIN: Duration = Duration::from_millis(500);
 
-/// When the child gets each signal unless the lease is renewed first. A signal that `--on-lost`
-/// excludes has [`Timestamp::NEVER`].
+/// When the child gets each signal, unless the lease is renewed first. A signal disabled by
+/// `--on-lost` is set to [`Timestamp::NEVER`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SignalDeadlines {
     pub(crate) term: Timestamp,
     pub(crate) kill: Timestamp,
-    /// Whether a late renewal could still move these times. The child is then paused with SIGSTOP
-    /// at the first of them, instead of being ended.
+    /// Whether a late renewal could still move these times. If so, the child is paused with SIGSTOP
+    /// at the earlier of them, instead of being terminated.
     pub(crate) may_pause: bool,
 }
 
 impl SignalDeadlines {
-    /// When the child gets its first signal. That is normally TERM, but KILL with `--on-lost kill`,
-    /// and never with `warn`. If `may_pause` is set, the child is paused at this time instead.
+    /// Returns when the child gets its first signal: normally SIGTERM, SIGKILL with
+    /// `--on-lost kill`, and never with `warn`. If `may_pause` is set, the child is paused at this
+    /// time instead.
     pub(crate) fn first(self) -> Timestamp {
         self.term.earlier(self.kill)
     }
 }
 
-/// The user's choices of how the child is stopped: `--on-lost`, `--kill-grace` and `--max-pause`.
+/// How to stop the child, as set by `--on-lost`, `--kill-grace` and `--max-pause`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StopPolicy {
     on_lost: OnLost,
-    /// Between TERM and KILL, for the child to clean up.
+    /// The time between SIGTERM and SIGKILL, for the child to clean up.
     grace: Duration,
-    /// Between KILL and the deadline of the lease. A busy host needs time to wake the watchdog and
-    /// to deliver the signal, and the child would run without the lock during that time.
+    /// The time between SIGKILL and the lease's deadline. A busy host needs time to wake the
+    /// watchdog and deliver the signal. Without a margin, the child would run without the lock
+    /// during that time.
     margin: Duration,
-    /// How long the child may be paused while we wait for a late renewal. Zero means never.
+    /// How long the child may be paused while we wait for a late renewal. Zero disables pauses.
     max_pause: Duration,
 }
 
@@ -65,15 +68,15 @@ impl StopPolicy {
     /// it, but at most 5 s.
     ///
     /// # Errors
-    /// `grace` is so long that a healthy child would get TERM. A holder trusts its lease for
-    /// 0.9 TTL and may renew it as late as 0.44 TTL, so TERM must not come before half the TTL.
-    /// With the margin, that leaves a third of the TTL for `grace`.
+    /// Fails if `grace` is so long that a healthy child would get SIGTERM. A holder trusts its
+    /// lease for 0.9 TTL and may renew it as late as 0.44 TTL, so SIGTERM must not come before half
+    /// the TTL. After subtracting the margin, that leaves a third of the TTL for `grace`.
     pub(crate) fn new(
         on_lost: OnLost,
         shortest_lease: Duration,
         grace: Option<Duration>,
     ) -> Result<Self, String> {
-        // A sixth is half of what is allowed, which leaves time to retry a failed renewal.
+        // A sixth is half the maximum, which leaves time to retry a failed renewal.
         let grace = grace.unwrap_or_else(|| DEFAULT_GRACE.min(shortest_lease / 6));
         if grace > shortest_lease / 3 {
             return Err(format!(
@@ -84,7 +87,7 @@ impl StopPolicy {
             ));
         }
 
-        // A fixed margin would use up most of a short lease. With a twentieth, TERM comes no
+        // A fixed margin would use up most of a short lease. With a twentieth, SIGTERM comes no
         // earlier than 0.9 - 1/20 - 1/3 of the TTL, which is still more than half.
         let margin = MAX_MARGIN.min(shortest_lease / 20);
         Ok(Self { on_lost, grace, margin, max_pause: Duration::ZERO })
@@ -92,14 +95,15 @@ impl StopPolicy {
 
     /// Allows pauses of up to `max_pause`, except with `--on-lost warn`.
     ///
-    /// Pauses make the library renew after the deadline instead of reporting a loss, which is only
-    /// right if the work stops meanwhile. With `warn` it would go on, and nobody would be warned.
+    /// With pauses enabled, the library keeps trying to renew after the deadline instead of
+    /// reporting a loss. That is only correct if the work is stopped meanwhile. With `warn` the
+    /// work would continue, and the user would get no warning.
     pub(crate) fn with_max_pause(self, max_pause: Duration) -> Self {
         let max_pause = if self.stops_child() { max_pause } else { Duration::ZERO };
         Self { max_pause, ..self }
     }
 
-    /// False with `--on-lost warn`, which lets the child run on without the lock.
+    /// Returns false with `--on-lost warn`, which lets the child keep running without the lock.
     pub(crate) fn stops_child(&self) -> bool {
         self.on_lost != OnLost::Warn
     }
@@ -112,42 +116,42 @@ impl StopPolicy {
         self.max_pause
     }
 
-    /// The deadlines for a lease in this state.
+    /// Returns the signal deadlines for the current state of `lease`.
     pub(crate) fn deadlines(&self, lease: &LeaseStatus, now: Timestamp) -> SignalDeadlines {
         let scheduled = self.before(Timestamp::at(lease.boot_deadline, lease.wall_deadline));
         match lease.phase {
-            // A lease at risk is as valid as a healthy one until its deadline, so a failed renewal
-            // alone does not stop the child. The deadline of an overdue lease is in the past.
+            // An at-risk lease is still held until its deadline, so a failed renewal alone doesn't
+            // stop the child. An overdue lease's deadline is already in the past.
             LeasePhase::Held | LeasePhase::AtRisk | LeasePhase::Overdue => {
                 SignalDeadlines { may_pause: lease.renews_late, ..scheduled }
             }
-            // The lease has ended, perhaps long before its deadline, for example by a break. With
-            // the scheduled times, the child would work on until then, perhaps beside the next
-            // holder. No renewal can follow, so there is no pause either.
+            // The lease has ended, perhaps long before its deadline, for example because it was
+            // broken. Stop the child now, or it would keep working until the scheduled times,
+            // possibly alongside the next holder. No renewal can follow, so don't pause either.
             _ => self.stop_now(scheduled, now),
         }
     }
 
-    /// The deadlines for stopping the child at once.
+    /// Returns the deadlines for stopping the child immediately.
     ///
-    /// KILL never comes later than `scheduled` has it. Otherwise a loss shortly before the deadline
-    /// of the lease would start a whole new grace period, which would reach beyond the lease.
+    /// SIGKILL never comes later than in `scheduled`. Otherwise a loss shortly before the lease's
+    /// deadline would start a full grace period that extends past the end of the lease.
     pub(crate) fn stop_now(&self, scheduled: SignalDeadlines, now: Timestamp) -> SignalDeadlines {
-        // Without TERM, the child does not know that it should clean up, so waiting is pointless.
+        // Without SIGTERM the child doesn't know to clean up, so a grace period would be pointless.
         let grace = if self.on_lost == OnLost::Term { self.grace } else { Duration::ZERO };
         self.without_excluded_signals(now, scheduled.kill.earlier(now.plus(grace)))
     }
 
-    /// The deadlines for a lease that runs out at `lease_deadline`. KILL comes a margin before it,
-    /// so that the child is dead before another process can have the lock, and TERM a grace period
-    /// before KILL.
+    /// Returns the deadlines for a lease that runs out at `lease_deadline`. SIGKILL comes `margin`
+    /// earlier, so that the child is dead before another process can hold the lock. SIGTERM comes
+    /// `grace` before SIGKILL.
     fn before(&self, lease_deadline: Timestamp) -> SignalDeadlines {
         let kill = lease_deadline.minus(self.margin);
         self.without_excluded_signals(kill.minus(self.grace), kill)
     }
 
-    /// Applies `--on-lost`: `term` sends both signals, `kill` only KILL, and `warn` neither. The
-    /// result allows no pause, which only `deadlines` permits, and only for a live lease.
+    /// Applies `--on-lost`: `term` sends both signals, `kill` only SIGKILL, and `warn` neither. The
+    /// result has `may_pause` unset. Only `deadlines` sets it, and only for a live lease.
     fn without_excluded_signals(&self, term: Timestamp, kill: Timestamp) -> SignalDeadlines {
         let (term, kill) = match self.on_lost {
             OnLost::Term => (term, kill),

@@ -1,9 +1,10 @@
-//! The *handle file* of `--handle`, which has all that `renew` and `release` need to find a lease.
+//! The *handle file* (`--handle`), which holds everything that `renew` and `release` need to find a
+//! lease.
 //!
-//! The file tells a later command which store to contact, with the user's credentials. Someone who
-//! can plant or change it, for example in a shared workspace of CI, must not be able to send those
-//! credentials to a server of their own. So we read only files that belong to the user, and even
-//! then accept only a URL that names a bucket and no server (see [`fault_of_store`]).
+//! The file tells a later command which store to contact using the user's credentials. An attacker
+//! who can plant or modify it, for example in a shared CI workspace, must not be able to redirect
+//! those credentials to their own server. We therefore read only files that the user owns, and even
+//! then accept only a URL that names a bucket rather than a server (see [`fault_of_store`]).
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -19,25 +20,25 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::sys::owned_file::{self, OpenError};
 
-/// In bytes, far more than a handle needs. We read no more, so that a wrong path cannot fill our
-/// memory.
+/// The most bytes that we read from a handle file, so that a wrong path can't exhaust memory. Real
+/// handles are far smaller.
 const MAX_SIZE: u64 = 64 * 1024;
 
-/// A *detached* lease: it is in the record, but no process renews it.
+/// Identifies a *detached* lease: one that is in the record, but that no process renews.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Handle {
     pub(super) name: String,
-    /// The URL without credentials and options.
+    /// The store's URL, without credentials or options.
     pub(super) store: String,
     pub(super) holder: HolderId,
     pub(super) token: FencingToken,
     pub(super) ttl: Duration,
-    /// The lease lasts until then, by the wall clock of this host, unless an operator breaks it.
+    /// When the lease ends by this host's wall clock, unless an operator breaks it first.
     pub(super) expires_at: SystemTime,
 }
 
 impl Handle {
-    /// The content of the handle file, which is also what `--json` prints.
+    /// Returns the contents of the handle file, which `--json` also prints.
     pub(super) fn to_json(&self) -> Value {
         json!({
             "name": self.name,
@@ -49,17 +50,18 @@ impl Handle {
         })
     }
 
-    /// Reads a handle file. Check its store with [`fault_of_store`] before you open that.
+    /// Reads a handle file. The caller must check its store with [`fault_of_store`] before opening
+    /// that store.
     ///
     /// # Errors
-    /// The file is unreadable or is not a handle, or another user may have written it.
+    /// Fails if the file is unreadable, isn't a handle, or may have been written by another user.
     pub(super) fn read(path: &Path) -> Result<Self, CliError> {
         let refuse = |fault: &str| {
             CliError::new(exit::CONFIGURATION, format!("refusing {}: {fault}", shown(path)))
         };
         let unreadable = |error| io_error("read", path, &error);
 
-        // This refuses a file or a link of another user, and a file that every user may write to.
+        // Rejects a file or symlink owned by another user, and a world-writable file.
         let file = match owned_file::open_own(path) {
             Ok(file) => file,
             Err(OpenError::Absent) => return Err(unreadable(io::ErrorKind::NotFound.into())),
@@ -72,16 +74,16 @@ impl Handle {
             CliError::new(exit::CONFIGURATION, message)
         })?;
 
-        // `acquire` never writes options. One such as an endpoint could send the user's credentials
-        // to another server.
+        // `acquire` never writes options, and an option such as the endpoint could redirect the
+        // user's credentials to another server.
         if handle.store.contains(['?', '#']) {
             return Err(refuse("its store URL has options"));
         }
         Ok(handle)
     }
 
-    /// The reverse of `to_json`. The error names the field that is missing or wrong. It checks only
-    /// the form: whether the lease still exists is for the store to say.
+    /// Parses the output of `to_json`. The error names the missing or invalid field. Only the
+    /// format is checked, not whether the lease still exists in the store.
     fn parse(text: &str) -> Result<Self, String> {
         let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let part = |name: &str| value.get(name).ok_or_else(|| format!("{name} is missing"));
@@ -102,8 +104,8 @@ impl Handle {
         })
     }
 
-    /// Replaces the file after a renewal. If that fails, the old file is still intact. The text
-    /// goes to `PATH.new` first, which is then renamed. Only its owner can read the new file.
+    /// Replaces the file after a renewal, by writing `PATH.new` and renaming it. On failure, the
+    /// old file stays intact. The new file is readable only by its owner.
     pub(super) fn replace(&self, path: &Path) -> Result<(), CliError> {
         let mut temporary = path.as_os_str().to_owned();
         temporary.push(".new");
@@ -112,71 +114,72 @@ impl Handle {
     }
 }
 
-/// Says why we must not open the store at this URL on the word of a handle file, if there is a
-/// reason. The user then has to name the store.
+/// Checks whether it's safe to open a store URL that came from a handle file. Returns the reason if
+/// it isn't, in which case the user has to specify the store.
 ///
-/// `s3://`, `gs://` and `az://` have the name of a bucket, which the provider resolves. The owner
-/// of a foreign bucket sees our requests, but no credentials. A foreign host would receive both.
+/// `s3://`, `gs://` and `az://` URLs contain only a bucket name, which the provider resolves. The
+/// owner of a malicious bucket would see our requests but not our credentials, whereas a malicious
+/// host would receive both.
 pub(super) fn fault_of_store(text: &str) -> Option<&'static str> {
-    // The library refuses an invalid URL, with a better message.
+    // Let the library reject an invalid URL, since it has a better message.
     let url = Url::parse(text).ok()?;
     let host = url.host_str().unwrap_or_default();
     let is_bucket_name = match (url.scheme(), url.username()) {
-        // We would open a new, empty store, and take the lease for lost.
+        // We would open a new, empty store and conclude that the lease was lost.
         ("memory", _) => return Some("an in-memory store is invisible to other processes"),
-        // The host of such a URL is the server itself.
+        // The host in such a URL is the server itself.
         ("http" | "https", _) => false,
-        // This form has a host, `container@account.dfs.core.windows.net`, so it must be
-        // Microsoft's.
+        // This form includes a host, as in `container@account.dfs.core.windows.net`. Accept only
+        // Microsoft's domains.
         ("abfs" | "abfss", container) if !container.is_empty() => {
             let microsoft_domains = [".dfs.core.windows.net", ".blob.core.windows.net"];
             let account = microsoft_domains.iter().find_map(|end| host.strip_suffix(end));
             is_label(container) && account.is_some_and(is_label)
         }
-        // For all other schemes the host is the name of a bucket, which may have dots. A `file://`
-        // URL has no host, and we accept it because a directory is sent no credentials.
+        // In all other schemes the host is a bucket name, which may contain dots. A `file://` URL
+        // has no host, and is safe because no credentials are sent to a directory.
         (_, user) => user.is_empty() && (host.is_empty() || host.split('.').all(is_label)),
     };
-    // A bucket has neither a password nor a port, and `acquire` writes none for it.
+    // A bucket has no password or port, and `acquire` never writes either for one.
     let names_a_server = !is_bucket_name || url.password().is_some() || url.port().is_some();
     names_a_server.then_some("its URL names a server or a user")
 }
 
-/// Whether `text` is one plain part of a host name. The bucket becomes part of the provider's host
-/// name, and a character such as `/` or `%` could end that name early, at another server.
+/// Whether `text` is a single plain label of a host name. The bucket name is embedded in the
+/// provider's host name, where a character such as `/` or `%` could end the host name early and so
+/// select another server.
 fn is_label(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     !text.is_empty() && text.bytes().all(is_plain)
 }
 
-/// A path that has been checked for a handle file, while the lock is not held yet.
+/// A handle file path that was validated before acquiring the lock.
 ///
-/// We check before we wait, so that a wrong path does not cost the wait and an acquisition.
+/// Validating first means that a bad path doesn't waste a wait and an acquisition.
 #[derive(Debug)]
 pub(super) struct TempHandleFile<'a> {
     path: &'a Path,
 }
 
 impl<'a> TempHandleFile<'a> {
-    /// Checks the path, but leaves no file, because a process that is killed during its wait could
-    /// not delete it.
+    /// Validates `path`. Leaves no file behind, because we couldn't delete it if we were killed
+    /// while waiting for the lock.
     ///
     /// # Errors
-    /// The directory is not writable, or the file exists. An existing file may be the only handle
-    /// of a lease that is still held, so we never overwrite it.
+    /// Fails if the directory isn't writable or the file already exists. We never overwrite an
+    /// existing file, because it may be the only handle to a lease that is still held.
     pub(super) fn prepare(path: &'a Path) -> Result<Self, CliError> {
         match fs::symlink_metadata(path) {
-            // That includes a link to nothing, which would make `write` fail after the wait.
+            // This includes a dangling symlink, which would make `write` fail after the wait.
             Ok(_) => return Err(already_exists_error(path)),
-            // The path is free. A missing directory gives this error too, but fails the trial
-            // below.
+            // The path is free. A missing directory also ends up here, but fails the trial below.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io_error("write", path, &error)),
         }
 
-        // Some mounts give every file to one user, or let every user write. `release` would refuse
-        // the handle there, so we try it out with a temporary file. Any other failure to open that
-        // file says nothing about the mount, and we go on.
+        // Some mounts assign every file to one user, or make files world-writable. `release` would
+        // reject a handle there, so try opening a temporary file first. Other failures to open it
+        // say nothing about the mount, and are ignored.
         let trial = create_beside(path).map_err(|error| io_error("write", path, &error))?;
         if let Err(OpenError::Untrusted(fault)) = owned_file::open_own(trial.path()) {
             let message = format!("`release` would refuse {}: {fault}", shown(path));
@@ -186,22 +189,22 @@ impl<'a> TempHandleFile<'a> {
         Ok(Self { path })
     }
 
-    /// Writes the handle to a temporary file and renames that, so nobody sees half a handle.
+    /// Writes the handle to a temporary file and renames it, so readers never see a partial handle.
     ///
     /// # Errors
-    /// The handle cannot be written, or someone has created the path during our wait. Their file
-    /// stays.
+    /// Fails if the handle can't be written, or if another process created the file while we were
+    /// waiting. That file is left untouched.
     pub(super) fn write(self, handle: &Handle) -> Result<(), CliError> {
         let unwritable = |error| io_error("write", self.path, &error);
         let mut file = create_beside(self.path).map_err(unwritable)?;
         writeln!(file, "{}", handle.to_json()).map_err(unwritable)?;
-        // After a power cut, the rename could otherwise survive without the content.
+        // Without a sync, a power cut could persist the rename but not the contents.
         file.as_file().sync_all().map_err(unwritable)?;
 
         match file.persist_noclobber(self.path) {
             Ok(_) => Ok(()),
-            // Most likely another `acquire` has used the same path since `prepare`. Its file may be
-            // the only handle of its lease, so we do not replace it.
+            // Most likely another `acquire` used the same path after `prepare`. Its file may be the
+            // only handle to its lease, so don't replace it.
             Err(failed) if failed.error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(already_exists_error(self.path))
             }
@@ -210,15 +213,16 @@ impl<'a> TempHandleFile<'a> {
     }
 }
 
-/// A temporary file in the directory of `path` that only its owner can read. It has to be there,
-/// because a rename cannot cross file systems. The parent of a bare file name is empty, which means
-/// the current directory.
+/// Creates a temporary file, readable only by its owner, in the same directory as `path`, because a
+/// rename can't cross file systems. A bare file name has an empty parent, meaning the current
+/// directory.
 fn create_beside(path: &Path) -> io::Result<NamedTempFile> {
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
     tempfile::Builder::new().prefix(".leaselock-").tempfile_in(directory.unwrap_or(Path::new(".")))
 }
 
-/// The error for a path that is taken, with a hint that depends on what the file is.
+/// Builds the error for a path that already exists. The hint depends on whether the file is a
+/// usable handle.
 fn already_exists_error(path: &Path) -> CliError {
     let shown = shown(path);
     let failure = CliError::new(exit::USAGE, format!("{shown} already exists"));
@@ -231,15 +235,15 @@ fn already_exists_error(path: &Path) -> CliError {
             "if the run that wrote it has ended, `leaselock release --handle {shown}` releases its \
              lock, and deletes the file"
         )),
-        // `release` would refuse this file, or at least the store that it names, so the hint must
-        // not suggest that command.
+        // Don't suggest `release`, which would reject this file, or at least the store it names.
         Some(fault) => failure.detail(&fault).hint("delete it, or choose another file"),
     }
 }
 
-/// Deletes a handle file whose lease has ended, or is about to be released. A failure does no harm
-/// to the lock, so we ignore it. The next `acquire` with this path then refuses the file, and says
-/// how to get rid of it.
+/// Deletes the handle file of a lease that has ended or is about to be released.
+///
+/// Errors are ignored, since a leftover file doesn't affect the lock. The next `acquire` with this
+/// path will fail and explain how to remove the file.
 pub(super) fn remove(path: &Path) {
     let _ = fs::remove_file(path);
 }
@@ -248,7 +252,7 @@ fn io_error(what: &str, path: &Path, error: &io::Error) -> CliError {
     CliError::new(exit::CONFIGURATION, format!("cannot {what} {}: {error}", shown(path)))
 }
 
-/// A path for a message, with its control characters replaced so that they cannot act on the
+/// Formats `path` for a message, replacing control characters so that they can't affect the
 /// terminal.
 fn shown(path: &Path) -> String {
     format::printable(&path.display().to_string())
@@ -279,7 +283,7 @@ mod tests {
             "abfs://container/p",
             "abfss://container@team.dfs.core.windows.net/p",
             "file:///mnt/locks",
-            // The library refuses these.
+            // The library rejects these two itself.
             "s4://b",
             "no url",
         ] {

@@ -1,10 +1,11 @@
-//! `leaselock acquire`, `renew` and `release`: a lock that is held over several steps of a script.
+//! `leaselock acquire`, `renew` and `release`: holding a lock across several steps of a script.
 //!
 //! `acquire` takes the lock and *detaches* the lease: it exits without releasing, and nothing
 //! renews the lease until `renew` is called. Later commands identify the lease by its *handle*,
-//! which is either the lock's name and the holder's id, or a file that has them (see `file.rs`).
+//! which is the lock's name plus the holder's id. These are passed either as arguments or in a file
+//! (see `file.rs`).
 //!
-//! Unlike with `run`, no process watches the work, so nothing stops it when the lease ends.
+//! Unlike with `run`, no process supervises the work, so nothing stops it when the lease ends.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,12 +28,12 @@ use crate::sys::signals::Signals;
 
 mod file;
 
-/// Waits for the lock, passes its handle to the caller, and leaves the lease in the record.
+/// Waits for the lock, gives the caller its handle, and returns without releasing the lease.
 pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u8, CliError> {
-    // We listen before the store starts its thread, in which an early signal could be lost.
+    // Listen for signals before the store starts its thread, where an early signal could be lost.
     let mut signals = Signals::listen()?;
 
-    // We check the path first, so that we do not wait for a lock that we would have to give back.
+    // Validate the path first, so that we don't wait for a lock only to have to release it.
     let handle_file = args.handle.as_deref().map(TempHandleFile::prepare).transpose()?;
     let store = tokio::select! {
         biased;
@@ -40,8 +41,8 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
         store = open::open(global) => store?,
     };
 
-    // Without automatic renewal, the library keeps the lease independent of this process, under no
-    // ticket and shared with no other task. `detach` refuses any other lease.
+    // With automatic renewal off, the library keeps the lease independent of this process: it isn't
+    // under a ticket or shared with another task. `detach` accepts only such leases.
     let options = owner_options(&args.owner).ttl(args.ttl).auto_renew(false);
     let lock = store.lock(&args.lock).options(options);
 
@@ -55,25 +56,25 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
         Ok(AcquireOutcome::Busy(_)) => {
             Ok(nested::exit_code_if_busy(&args.lock, args.busy.exit_code()))
         }
-        // `wait::acquire` has shut the store down already.
+        // `wait::acquire` has already shut down the store.
         Ok(AcquireOutcome::Interrupted(signal)) => return Ok(exit::for_signal(signal)),
-        // A request for a plain lock has neither of these outcomes.
+        // A request for a plain lock can't produce either of these outcomes.
         Ok(AcquireOutcome::Acquired(_) | AcquireOutcome::Done(_)) => {
             Err(CliError::new(exit::INTERNAL, "another kind of lock was acquired"))
         }
         Err(failure) => Err(failure),
     };
 
-    // If we have waited in the queue, our ticket is still being deleted. The shutdown leaves a
-    // detached lease alone.
+    // If we waited in the queue, the deletion of our ticket is still in flight. Shutting down
+    // doesn't affect a detached lease.
     wait::shut_down(&stores, &mut signals, wait::WITHDRAWAL).await;
     ended
 }
 
-/// Passes the handle to the caller, and detaches the lease.
+/// Gives the caller the handle, then detaches the lease.
 ///
-/// If the caller does not get the handle, we release the lock. Nobody else could, and it would stay
-/// taken for its whole TTL, which may be hours.
+/// Releases the lock if the handle can't be delivered. Nobody else could release it, so it would
+/// stay busy for its whole TTL, which may be hours.
 async fn detach(
     store: &Store,
     guard: LockGuard,
@@ -82,20 +83,21 @@ async fn detach(
 ) -> Result<u8, CliError> {
     let handle = handle_from_guard(store, &guard, args.ttl);
     if let Err(failure) = deliver_handle(&handle, guard.previous(), args, handle_file) {
-        // The first failure matters more than one of the release.
+        // Report the delivery failure even if the release fails too.
         guard.mark_failed("not started: the handle could not be passed on");
         let _ = guard.release().await;
         return Err(failure.hint("the lock was released"));
     }
 
-    // This comes last, because it consumes the guard that the release above needs. It sends no
-    // request, and fails if the lease has ended already. The caller then has a useless handle, but
-    // our exit code tells it not to start its work.
+    // Detach last, because this consumes the guard that the release above needs. It sends no
+    // request, but fails if the lease has already ended. The caller is then left with a useless
+    // handle, but our exit code tells it not to start the work.
     guard.detach().await?;
     Ok(0)
 }
 
-/// Writes the handle to the file, to stdout, or to both. After a failure no file of ours remains.
+/// Writes the handle to the file, stdout, or both. On failure, leaves no handle file of ours
+/// behind.
 fn deliver_handle(
     handle: &Handle,
     previous: Option<PastHolder>,
@@ -104,7 +106,7 @@ fn deliver_handle(
 ) -> Result<(), CliError> {
     if let Some(handle_file) = handle_file {
         handle_file.write(handle)?;
-        // The file is all that later steps need, so we print only if the user has asked for it.
+        // Later steps need only the file, so print nothing unless the user asked for JSON.
         if !args.json {
             return Ok(());
         }
@@ -120,43 +122,44 @@ fn deliver_handle(
     let text = if args.json { object.to_string() } else { handle.holder.to_string() };
     let failure = match stdout::print(&text) {
         Ok(Delivery::Written) => return Ok(()),
-        // Other commands ignore a closed pipe. Here the caller would go without the handle that it
-        // has asked for, and might never release the lock.
+        // Other subcommands ignore a closed pipe. Here the caller would miss the handle that it
+        // asked for, and might never release the lock.
         Ok(Delivery::NoReader) => {
             CliError::new(exit::INTERNAL, "nobody reads the holder's id from stdout")
         }
         Err(failure) => failure,
     };
 
-    // The lock is about to be released, and a stale file would make the next `acquire` fail.
+    // The lock is about to be released, and a leftover file would make the next `acquire` fail.
     if let Some(path) = &args.handle {
         file::remove(path);
     }
     Err(failure)
 }
 
-/// Extends a detached lease by its TTL, and detaches it again.
+/// Renews a detached lease for another TTL, and detaches it again.
 pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, CliError> {
     let RenewArgs { lease: args, owner, note } = args;
     let LeaseLocation { store, name, holder } = locate_lease(global, args).await?;
 
-    // The record names whoever has renewed last. Another job may have taken the handle over, and a
-    // `--dead-if` that saw the first job ended would otherwise free the lock (hazard H54).
+    // Replace the owner on every renewal, because another job may have taken over the handle. If
+    // the record still named the first job, a `--dead-if` check would see that it had ended and
+    // free the lock (hazard H54).
     let label = owner.clone().unwrap_or_else(format::user);
     let mut lock = store.lock(name).owner(label).auto_renew(false);
     if let Some(note) = note {
         lock = lock.note(note);
     }
 
-    // Resuming is what renews the lease. It works even after the deadline, and fails with `Lost` if
-    // the lease was released, broken or taken over.
+    // `resume` performs the renewal. It works even after the deadline, and fails with `Lost` if the
+    // lease was released, broken or taken over.
     let guard = lock.resume(holder).await?;
 
     let handle = handle_from_lease(&store, guard.detach().await?);
     if let Some(path) = &args.handle
         && let Err(failure) = handle.replace(path)
     {
-        // This is only a warning: the lease was renewed, and the old file still identifies it.
+        // Only warn: the lease was renewed, and the old file still identifies it.
         format::print_status(&format!("{} (the lease was renewed)", failure.message));
     }
     if args.json {
@@ -168,8 +171,8 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, C
 /// Releases a detached lease.
 ///
 /// # Errors
-/// If the lease had been lost, the exit code is [`exit::OVERRUN`], because the script's steps may
-/// have overlapped with another holder.
+/// Fails with [`exit::OVERRUN`] if the lease was already lost, because the script's steps may have
+/// overlapped with another holder.
 pub(crate) async fn release(global: &GlobalArgs, args: &ReleaseArgs) -> Result<u8, CliError> {
     let ReleaseArgs { lease: args, failed, interrupted } = args;
     let LeaseLocation { store, name, holder } = locate_lease(global, args).await?;
@@ -184,11 +187,11 @@ pub(crate) async fn release(global: &GlobalArgs, args: &ReleaseArgs) -> Result<u
     };
     let lost = match released {
         Ok(()) => None,
-        // The lease was taken over or broken, or its record was deleted. One that has only expired,
-        // or was released before, is no error. We still delete the file, which would make the next
-        // `acquire` fail, and report the loss afterwards.
+        // The lease was taken over or broken, or its record was deleted. (A lease that merely
+        // expired or was already released isn't an error.) Delete the file before reporting the
+        // loss, or it would make the next `acquire` fail.
         Err(error) if error.kind() == ErrorKind::Lost => Some(error),
-        // The lease may still be held, so we keep the file for another attempt.
+        // The lease may still be held, so keep the file for a retry.
         Err(error) => return Err(error.into()),
     };
     if let Some(path) = &args.handle {
@@ -215,8 +218,8 @@ struct LeaseLocation {
     holder: HolderId,
 }
 
-/// Finds the lease that the arguments or the handle file name, and opens its store. It does not
-/// check that the lease still exists.
+/// Identifies the lease from the arguments or the handle file, and opens its store. Doesn't check
+/// that the lease still exists.
 async fn locate_lease(global: &GlobalArgs, args: &HandleArgs) -> Result<LeaseLocation, CliError> {
     if let Some(path) = &args.handle {
         let handle = Handle::read(path)?;
@@ -224,22 +227,24 @@ async fn locate_lease(global: &GlobalArgs, args: &HandleArgs) -> Result<LeaseLoc
         return Ok(LeaseLocation { store, name: handle.name, holder: handle.holder });
     }
 
-    // This is only defensive: without `--handle`, clap demands both.
+    // Defensive: without `--handle`, clap requires both.
     let (Some(name), Some(holder)) = (&args.lock, args.holder) else {
         return Err(CliError::new(exit::USAGE, "LOCK and --holder, or --handle, are needed"));
     };
     Ok(LeaseLocation { store: open::open(global).await?, name: name.clone(), holder })
 }
 
-/// Opens the configured store, or if there is none, the one that the file at `path` names.
+/// Opens the configured store, which must match the handle's. If none is configured, opens the
+/// store named in the handle file at `path`.
 async fn open_store_of_handle(
     global: &GlobalArgs,
     handle: &Handle,
     path: &Path,
 ) -> Result<Store, CliError> {
     if global.stores().is_empty() {
-        // A forged file must not make us send the user's credentials to a server of its choice. A
-        // store in memory is refused too: we would open an empty one, and take the lease for lost.
+        // A forged file must not be able to redirect the user's credentials to another server.
+        // In-memory stores are rejected too: we'd open an empty one and conclude that the lease was
+        // lost.
         if let Some(fault) = file::fault_of_store(&handle.store) {
             let message = format!("refusing {}: {fault}", path.display());
             return Err(CliError::new(exit::CONFIGURATION, message)
@@ -248,8 +253,8 @@ async fn open_store_of_handle(
         return open::open_at(global, &handle.store).await;
     }
 
-    // In another store we would not find the lease. `release` would delete the file, while the lock
-    // is still held.
+    // In the wrong store we wouldn't find the lease, and `release` would delete the file while the
+    // lock is still held.
     let store = open::open(global).await?;
     if store.url() != handle.store {
         let message = format!(
@@ -263,9 +268,9 @@ async fn open_store_of_handle(
     Ok(store)
 }
 
-/// The handle of a lease that `acquire` has not detached yet. It has to be made from the guard,
-/// because we deliver it while we can still release. `Store::url` has no credentials or options, so
-/// none get into the file.
+/// Builds the handle for a lease that `acquire` hasn't detached yet. It comes from the guard
+/// because we deliver the handle while we can still release the lock. `Store::url` omits
+/// credentials and options, so neither ends up in the file.
 fn handle_from_guard(store: &Store, guard: &LockGuard, ttl: Duration) -> Handle {
     Handle {
         name: guard.name().to_owned(),
@@ -277,8 +282,8 @@ fn handle_from_guard(store: &Store, guard: &LockGuard, ttl: Duration) -> Handle 
     }
 }
 
-/// The handle after `renew`, with the new deadline. As in [`handle_from_guard`], the URL has no
-/// credentials or options.
+/// Builds the handle after `renew`, with the new deadline. As in [`handle_from_guard`], the URL has
+/// no credentials or options.
 fn handle_from_lease(store: &Store, lease: DetachedLease) -> Handle {
     let DetachedLease { name, holder, token, ttl, deadline, .. } = lease;
     Handle { name, store: store.url().to_owned(), holder, token, ttl, expires_at: deadline }

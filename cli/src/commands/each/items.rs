@@ -1,4 +1,4 @@
-//! Reads the items of `each`.
+//! Reads and validates the items of `each` from stdin.
 
 use std::io::{self, BufRead, IsTerminal};
 
@@ -7,21 +7,22 @@ use leaselock::each::{Items, shorten};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 
-/// Linux refuses to start a program with an argument or a variable of 128 KiB. The difference
-/// leaves room for the text around the placeholder.
+/// Linux won't start a program if an argument or environment variable reaches 128 KiB. This limit
+/// leaves some space for the text around the `{}` placeholder.
 const MAX_ITEM_BYTES: usize = 100_000;
 
-/// Reads stdin to its end. Items end with NUL if `is_null_separated`, and are lines otherwise. Empty
-/// ones are skipped.
+/// Reads all items from stdin, skipping empty ones. Items are terminated by NUL if
+/// `is_null_separated`, and by a newline otherwise.
 pub(super) fn read(is_null_separated: bool) -> Result<Items, CliError> {
-    // The user may have forgotten the pipe, and would take our silence for a slow store.
+    // The user may have forgotten the pipe, and would mistake our silence for a slow store.
     if io::stdin().is_terminal() {
         format::print_status("reading the items from the terminal: end them with Ctrl-D");
     }
     let separator = if is_null_separated { b'\0' } else { b'\n' };
 
-    // The items go into the list one by one, because a copy of all input would double the memory. One that
-    // cannot be passed to a command refuses the whole list, which no repetition could finish.
+    // Stream the items into the list, because buffering all the input first would double the memory
+    // use. If any item can't be passed to a command, reject the whole list: no rerun could ever
+    // complete it.
     let mut refusal = None;
     let mut pieces = (1..).zip(io::stdin().lock().split(separator));
     let texts = std::iter::from_fn(|| {
@@ -38,7 +39,7 @@ pub(super) fn read(is_null_separated: bool) -> Result<Items, CliError> {
     refusal.map_or(Ok(items), Err)
 }
 
-/// The text of the piece of stdin that has this `number`, from 1.
+/// Validates and decodes one item. `number` is its 1-based position, for error messages.
 fn parse(
     piece: io::Result<Vec<u8>>,
     number: usize,
@@ -52,7 +53,8 @@ fn parse(
         CliError::new(exit::USAGE, format!("{noun} {number} of stdin {problem}")).hint(hint)
     };
 
-    // A list from Windows must give the same keys as it does to a program that reads lines.
+    // Strip the CR of a Windows line ending, so that we get the same keys as a program that reads
+    // the list line by line.
     if !is_null_separated && bytes.ends_with(b"\r") {
         bytes.pop();
     }

@@ -1,9 +1,9 @@
-//! `leaselock each`: run the user's command once for each item of a list that many hosts share.
+//! `leaselock each`: runs the user's command once per item of a list shared by many hosts.
 //!
-//! The process that the user started is the *parent*. It reads the [`items`], and forks a [`worker`]
-//! for each of `--jobs`. A worker is a supervisor with a watchdog of its own, and treats each item
-//! as `run --once` treats a key. The workers share the list through the store, just as those of
-//! different hosts do, so the parent never talks to the store and hands out no work.
+//! The process that the user started is the *parent*. It reads the [`items`] and forks one
+//! [`worker`] per job (`--jobs`). Each worker is a supervisor with its own watchdog, and handles an
+//! item the way `run --once` handles a key. Workers coordinate through the store, exactly as
+//! workers on different hosts do, so the parent never talks to the store or assigns work.
 //!
 //! ```text
 //!          ┌── worker ── watchdog ── child
@@ -11,8 +11,9 @@
 //!          └── worker ── watchdog ── child
 //! ```
 //!
-//! The parent passes signals on, [relays](relay) the output, shows the [`progress`], and
-//! [sums up](tally) what the workers report. They stay in its process group, so that a shell stops and continues them together.
+//! The parent forwards signals, [relays](relay) output, shows [`progress`], and [totals](tally) the
+//! workers' reports. The workers stay in the parent's process group, so a shell suspends and
+//! resumes them together.
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter};
@@ -55,11 +56,13 @@ mod team;
 mod template;
 mod worker;
 
-/// Works on the items from stdin until each is done or given up, and returns the exit code. Call it
-/// before any thread or runtime exists, because it forks. It returns in the workers and their
-/// watchdogs too.
+/// Processes the items from stdin until each has succeeded or been given up, and returns the exit
+/// code.
+///
+/// This forks, so it must be called before any thread or runtime exists. It also returns in the
+/// workers and their watchdogs.
 pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliError> {
-    // Otherwise each worker would repeat the warning or the error about the choice of the store.
+    // Choose the store before forking, or every worker would repeat any warning or error about it.
     global.store = vec![open::only_url(&global)?];
 
     let options = BatchOptions { waits: !args.no_wait, max_failures: args.max_failures };
@@ -98,7 +101,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
     }
 }
 
-/// Prints the command for each item that is neither done nor given up.
+/// Prints the command for each item that hasn't yet succeeded or been given up.
 async fn dry_run(job: &Job<'_>, options: BatchOptions, items: &Items) -> Result<u8, CliError> {
     let store = open::open(job.global).await?;
     let progress = ReadProgress::new(&store, "records", job.global.quiet);
@@ -115,29 +118,30 @@ async fn dry_run(job: &Job<'_>, options: BatchOptions, items: &Items) -> Result<
     Ok(0)
 }
 
-/// Which process the caller of [`fork_workers`] has become.
+/// Which side of the fork we're on after [`fork_workers`].
 enum Role {
     Parent(Workers),
     Worker(Parent),
 }
 
-/// The workers as the parent sees them.
+/// The parent's handles to its workers.
 struct Workers {
     pids: Vec<Pid>,
-    /// One for each worker. Its watchdog inherits the other end, so the pipe closes only when that
-    /// has cleaned up after a crash.
+    /// One message pipe per worker. The worker's watchdog inherits the write end, so after a crash
+    /// the pipe closes only once the watchdog has cleaned up.
     pipes: Vec<PipeReader>,
     relay: Option<Relay>,
     board: Board,
-    /// Nothing is written to it. When it closes, the workers know that the parent has died.
+    /// Never written to. The workers detect the parent's death when this pipe closes.
     _lifeline: PipeWriter,
 }
 
 fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Result<Role> {
-    // If the items were typed, stdin is a terminal, and several children would fight over it.
+    // If the items were typed in, stdin is a terminal, and the children would compete for it.
     dup2_stdin(File::open("/dev/null")?)?;
 
-    // We keep three pipes for each worker. If we may not have more files, opening one says so.
+    // Raise the open file limit by three pipes per worker. If that fails, we'll get an error later,
+    // when we run out of file descriptors.
     let (open_files, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let needed = open_files.saturating_add(3 * count as u64).min(most_files);
     let _ = setrlimit(Resource::RLIMIT_NOFILE, needed, most_files);
@@ -158,7 +162,7 @@ fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Re
                 if let Some(output) = output {
                     output.redirect()?;
                 }
-                // Its end of the lifeline would otherwise keep that open.
+                // Close this process's copy of the write end, or the lifeline would never close.
                 drop(workers);
                 setrlimit(Resource::RLIMIT_NOFILE, open_files, most_files)?;
                 return Ok(Role::Worker(Parent { to_parent, lifeline, board, number }));
@@ -168,7 +172,7 @@ fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Re
     Ok(Role::Parent(workers))
 }
 
-/// The main function of the parent. Returns the exit code, unless it dies of a ^C.
+/// The parent's main function. Returns the exit code, except after a ^C, when it dies of SIGINT.
 fn run_parent(
     job: &Job<'_>,
     mut workers: Workers,
@@ -178,11 +182,11 @@ fn run_parent(
     let mut tally = Tally::new(item_count, workers.pids.len());
     let display = block_on(follow(job, &mut workers, has_bar, &mut tally))?;
     for pid in workers.pids {
-        // Its pipe has closed, so it has ended, and it has reported all that we want to know.
+        // Its pipe has closed, so it has exited. It has already reported everything we need.
         let _ = waitpid(pid, None);
     }
 
-    // The rest waits for the reader of our output, who may never come.
+    // From here on we may block forever on whoever reads our output, so let these signals kill us.
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         process::restore_default_action(signal);
     }
@@ -191,21 +195,21 @@ fn run_parent(
     }
     let exit_code = tally.print(job);
 
-    // A shell ends its loop or script after ^C only if the command has died of the signal.
+    // After ^C, a shell aborts its loop or script only if the command died of the signal.
     if exit_code == exit::for_signal(SIGINT) && Terminal::find().is_ours() {
         terminal::die_of(CtrlC::ToJob);
     }
     Ok(exit_code)
 }
 
-/// Collects what the workers report, and passes signals on to them, until all have ended.
+/// Collects the workers' reports and forwards signals to them, until all of them have exited.
 async fn follow(
     job: &Job<'_>,
     workers: &mut Workers,
     has_bar: bool,
     tally: &mut Tally,
 ) -> Result<Display, CliError> {
-    // We listen before the display starts its thread, in which an early signal could be lost.
+    // Listen for signals before the display starts its thread, where an early signal could be lost.
     let mut signals = Signals::listen()?;
     let mut display = Display::start(workers.relay.take(), has_bar).map_err(start_error)?;
 
@@ -216,7 +220,7 @@ async fn follow(
             let message = receiver.next().await?;
             Some(((worker, Some(message)), receiver))
         });
-        // `None` says that its pipe has closed.
+        // A final `None` signals that this worker's pipe has closed.
         streams.push(Box::pin(messages.chain(once(async move { (worker, None) }))));
     }
     let mut messages = select_all(streams);
@@ -227,7 +231,8 @@ async fn follow(
             biased;
             signal = signals.termination_signal() => {
                 tally.on_signal(signal);
-                // No worker is reaped before this loop ends, so no pid can have been reused.
+                // Workers are reaped only after this loop, so none of these pids can have been
+                // reused.
                 for pid in &workers.pids {
                     let _ = process::send_signal(pid.as_raw(), signal);
                 }
@@ -242,7 +247,7 @@ async fn follow(
     }
 }
 
-/// The host is out of processes or file descriptors, for example.
+/// Wraps a failure to start the workers, such as running out of processes or file descriptors.
 fn start_error(error: io::Error) -> CliError {
     CliError::new(exit::INTERNAL, format!("cannot start the workers: {error}"))
         .hint("try fewer --jobs")

@@ -1,9 +1,10 @@
-//! Shows how far `each` has got: in a bar on a terminal, and otherwise in a line now and then.
-//! Both count only this call, because counting the items of others would take a read for each.
+//! Progress display for `each`: a bar on a terminal, and a periodic log line otherwise. Both count
+//! only this call's items, because counting those of other calls would take one read per item.
 //!
-//! A child that wrote to the terminal would continue the line of the bar, and the next frame would
-//! erase an unfinished line of the child. So while there is a bar, all output goes through the
-//! [`Relay`]. A thread of its own passes it on and draws the bar, because a write can block.
+//! If a child wrote directly to the terminal, its output would be appended to the bar's line, and
+//! the next redraw would erase any line that it hadn't finished. So while the bar is shown, all
+//! output goes through the [`Relay`]. Writes can block, so a dedicated thread forwards the output
+//! and draws the bar.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,21 +20,21 @@ use crate::output::format;
 use crate::output::spinner::{DELAY, Spinner, TICK};
 use crate::supervisor::job::Job;
 
-/// How often we print the progress without a bar. Each time adds a line to someone's log.
+/// How often to print progress when there's no bar. Each report adds a line to the user's log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The width of the bar, in characters.
 const BAR_WIDTH: usize = 24;
 
 pub(super) struct Display {
-    /// When the last line was printed. `None` if there is a bar.
+    /// When the last progress line was printed. `None` if there's a bar.
     last_line: Option<Timestamp>,
-    /// What the bar shows. `None` tells the thread to end.
+    /// The progress for the bar to show. `None` tells the thread to exit.
     latest: Arc<Mutex<Option<Progress>>>,
     thread: Option<JoinHandle<Option<CliError>>>,
 }
 
 impl Display {
-    /// A bar needs a `relay`.
+    /// Starts the output thread if there's a `relay`. `has_bar` requires one.
     pub(super) fn start(relay: Option<Relay>, has_bar: bool) -> io::Result<Self> {
         let latest = Arc::new(Mutex::new(Some(Progress::default())));
         let mut thread = None;
@@ -44,7 +45,7 @@ impl Display {
         Ok(Self { last_line: (!has_bar).then(Timestamp::now), latest, thread })
     }
 
-    /// Call it at every change, and at least once in a [`TICK`].
+    /// Updates the display. Call this on every change, and at least once per [`TICK`].
     pub(super) fn update(&mut self, job: &Job<'_>, progress: Progress) {
         self.set_latest(Some(progress));
         if self.last_line.is_some_and(|printed| printed.elapsed() >= LOG_INTERVAL) {
@@ -53,7 +54,7 @@ impl Display {
         }
     }
 
-    /// Passes the last output on, and removes the bar. Returns why some output was lost, if it was.
+    /// Flushes the remaining output and removes the bar. Returns the error if any output was lost.
     pub(super) fn finish(self) -> Option<CliError> {
         self.set_latest(None);
         self.thread?.join().ok()?
@@ -64,14 +65,15 @@ impl Display {
     }
 }
 
-/// The main function of the thread.
+/// The output thread's main loop. Returns the error if any output was lost.
 fn pass_on(mut relay: Relay, has_bar: bool, latest: &Mutex<Option<Progress>>) -> Option<CliError> {
     let started = Timestamp::now();
     let mut spinner = Spinner::default();
     let mut is_at_start_of_line = true;
 
     loop {
-        // We ask before the read, so that the last one finds all that the workers have written.
+        // Check for the exit request before reading, so that the final read sees everything that
+        // the workers wrote.
         let progress = *latest.lock().unwrap_or_else(PoisonError::into_inner);
         let timeout = if progress.is_some() { TICK } else { Duration::ZERO };
         for (target, bytes) in relay.read(timeout, progress.is_none()) {
@@ -91,14 +93,15 @@ fn pass_on(mut relay: Relay, has_bar: bool, latest: &Mutex<Option<Progress>>) ->
     }
 }
 
-/// `[######------]`. An item that was given up counts, since no more time is spent on it.
+/// Renders a bar such as `[######------]`. Items that were given up count as progress, since they
+/// take no more time.
 fn bar(progress: Progress) -> String {
     let settled = progress.ran_here + progress.failed;
     let filled = (settled * BAR_WIDTH).checked_div(progress.total).unwrap_or(0);
     format!("[{:-<BAR_WIDTH$}]", "#".repeat(filled))
 }
 
-/// `120 of 2000 succeeded in this call, 3 failed`
+/// Formats the counts, such as `120 of 2000 succeeded in this call, 3 failed`.
 fn counts(progress: Progress) -> String {
     let mut text = format!("{} of {} succeeded in this call", progress.ran_here, progress.total);
     if progress.failed > 0 {

@@ -1,8 +1,11 @@
-//! Passes the output of the workers and their children on, through pipes to the parent.
+//! Forwards the output of the workers and their children through pipes to the parent, which prints
+//! it.
 //!
-//! There are two reasons not to let them write directly. A program writes when its buffer is full,
-//! which is usually in the middle of a line, so the lines of several children would be mixed up. And at
-//! a terminal, the parent has to take its bar away before anything is printed.
+//! Letting them write directly would cause two problems:
+//!
+//! - Programs flush when their buffer is full, usually in the middle of a line, so lines from
+//!   different children would be mixed together.
+//! - On a terminal, the parent has to erase its progress bar before anything is printed.
 
 use std::io::{self, IsTerminal, PipeReader, PipeWriter, Read};
 use std::os::fd::AsFd;
@@ -15,18 +18,18 @@ use crate::output::exit::CliError;
 use crate::output::stderr;
 use crate::output::stdout::{self, Delivery, PIPE_BYTES};
 
-/// A longer line is passed on in pieces, so that binary output does not fill our memory.
+/// Longer lines are forwarded in chunks, so that binary output can't exhaust memory.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
 pub(super) struct Relay {
-    /// Whether there are several workers.
+    /// Whether to forward only complete lines. Set if there are several workers.
     keeps_lines_whole: bool,
-    /// With `--keep-stderr`, a child's stderr arrives a moment late. In a pipe that it shared with
-    /// stdout, it could land in the middle of a line.
+    /// Set with `--keep-stderr`, which slightly delays a child's stderr. It then can't share a pipe
+    /// with stdout, or it could land in the middle of a line.
     is_stderr_late: bool,
     streams: Vec<Stream>,
     buffer: Vec<u8>,
-    /// Why some output was lost.
+    /// The write error that caused output to be lost, if any.
     error: Option<CliError>,
 }
 
@@ -34,7 +37,7 @@ pub(super) struct Relay {
 struct Stream {
     reader: PipeReader,
     target: Target,
-    /// The beginning of a line.
+    /// A partial line that hasn't been forwarded yet.
     unfinished: Vec<u8>,
     is_closed: bool,
 }
@@ -45,7 +48,7 @@ pub(super) enum Target {
     Stderr,
 }
 
-/// A worker's ends of its pipes.
+/// The write ends of a worker's output pipes.
 pub(super) struct WorkerOutput {
     stdout: Option<PipeWriter>,
     stderr: PipeWriter,
@@ -62,10 +65,11 @@ impl Relay {
         }
     }
 
-    /// Makes the pipes for a worker that is about to be forked.
+    /// Creates the pipes for a worker that is about to be forked.
     pub(super) fn add_worker(&mut self) -> io::Result<WorkerOutput> {
         if stdout::is_also_stderr()? && !self.is_stderr_late {
-            // One pipe keeps the order of the two. Only `stdout` tells us when its reader has gone.
+            // Sharing a pipe preserves the order of stdout and stderr. Except on a terminal, print
+            // it via `stdout`, the only target that reports when its reader has gone.
             let target = if io::stderr().is_terminal() { Target::Stderr } else { Target::Stdout };
             let stderr = self.add_stream(target)?;
             return Ok(WorkerOutput { stdout: Some(stderr.try_clone()?), stderr });
@@ -75,8 +79,8 @@ impl Relay {
         Ok(WorkerOutput { stdout, stderr: self.add_stream(Target::Stderr)? })
     }
 
-    /// Returns what is ready to be printed after at most `timeout`, which may be nothing. The last call
-    /// also returns the unfinished lines.
+    /// Waits up to `timeout` for output, and returns whatever is ready to print, possibly nothing.
+    /// With `is_last`, also returns partial lines.
     pub(super) fn read(&mut self, timeout: Duration, is_last: bool) -> Vec<(Target, Vec<u8>)> {
         self.buffer.resize(PIPE_BYTES, 0);
         let ready = self.poll(timeout);
@@ -84,7 +88,7 @@ impl Relay {
         let mut output = Vec::new();
         for (stream, is_ready) in self.streams.iter_mut().zip(ready) {
             let mut whole = 0;
-            // After an error, such as a signal, the next round reads again.
+            // If the read fails, for example because of a signal, the next call retries it.
             if is_ready && let Ok(length) = stream.reader.read(&mut self.buffer) {
                 let new = &self.buffer[..length];
                 if let Some(newline) = new.iter().rposition(|byte| *byte == b'\n') {
@@ -107,7 +111,7 @@ impl Relay {
         output
     }
 
-    /// Prints `bytes`, and waits for their reader for as long as it takes.
+    /// Prints `bytes`, blocking indefinitely if the reader is slow.
     pub(super) fn write(&mut self, target: Target, bytes: &[u8]) {
         if target == Target::Stderr {
             return stderr::write_all(bytes);
@@ -117,7 +121,8 @@ impl Relay {
             Ok(Delivery::NoReader) => {}
             Err(error) => self.error = Some(error),
         }
-        // The children then meet a closed pipe, and their workers start no further item.
+        // Close the stdout pipes. The children then get a broken pipe, and their workers start no
+        // more items.
         self.streams.retain(|stream| stream.target != Target::Stdout);
     }
 
@@ -131,7 +136,7 @@ impl Relay {
         Ok(writer)
     }
 
-    /// For each stream, whether a read would return at once.
+    /// Waits up to `timeout`, and returns for each stream whether it can be read without blocking.
     fn poll(&self, timeout: Duration) -> Vec<bool> {
         let readers = self.streams.iter().map(|stream| stream.reader.as_fd());
         let mut ends: Vec<_> =
@@ -142,7 +147,7 @@ impl Relay {
 }
 
 impl WorkerOutput {
-    /// In the worker: sends its output, and that of its children, to the parent.
+    /// Redirects this process's output, and so its children's, to the parent. Called in the worker.
     pub(super) fn redirect(self) -> io::Result<()> {
         if let Some(stdout) = &self.stdout {
             dup2_stdout(stdout)?;

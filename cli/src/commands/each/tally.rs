@@ -1,4 +1,4 @@
-//! Sums up what the workers of `each` report, for the last message, `--json` and the exit code.
+//! Combines the reports of `each`'s workers into the final summary, `--json` output and exit code.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +17,14 @@ pub(super) struct Tally {
     total: usize,
     /// The latest progress of each worker.
     latest: BTreeMap<usize, Progress>,
-    /// How many workers have not come to an end.
+    /// How many workers haven't sent `Finished`.
     unfinished: usize,
-    /// What the others have found.
+    /// The merged reports of the workers that have finished.
     report: Option<Report>,
-    /// The first signal that the parent or a worker has got.
+    /// The first signal received by the parent or any worker.
     signal: Option<i32>,
     errors: Vec<CliError>,
-    /// The exit code for output that we could not pass on.
+    /// The exit code to use if we failed to forward some output.
     output_lost: Option<u8>,
 }
 
@@ -33,13 +33,14 @@ impl Tally {
         Self { total, unfinished: workers, ..Self::default() }
     }
 
-    /// The successes of this call, and the failures of the worker that has seen most.
+    /// Returns this call's progress: the sum of all workers' successes, and the highest failure
+    /// count of any one worker.
     pub(super) fn progress(&self) -> Progress {
         let mut progress =
             self.latest.values().max_by_key(|known| known.failed).copied().unwrap_or_default();
         progress.total = self.total;
         progress.ran_here = self.ran_here();
-        // One worker may have succeeded with an item that another counts as failed.
+        // One worker may have completed an item that another still counts as failed.
         progress.failed = progress.failed.min(self.total.saturating_sub(progress.ran_here));
         progress
     }
@@ -67,7 +68,7 @@ impl Tally {
             }
             FromWorker::Interrupted(signal) => self.on_signal(signal),
             FromWorker::Error(error) => {
-                // Wrong credentials, for example, end every worker in the same way.
+                // Skip duplicates. Bad credentials, for example, give every worker the same error.
                 if self.errors.iter().all(|known| known.message != error.message) {
                     self.errors.push(error);
                 }
@@ -75,8 +76,10 @@ impl Tally {
         }
     }
 
-    /// Tells the user how the list stands, and returns the exit code. It waits for the reader,
-    /// because the names of the failures must not be lost, and no lease depends on this process.
+    /// Prints the final summary and returns the exit code.
+    ///
+    /// Blocks if stderr's reader is slow, because the list of failed items must not be lost. That's
+    /// safe, since no lease depends on this process.
     pub(super) fn print(&self, job: &Job<'_>) -> u8 {
         for error in &self.errors {
             error.print();
@@ -107,8 +110,11 @@ impl Tally {
         exit_code
     }
 
-    /// The report, if it can be believed. That of one worker is enough if it has waited for the items of
-    /// all others. But an item that it has left open may be that of a worker which was then stopped.
+    /// Returns the merged report, if it's conclusive.
+    ///
+    /// One worker's report is enough if that worker waited for all the other workers' items. If it
+    /// left items open, every worker must have finished, because an open item may belong to a
+    /// worker that was later stopped.
     fn report(&self) -> Option<&Report> {
         self.report.as_ref().filter(|report| report.open == 0 || self.unfinished == 0)
     }
@@ -117,12 +123,12 @@ impl Tally {
         self.report().map_or(0, |report| report.open)
     }
 
-    /// This includes the successes of workers that have not come to an end.
+    /// Returns this call's successes, including those of workers that haven't finished.
     fn ran_here(&self) -> usize {
         self.latest.values().map(|known| known.ran_here).sum()
     }
 
-    /// How many items are done, which is only certain once the list has been seen to its end.
+    /// Returns how many items are done, or `None` unless the workers got through the whole list.
     fn done(&self) -> Option<usize> {
         self.report().filter(|report| !report.is_halted).map(|report| report.done)
     }
@@ -137,7 +143,7 @@ impl Tally {
             (Some(_), ..) => exit::GAVE_UP,
             (None, Some(signal), _) => exit::for_signal(signal),
             (None, None, Some(error)) => error.code,
-            // Every worker that was still needed was killed.
+            // Every worker that still had work to do was killed.
             (None, None, None) => exit::LOST,
         }
     }
@@ -153,7 +159,7 @@ impl Tally {
                 _ if self.report().is_some() => "stopped by --max-failures".to_owned(),
                 Some(signal) => format!("stopped by {}", signals::name(signal)),
                 None if self.errors.is_empty() => "every remaining worker was killed".to_owned(),
-                // The error has said it all.
+                // The error that was already printed is explanation enough.
                 None => return Vec::new(),
             };
             let mut lines: Vec<_> =

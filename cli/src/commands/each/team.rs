@@ -1,4 +1,5 @@
-//! What the workers of one `each` know of each other: the library's [`Team`], in shared memory.
+//! State shared by the worker processes of one `each` call. Implements the library's [`Team`] in
+//! shared memory.
 
 use std::io;
 use std::num::NonZeroUsize;
@@ -9,12 +10,12 @@ use leaselock::each::Team;
 
 use crate::sys::process;
 
-/// The states of a worker, which it only passes in this order.
+/// Worker states. A worker only ever moves forward through them.
 const WORKING: usize = 0;
 const WANTS_TO_RUN_ALONE: usize = 1;
 const ENDED: usize = 2;
 
-/// The flags of an item.
+/// Bit flags for an item.
 const HAS_FAILED: usize = 1;
 const HAS_SUCCEEDED: usize = 2;
 
@@ -22,7 +23,7 @@ const HAS_SUCCEEDED: usize = 2;
 pub(super) struct Board {
     failures: &'static AtomicUsize,
     states: &'static [AtomicUsize],
-    /// The flags of each item. Only the pages that are touched take memory.
+    /// One set of flags per item. Only the pages that are touched use memory.
     flags: &'static [AtomicUsize],
 }
 
@@ -32,19 +33,19 @@ struct Member {
 }
 
 impl Board {
-    /// Call it before the workers are forked.
+    /// Allocates the shared memory. Must be called before the workers are forked.
     pub(super) fn new(workers: usize, items: usize) -> io::Result<Self> {
         let numbers = process::shared_numbers(NonZeroUsize::MIN.saturating_add(workers + items))?;
         let (states, flags) = numbers[1..].split_at(workers);
         Ok(Self { failures: &numbers[0], states, flags })
     }
 
-    /// The team of a worker. `None` if it is the only one.
+    /// Returns `worker`'s handle to the team, or `None` if it's the only worker.
     pub(super) fn team_of(self, worker: usize) -> Option<Box<dyn Team>> {
         if self.states.len() > 1 { Some(Box::new(Member { board: self, worker })) } else { None }
     }
 
-    /// The parent calls this too, because a worker that is killed cannot.
+    /// Marks `worker` as ended. The parent calls this too, because a killed worker can't.
     pub(super) fn on_ended(self, worker: usize) {
         self.states[worker].store(ENDED, SeqCst);
     }
@@ -77,7 +78,7 @@ impl Team for Member {
         self.board.failures.load(SeqCst)
     }
 
-    /// Of the workers that want to run alone, the first one goes first.
+    /// If several workers want to run alone, the lowest-numbered one goes first.
     fn try_run_alone(&mut self) -> bool {
         let (earlier, rest) = self.board.states.split_at(self.worker);
         rest[0].store(WANTS_TO_RUN_ALONE, SeqCst);

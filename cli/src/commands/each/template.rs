@@ -1,5 +1,5 @@
-//! The user's command under `each`: how an item gets into it, and which habits from other tools would
-//! do harm there.
+//! Substitutes an item into the command template of `each`, and rejects syntax from other tools
+//! that would be harmful here.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -8,16 +8,17 @@ use crate::output::exit::{self, CliError};
 use crate::supervisor::job::PLACEHOLDER;
 use crate::sys::shell::is_shell;
 
-/// What GNU parallel and rush allow between braces, to stand for a part of the item. A number may
-/// come first, or stand alone.
+/// Placeholders that GNU parallel and rush replace with part of the item, without their braces.
+/// Each may be preceded by a number, and a number alone is a placeholder too.
 const PARTS_OF_ITEMS: [&str; 15] =
     [".", "..", "...", "/", "//", "/.", "/..", "/...", "+/", "+.", "+..", "+...", ":", "%.", "%:"];
-/// Likewise for the numbers of jobs and their slots.
+/// Their placeholders for job numbers and job slots.
 const NUMBERS_OF_JOBS: [&str; 5] = ["#", "##", "0#", "%", "0%"];
-/// After these, GNU parallel expects items, or files of items.
+/// GNU parallel's separators, which are followed by items or by files of items.
 const LIST_SEPARATORS: [&str; 4] = [":::", ":::+", "::::", "::::+"];
 
-/// The words of the command for `item`. Without a placeholder, the item is the last argument.
+/// Builds the command for `item`. If the template has no placeholder, appends the item as the last
+/// argument.
 pub(super) fn command_for(item: &str, template: &[OsString]) -> Vec<OsString> {
     if !template.iter().any(has_placeholder) {
         return [template, &[item.into()]].concat();
@@ -25,10 +26,10 @@ pub(super) fn command_for(item: &str, template: &[OsString]) -> Vec<OsString> {
     template.iter().map(|word| fill_in(item, word)).collect()
 }
 
-/// Refuses what other tools would replace, and we would pass on as text. The command might succeed with
-/// it, and the corrected one would then find every item done.
+/// Rejects syntax that other tools would expand but that we would pass through literally. The
+/// command might succeed anyway, and the corrected command would then find every item already done.
 ///
-/// Also refuses `{}` in the script of a shell, which would execute whatever an item contains.
+/// Also rejects `{}` inside a shell script, where the shell would execute the item as code.
 pub(super) fn check_habits(template: &[OsString]) -> Result<(), CliError> {
     for word in template {
         if let Some(separator) = LIST_SEPARATORS.iter().find(|separator| word == *separator) {
@@ -54,8 +55,8 @@ pub(super) fn check_habits(template: &[OsString]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Whether the item would become a part of the script of `sh -c`, which reads it as code. The shell
-/// may stand anywhere, because programs such as `nice` and `docker run` start it.
+/// Whether the item would become part of an `sh -c` script, and so be run as code. The shell can
+/// appear anywhere in the command, because wrappers such as `nice` and `docker run` may start it.
 fn puts_item_into_script(template: &[OsString]) -> bool {
     let command = command_for(PLACEHOLDER, template);
     let words: Vec<_> = command.iter().map(|word| word.to_string_lossy()).collect();
@@ -66,8 +67,10 @@ fn puts_item_into_script(template: &[OsString]) -> bool {
     scripts.any(|script| script.contains(PLACEHOLDER))
 }
 
-/// The script among the `arguments` of a shell. That is the first operand, if an option before it has
-/// a `c`. Otherwise the operand names a file, and all later options are meant for that.
+/// Finds the inline script in a shell's `arguments`.
+///
+/// The script is the first operand, provided that an earlier option contains `c`. Otherwise that
+/// operand is a script file, and any later options belong to it.
 fn script_among<'a>(arguments: &[&'a str]) -> Option<&'a str> {
     let mut has_script = false;
     let mut arguments = arguments.iter().copied();
@@ -75,7 +78,7 @@ fn script_among<'a>(arguments: &[&'a str]) -> Option<&'a str> {
         let argument = arguments.next()?;
         match argument {
             "-" | "--" => break arguments.next()?,
-            // These two forms are those of fish.
+            // These two forms are specific to fish.
             "--command" => has_script = true,
             _ if argument.starts_with("--command=") => return Some(argument),
             "--init-file" | "--rcfile" => {
@@ -84,7 +87,7 @@ fn script_among<'a>(arguments: &[&'a str]) -> Option<&'a str> {
             _ if argument.starts_with("--") => {}
             _ if argument.starts_with(['-', '+']) => {
                 has_script |= argument.contains('c');
-                // Each of these takes the next word, as in `-euo pipefail`.
+                // `-o` and `-O` each consume the next word, as in `-euo pipefail`.
                 for _ in argument.matches(['o', 'O']) {
                     arguments.next();
                 }
@@ -98,7 +101,7 @@ fn script_among<'a>(arguments: &[&'a str]) -> Option<&'a str> {
 fn foreign_placeholder(word: &str) -> Option<&str> {
     word.match_indices('{').find_map(|(start, _)| {
         let (before, rest) = word.split_at(start);
-        // These are a variable of the shell, a template of Go, and an escaped brace.
+        // Skip shell variables, Go templates and escaped braces.
         if before.ends_with(['$', '{', '\\']) {
             return None;
         }
@@ -107,7 +110,7 @@ fn foreign_placeholder(word: &str) -> Option<&str> {
         {
             "" => is_number_of_source(inner) && !may_be_repeated(before),
             part if PARTS_OF_ITEMS.contains(&part) => true,
-            // An expression in Perl, such as `{= s/a/b/ =}`.
+            // A job number, or a Perl expression such as `{= s/a/b/ =}`.
             part => {
                 NUMBERS_OF_JOBS.contains(&inner) || (part.starts_with('=') && part.ends_with('='))
             }
@@ -116,12 +119,13 @@ fn foreign_placeholder(word: &str) -> Option<&str> {
     })
 }
 
-/// GNU parallel counts its sources of input from 1, or from -1 backwards.
+/// Whether `text` numbers a GNU parallel input source. These count from 1, or backwards from -1.
 fn is_number_of_source(text: &str) -> bool {
     matches!(text.trim_start_matches('-').as_bytes(), [b'1'..=b'9'])
 }
 
-/// Whether `text` ends like `[0-9]` or `\d`, after which `{3}` belongs to a regular expression.
+/// Whether `text` ends with something like `[0-9]` or `\d`, so that a following `{3}` is a regex
+/// quantifier.
 fn may_be_repeated(text: &str) -> bool {
     matches!(text.as_bytes(), [.., b']' | b')'] | [.., b'\\', _])
 }
@@ -130,7 +134,8 @@ fn has_placeholder(word: &OsString) -> bool {
     word.to_string_lossy().contains(PLACEHOLDER)
 }
 
-/// A word need not be UTF-8, so we cannot use `str::replace`.
+/// Replaces each placeholder in `word` with `item`. `word` may not be valid UTF-8, which rules out
+/// `str::replace`.
 fn fill_in(item: &str, word: &OsString) -> OsString {
     let mut filled = Vec::new();
     let mut rest = word.as_bytes();

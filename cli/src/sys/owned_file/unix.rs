@@ -1,4 +1,4 @@
-//! Unix, where a file has an owner and a mode.
+//! The Unix implementation, which checks a file's owner and mode.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -10,11 +10,11 @@ use nix::unistd::{Uid, geteuid};
 
 use super::error::OpenError;
 
-/// The bit of a mode that lets every user write. We allow the group to write, because it is often
-/// the user's own, or shares a project.
+/// The world-writable mode bit. Group-writable files are allowed, because the group is often the
+/// user's own or a shared project's.
 const WRITABLE_BY_OTHERS: u32 = 0o002;
 
-/// Opens a file of this user for reading, with the checks of [`open`].
+/// Opens a file owned by the current user for reading, with the checks of [`open`].
 pub(crate) fn open_own(path: &Path) -> Result<File, OpenError> {
     open(path, &[geteuid()])
 }
@@ -24,43 +24,45 @@ pub(crate) fn open_own_or_roots(path: &Path) -> Result<File, OpenError> {
     open(path, &[Uid::from_raw(0), geteuid()])
 }
 
-/// Whether the file's group or all other users may read it.
+/// Returns whether the file is group-readable or world-readable.
 pub(crate) fn is_readable_by_others(metadata: &Metadata) -> bool {
     metadata.mode() & 0o044 != 0
 }
 
-/// Opens a regular file for reading, if only `owners` and its group can have written it. We check
-/// the file and, if `path` is one, the link to it, but not the directories above them.
+/// Opens a regular file for reading, provided that only `owners` and the file's group can have
+/// written it. Checks the file and, if `path` is a symlink, the link too. Doesn't check parent
+/// directories.
 fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
     let entry = fs::symlink_metadata(path).map_err(OpenError::of_lookup)?;
-    // Whoever owns a link chooses which file we read, and could choose another one of ours. The
-    // mode of a link means nothing. A file that is no link has its owner checked below.
+    // A symlink's owner controls which file we read, and could point it at another of our files. A
+    // symlink's mode is meaningless. The owner of the file itself is checked below.
     if entry.is_symlink() {
         check_owner(&entry, owners)?;
     }
 
-    // The path may lead to a named pipe, and opening that would block until it has a writer.
+    // Use `O_NONBLOCK` in case this is a named pipe. Opening one would block until it has a writer.
     let file = File::options()
         .read(true)
         .custom_flags(OFlag::O_NONBLOCK.bits())
         .open(path)
         .map_err(OpenError::Unreadable)?;
 
-    // We check the open file and not the path, which someone could redirect after the check.
+    // Check the open file rather than the path, which could be redirected after the check.
     let metadata = file.metadata().map_err(OpenError::Unreadable)?;
     check_owner(&metadata, owners)?;
     // The right owner proves nothing if anyone can change the contents.
     if metadata.mode() & WRITABLE_BY_OTHERS != 0 {
         return Err(OpenError::Untrusted("it is world-writable".to_owned()));
     }
-    // A pipe or a device could look empty, or never end, and a directory cannot be read.
+    // A pipe or device could appear empty or never reach EOF, and a directory can't be read.
     if !metadata.is_file() {
         return Err(OpenError::Unreadable(io::Error::other("it is not a file")));
     }
     Ok(file)
 }
 
-/// Refuses a file or link of anyone but `owners`, since its owner decides what we would read.
+/// Rejects a file or symlink that doesn't belong to one of `owners`, since its owner controls what
+/// we would read.
 fn check_owner(metadata: &Metadata, owners: &[Uid]) -> Result<(), OpenError> {
     let uid = metadata.uid();
     if owners.contains(&Uid::from_raw(uid)) {
@@ -70,8 +72,8 @@ fn check_owner(metadata: &Metadata, owners: &[Uid]) -> Result<(), OpenError> {
     }
 }
 
-/// Creates a file that only its owner can read. It fails if `path` exists, even as a link, through
-/// which we would overwrite some other file.
+/// Creates a file that only its owner can read. Fails if `path` exists, even as a symlink, which
+/// could make us overwrite some other file.
 pub(super) fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }

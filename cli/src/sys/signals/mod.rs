@@ -1,12 +1,14 @@
-//! The signals that the process which the user started receives.
+//! Signal handling for the process that the user started.
 //!
-//! By default most signals would kill us, and our lock would stay taken until its lease expires. So
-//! we catch them, and what they mean depends on what we are doing. While we wait for a lock or for
-//! the store, a *termination signal* ends that wait. While a child runs, we forward it to the child
-//! and go on renewing, so that the child can clean up under the lock.
+//! By default most signals would kill us, leaving our lock held until its lease expires. So we
+//! catch these *termination signals*, and respond according to what we're doing:
+//!
+//! - While we're waiting for a lock or for the store, the signal ends the wait.
+//! - While a child is running, we forward the signal and keep renewing, so that the child can clean
+//!   up under the lock.
 //!
 //! The supervisor also reaps orphans here, because it is always waiting for signals anyway. The
-//! watchdog does not use [`Signals`]: it blocks them instead.
+//! watchdog doesn't use [`Signals`], and blocks signals instead.
 
 #[cfg(unix)]
 mod unix;
@@ -32,7 +34,7 @@ pub(crate) use system::{asks_to_end, name};
 #[cfg(unix)]
 pub(crate) use unix::{JOB_CONTROL, SignalEvent, is_termination, may_ask_to_stop};
 
-/// Receives signals, and remembers what they have asked for.
+/// Receives signals, and tracks what they have requested so far.
 #[derive(Debug)]
 pub(crate) struct Signals {
     handlers: Handlers,
@@ -44,11 +46,11 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Installs the handlers, for the rest of this process's life. A termination signal then no
-    /// longer kills us, and has an effect only when the caller waits for it.
+    /// Installs the handlers for the rest of this process's life. From then on, a termination
+    /// signal doesn't kill us, and takes effect only when the caller waits for it.
     ///
-    /// Call this before other threads exist, because it changes the signal mask of this thread
-    /// alone. Another thread could lose a signal that arrives during the call.
+    /// Call this before other threads exist. It changes only this thread's signal mask, so another
+    /// thread could lose a signal that arrives during the call.
     pub(crate) fn listen() -> Result<Self, CliError> {
         let handlers = Handlers::install().map_err(|error| {
             CliError::new(exit::INTERNAL, format!("cannot handle signals: {error}"))
@@ -62,18 +64,19 @@ impl Signals {
         })
     }
 
-    /// Whether any signal so far, forwarded or not, has [asked the job to end](asks_to_end).
+    /// Returns whether any signal so far, forwarded or not, has [asked the job to
+    /// end](asks_to_end).
     pub(crate) fn asked_to_end(&self) -> bool {
         self.asked_to_end
     }
 
-    /// From now on, QUIT has no effect: it ends no wait, and doesn't count as a first signal.
+    /// Ignores SIGQUIT from now on: it won't end a wait, or count as a first signal.
     #[cfg(unix)]
     pub(crate) fn ignore_quit(&mut self) {
         self.handlers.ignore_quit();
     }
 
-    /// Waits for a termination signal, while no child runs.
+    /// Waits for a termination signal. Use this while no child is running.
     ///
     /// # Cancel safety
     /// No signal is lost if the future is dropped.
@@ -83,11 +86,12 @@ impl Signals {
         signal
     }
 
-    /// Waits for a termination signal by which the user gives up on a clean-up. Despite the name,
-    /// the very first termination signal of this process counts. A later one counts only if
-    /// `SIGNAL_DEBOUNCE` has passed since the last that any method here returned, and is dropped as
-    /// a duplicate otherwise. A duplicate of the signal that started the clean-up would abort it,
-    /// and leave the lock taken.
+    /// Waits for a termination signal that should abort a cleanup, ignoring duplicates.
+    ///
+    /// Despite the name, this process's very first termination signal counts. A later one is
+    /// dropped as a duplicate unless `SIGNAL_DEBOUNCE` has passed since any method last returned
+    /// one. Otherwise a duplicate of the signal that started the cleanup would abort it, and leave
+    /// the lock held.
     ///
     /// # Cancel safety
     /// Only duplicates are lost if the future is dropped.
@@ -101,7 +105,7 @@ impl Signals {
         }
     }
 
-    /// Returns a termination signal that has arrived, and notes whether it asks the job to end.
+    /// Polls for a termination signal, and records whether it asks the job to end.
     fn poll_termination(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
         let signal = ready!(self.handlers.poll_termination(cx));
         self.asked_to_end |= asks_to_end(signal);
@@ -110,7 +114,7 @@ impl Signals {
     }
 }
 
-// What only the supervisor of a child needs.
+// Methods that only the supervisor of a child needs.
 #[cfg(unix)]
 impl Signals {
     /// From now on, waiting for a signal also reaps our children and continues a stopped watchdog.
@@ -118,37 +122,39 @@ impl Signals {
         self.handlers.reap_children(watchdog);
     }
 
-    /// From now on, [`JOB_CONTROL`] signals are events for the child and do not stop this process.
+    /// From now on, [`JOB_CONTROL`] signals are returned for forwarding instead of stopping this
+    /// process.
     pub(crate) fn listen_for_job_control(&mut self) {
         self.handlers.listen_for_job_control();
     }
 
-    /// From now on, a termination signal is not passed on to the child if it is a duplicate of the
-    /// one before. Many programs take a second INT as an order to exit without cleaning up.
+    /// From now on, a termination signal isn't forwarded to the child if it duplicates the previous
+    /// one. Many programs respond to a second SIGINT by exiting without cleaning up.
     pub(crate) fn drop_duplicates(&mut self) {
         self.drops_duplicates = true;
     }
 
-    /// The latest termination signal that any method here has consumed.
+    /// Returns the last termination signal consumed by any method.
     pub(crate) fn last_termination_signal(&self) -> Option<i32> {
         self.last_termination_signal
     }
 
-    /// Whether any signal so far was INT. If the child has died of INT, this tells whether we got
-    /// it too, as we do from a ^C while we are in the foreground.
+    /// Returns whether we have received SIGINT. If the child died of SIGINT, this shows whether we
+    /// got it too, as happens on ^C while we're in the foreground.
     pub(crate) fn was_interrupted(&self) -> bool {
         self.handlers.was_interrupted()
     }
 
-    /// Consumes the termination signals that have arrived, so that they end no later wait. They
-    /// still count for [`asked_to_end`](Self::asked_to_end). The supervisor calls this when the
-    /// child has ended, since a signal that was meant for the child would otherwise abort the
-    /// release. Returns those signals.
+    /// Drains and returns the pending termination signals, so that they don't end a later wait.
+    /// They still count towards [`asked_to_end`](Self::asked_to_end).
+    ///
+    /// The supervisor calls this when the child has ended. Otherwise a signal meant for the child
+    /// would abort the release.
     pub(crate) fn take_pending(&mut self) -> Vec<i32> {
         std::iter::from_fn(|| self.termination_signal().now_or_never()).collect()
     }
 
-    /// Waits for the next signal of any kind, while a child runs.
+    /// Waits for the next signal of any kind. Use this while a child is running.
     ///
     /// # Cancel safety
     /// No signal is lost if the future is dropped.
@@ -167,9 +173,9 @@ impl Signals {
                 }
             };
 
-            // We note the time, or a duplicate that arrives after the child has ended would count
-            // as repeated, and would abort the release. The signals above end no wait, and so do
-            // not count.
+            // Start the debounce window. Otherwise a duplicate arriving after the child has ended
+            // would count as a new request, and abort the release. Signals from `poll_other` never
+            // end a wait, so they don't start it.
             self.debounce.restart();
             Poll::Ready(SignalEvent::Forward(signal))
         })

@@ -1,4 +1,4 @@
-//! The signals of Unix: which ones we catch, and what each asks for.
+//! Unix signals: which ones we catch, and what each one means.
 
 use std::io;
 use std::task::{Context, Poll, ready};
@@ -13,17 +13,17 @@ use tokio::signal::unix::{self, SignalKind, signal};
 
 use crate::sys::process::{self, ChildStatus};
 
-/// The termination signals of all systems: common ones that come from outside and would kill us by
-/// default. ABRT is one because systemd sends it to a service that hangs.
+/// The portable termination signals: common ones that come from outside and would kill us by
+/// default. SIGABRT is included because systemd sends it to a hung service.
 const TERMINATION: [i32; 10] =
     [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGXCPU, SIGIO];
 
-/// At a terminal, these stop a job. Elsewhere they are orders to servers such as gunicorn and
+/// At a terminal, these stop a job. Elsewhere, they're used to control servers such as gunicorn and
 /// Sidekiq.
 pub(crate) const JOB_CONTROL: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 
-/// The termination signals that only Linux has. By default they kill a process like the others, and
-/// containers use some of them to stop their first process.
+/// Returns the Linux-only termination signals. They also kill a process by default, and containers
+/// use some of them to stop their init process.
 fn linux_termination_signals() -> impl Iterator<Item = i32> {
     #[cfg(target_os = "linux")]
     return (nix::libc::SIGRTMIN()..=nix::libc::SIGRTMAX()).chain([nix::libc::SIGPWR]);
@@ -31,12 +31,12 @@ fn linux_termination_signals() -> impl Iterator<Item = i32> {
     std::iter::empty()
 }
 
-/// Whether the sender of this signal certainly wants the whole job to end.
+/// Returns whether this signal unambiguously asks the whole job to end.
 ///
-/// After such a signal, `elect` starts no further child, and a paused child is ended without
-/// waiting for a renewal. Other termination signals may be routine for the child. HUP, for example,
-/// often asks a server to reload its configuration, and must not keep it from campaigning again
-/// after a later loss.
+/// After such a signal, `elect` doesn't start another child, and a paused child is terminated
+/// without waiting for a renewal. Other termination signals may be routine for the child. For
+/// example, SIGHUP often tells a server to reload its configuration, and must not stop `elect` from
+/// campaigning again after a later loss.
 pub(crate) fn asks_to_end(signal: i32) -> bool {
     // Container managers stop an init process with these.
     #[cfg(target_os = "linux")]
@@ -46,21 +46,22 @@ pub(crate) fn asks_to_end(signal: i32) -> bool {
     [SIGINT, SIGTERM, SIGQUIT].contains(&signal)
 }
 
-/// Whether a child that has got this signal may have ended because of it, before its work was done.
+/// Returns whether this signal may have made the child exit before finishing its work.
 ///
-/// HUP may only be an order to reload, but it is also how a closed terminal ends a job. We cannot
-/// tell, and would rather doubt a success than claim one. The other three come from time limits.
+/// SIGHUP may just be a request to reload, but it is also how a closed terminal ends a job. We
+/// can't tell which, and would rather miss a success than report a false one. The other three come
+/// from time limits.
 pub(crate) fn may_ask_to_stop(signal: i32) -> bool {
     asks_to_end(signal) || [SIGHUP, SIGALRM, SIGXCPU, SIGABRT].contains(&signal)
 }
 
-/// Whether this is a termination signal. Any of them can be a warning before a kill, as USR1 often
-/// is under Slurm, or routine, as it is for `dd`.
+/// Returns whether this is a termination signal. Any of them can be a warning before a kill, like
+/// SIGUSR1 under Slurm, or routine, like SIGUSR1 for `dd`.
 pub(crate) fn is_termination(signal: i32) -> bool {
     TERMINATION.into_iter().chain(linux_termination_signals()).any(|known| known == signal)
 }
 
-/// A name such as `SIGTERM`, for messages. Real-time signals have only a number.
+/// Returns a name such as `SIGTERM`, for messages. Real-time signals are shown by number.
 pub(crate) fn name(signal: i32) -> String {
     match Signal::try_from(signal) {
         Ok(named) => named.to_string(),
@@ -68,12 +69,12 @@ pub(crate) fn name(signal: i32) -> String {
     }
 }
 
-/// What arrives while a child runs.
+/// A signal received while a child is running.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SignalEvent {
-    /// This process has got CONT, usually after it was stopped.
+    /// We received SIGCONT, usually after being stopped.
     Continued,
-    /// A signal that is meant for the child.
+    /// A signal to forward to the child.
     Forward(i32),
 }
 
@@ -83,21 +84,21 @@ pub(super) struct Handlers {
     termination: SignalSet,
     sigchld: unix::Signal,
     sigcont: unix::Signal,
-    /// Signals that go to the child but end no wait, such as a change of the window's size.
+    /// Signals that are forwarded to the child but never end a wait, such as SIGWINCH.
     forward_only: SignalSet,
     was_interrupted: bool,
-    /// Set in the supervisor, which then reaps its children.
+    /// The watchdog's pid. Set only in the supervisor, where it enables reaping.
     watchdog: Option<Pid>,
 }
 
 impl Handlers {
-    /// Fails if CHLD or CONT cannot be caught. Any other signal is skipped if it cannot be caught,
-    /// or if our parent has made us ignore it.
+    /// Installs the handlers. Fails if SIGCHLD or SIGCONT can't be caught. Any other signal is
+    /// skipped if it can't be caught, or if our parent set it to be ignored.
     pub(super) fn install() -> io::Result<Self> {
-        // Tokio installs each handler in the kernel before it records whom to notify (through
-        // signal-hook-registry 1.4.8, in `register_unchecked_impl`). A signal in between would
-        // neither kill us nor reach us, and we would go on waiting for the lock. While the signal
-        // is blocked, the kernel keeps it for us.
+        // Block all signals meanwhile, so that the kernel keeps them pending. Tokio installs each
+        // handler before recording whom to notify (see `register_unchecked_impl` in
+        // signal-hook-registry 1.4.8). A signal in that gap would neither kill us nor reach us, and
+        // we would keep waiting for the lock.
         SigSet::all().thread_set_mask()?;
 
         let termination = TERMINATION.into_iter().chain(linux_termination_signals());
@@ -118,7 +119,8 @@ impl Handlers {
 
     pub(super) fn reap_children(&mut self, watchdog: Pid) {
         self.watchdog = Some(watchdog);
-        // A SIGCHLD from before our handler was installed is lost, so we look once without one.
+        // A SIGCHLD sent before we installed our handler is lost, so reap once without waiting for
+        // one.
         reap_ended_children(watchdog);
     }
 
@@ -135,22 +137,22 @@ impl Handlers {
         self.was_interrupted
     }
 
-    /// Returns a signal that has arrived and is no termination signal.
+    /// Polls for a signal other than a termination signal.
     pub(super) fn poll_other(&mut self, cx: &mut Context<'_>) -> Poll<SignalEvent> {
-        // If TSTP and CONT are both waiting, TSTP has to come first. In the other order, the child
-        // would be stopped with no CONT to follow.
+        // If SIGTSTP and SIGCONT are both pending, return SIGTSTP first. Otherwise the child would
+        // be stopped with no SIGCONT to follow.
         if let Poll::Ready(signal) = self.forward_only.poll(cx) {
             return Poll::Ready(SignalEvent::Forward(signal));
         }
         self.sigcont.poll_recv(cx).map(|_| SignalEvent::Continued)
     }
 
-    /// Returns a termination signal that has arrived, and notes whether it is INT. Every wait for a
-    /// signal goes through here, which is why the reaping is here too.
+    /// Polls for a termination signal, and records whether it is SIGINT. Also reaps children, since
+    /// every wait for a signal goes through here.
     pub(super) fn poll_termination(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
         // Only the supervisor adopts orphans. Other commands have none to reap.
         if let Some(watchdog) = self.watchdog {
-            // We poll until the stream is pending, because only then will it wake us again.
+            // Poll until the stream is pending, because only then will it wake us again.
             while self.sigchld.poll_recv(cx).is_ready() {
                 reap_ended_children(watchdog);
             }
@@ -165,9 +167,10 @@ impl Handlers {
 /// Reaps the orphans that the supervisor has adopted, which would otherwise pile up as zombies.
 fn reap_ended_children(watchdog: Pid) {
     while let Some((pid, status)) = process::reap_next(watchdog) {
-        // A stopped watchdog would neither enforce the lease nor report the end of the child. Other
-        // stopped processes are left alone, since the user's command may have stopped them on
-        // purpose. The watchdog's death needs nothing here, because its closed pipe reports it.
+        // Continue a stopped watchdog, or it would neither enforce the lease nor report the child's
+        // end. Leave other stopped processes alone, since the user's command may have stopped them
+        // on purpose. We don't handle the watchdog's death here, because its pipe closing reports
+        // that.
         if pid == watchdog && matches!(status, ChildStatus::Stopped(_)) {
             let _ = kill(watchdog, Signal::SIGCONT);
         }
@@ -187,29 +190,30 @@ impl SignalSet {
         set
     }
 
-    /// Catches these signals from now on, in place of their default action. A number that is
-    /// skipped below never comes out of `poll`.
+    /// Catches these signals from now on, replacing their default action. `poll` never returns a
+    /// signal that this skips without installing a handler.
     fn add(&mut self, numbers: impl IntoIterator<Item = i32>) {
         for number in numbers {
-            // Our parent wants this signal ignored, as `nohup` does with HUP. With a handler, we
-            // would end a wait for it, or forward it.
+            // Our parent wants this signal ignored, as `nohup` does for SIGHUP. If we caught it, it
+            // would end a wait or be forwarded.
             if process::is_ignored(number) {
                 continue;
             }
-            // Job control is added anew for each child, which would get one copy for each stream.
+            // The job control signals are added again for each child. A second stream would forward
+            // each signal twice.
             if self.streams.iter().any(|(known, _)| *known == number) {
                 continue;
             }
-            // Emulators and debuggers keep some real-time signals for themselves. We can do without
-            // those, so that is no reason to fail.
+            // Ignore errors. Emulators and debuggers reserve some real-time signals, and we can do
+            // without those.
             if let Ok(stream) = signal(SignalKind::from_raw(number)) {
                 self.streams.push((number, stream));
             }
         }
     }
 
-    /// Returns a signal that has arrived. If several have, the order of the set decides, and the
-    /// others remain for the next calls.
+    /// Polls for any signal in the set. If several are pending, returns the first in the set's
+    /// order and leaves the rest for later calls.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
         for (number, stream) in &mut self.streams {
             if stream.poll_recv(cx).is_ready() {
