@@ -1,26 +1,26 @@
-//! Everything that is sent to a store. This directory never decides who holds a lock.
+//! All communication with the object store. Nothing here decides who holds a lock.
 //!
-//! Begin with [`RecordStore`] in `records/store.rs`, through which the rest of the library reads and writes.
-//! Each of these layers imports only those below it:
+//! Start with [`RecordStore`] in `records/store.rs`, which the rest of the library uses for its
+//! reads and writes. Each layer imports only the layers below it:
 //!
-//! | layer | what it is for |
+//! | layer | purpose |
 //! | --- | --- |
-//! | `internals` | hooks for the simulation and the verifiers |
-//! | [`open`] | from a URL to a `RecordStore` |
-//! | [`probes`] | trying what plain locks do not need, for a diagnosis and before pruning |
-//! | [`records`] | records and tickets |
-//! | [`objects`] | the users' own objects |
-//! | [`write`](mod@write) | a conditional write with a definite outcome |
-//! | [`check`] | whether the store honours conditions |
-//! | `cloud` | the clients for S3, Azure and GCS |
-//! | [`time`] | the store's clock |
-//! | [`transport`] | one request, its timeout, and the meaning of its error |
-//! | [`config`] | what the user says about a store |
-//! | [`backend`] | an opened client, and what we may assume of it |
-//! | [`key`] | names and keys |
+//! | `internals` | hooks for the simulation and other verification tools |
+//! | [`open`] | builds a `RecordStore` from a URL |
+//! | [`probes`] | tests features that plain locks don't need, for a diagnosis and before pruning |
+//! | [`records`] | reads and writes records and tickets |
+//! | [`objects`] | reads and writes the user's fenced objects |
+//! | [`write`](mod@write) | sends a conditional write and determines its outcome |
+//! | [`check`] | verifies that the store honours conditional writes |
+//! | `cloud` | clients for S3, Azure and GCS |
+//! | [`time`] | reads the store's clock |
+//! | [`transport`] | sends one request with a timeout, and classifies its error |
+//! | [`config`] | the user's store configuration |
+//! | [`backend`] | an opened client, and what we may assume about it |
+//! | [`key`] | validates names and maps them to keys |
 //!
-//! Three things that one might expect here are in `crates/proto`: the backoff (`types/backoff.rs`), the default timeout
-//! of a request (`lease/config.rs`), and the size limit of a record (`record/kind.rs`).
+//! Three related things live in `crates/proto` instead: backoff (`types/backoff.rs`), the default
+//! request timeout (`lease/config.rs`), and the record size limit (`record/kind.rs`).
 
 pub(crate) mod backend;
 pub(crate) mod check;

@@ -1,14 +1,14 @@
-//! Reads and writes the user's own objects, which a lock protects by fencing.
+//! Reads and writes fenced objects: the user's own objects, protected by a lock's fencing token.
 //!
-//! Such an object carries [`FenceMetadata`] beside its content: the highest fencing token that has
-//! written it, and the random ids of its latest writes. `fencing/` decides whether a write is
-//! allowed. This file moves whole objects, and writes them by compare-and-swap, so that the
-//! decision still holds when the write is applied.
+//! Each object carries [`FenceMetadata`]: the highest fencing token that has written it, and the
+//! random ids of its latest writes. `fencing/` decides whether a write is allowed. This module
+//! transfers whole objects, and writes by compare-and-swap so that the decision still holds when
+//! the write is applied.
 //!
-//! On S3, the ETag is a digest of the body alone. A new holder that only raises the token in the
-//! metadata would leave the ETag as it is, and the former holder's `If-Match` would still succeed.
-//! On such stores we therefore add *padding*, blanks that encode the id of the write, and remove
-//! it again when we read (hazard H3).
+//! On S3, the ETag is a digest of the body alone. If a new holder only raised the token in the
+//! metadata, the ETag wouldn't change and the former holder's `If-Match` would still succeed. On
+//! such stores we therefore add *padding*, whitespace that encodes the write id, and strip it when
+//! reading (hazard H3).
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use crate::storage::transport::{FetchedObject, Transport};
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::{Found, Retries};
 
-/// An object as it was read.
+/// A fenced object read from the store.
 #[derive(Clone, Debug)]
 pub(crate) struct FencedObject {
     /// The body without padding.
@@ -41,10 +41,11 @@ pub(crate) struct FencedObject {
 }
 
 impl FencedObject {
-    /// Separates what we have added to an object from what belongs to the user.
+    /// Separates our padding and fence metadata from the user's content and attributes.
     ///
     /// # Errors
-    /// The fence metadata is corrupt. To treat it as absent would let any token write the object.
+    /// Fails if the fence metadata is corrupt. Treating it as absent would let any token write the
+    /// object.
     fn from_fetched(path: &Path, fetched: FetchedObject) -> Result<Self> {
         let metadata = |name: &'static str| {
             fetched.attributes.get(&Attribute::Metadata(name.into())).map(AsRef::as_ref)
@@ -57,8 +58,8 @@ impl FencedObject {
             Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint).caused_by(error)
         })?;
 
-        // Callers pass these attributes on to the user and into the next write, which brings fence
-        // metadata of its own.
+        // Strip the fence metadata. Callers pass these attributes to the user and to the next
+        // write, which adds its own.
         let attributes = fetched
             .attributes
             .iter()
@@ -66,9 +67,9 @@ impl FencedObject {
             .map(|(attribute, value)| (attribute.clone(), value.clone()))
             .collect();
 
-        // Objects are read without a limit on their size, so the body is always there.
+        // Objects are read with no size limit, so the body is always present.
         let body = fetched.body.unwrap_or_default();
-        // An object of another tool has no padding, and all of its body is content.
+        // An object written by another tool has no padding, so its whole body is content.
         let last_write = fence.as_ref().and_then(FenceMetadata::last_write);
         let content = match last_write.and_then(|write_id| find_padding(&body, write_id)) {
             None => body,
@@ -78,15 +79,16 @@ impl FencedObject {
         Ok(Self { content, attributes, fence_metadata: fence, version: version_of(&fetched.meta) })
     }
 
-    /// The id of the write that made this version. A writer whose response was lost recognises its
-    /// own write by it. `None` if another tool wrote the object, without fence metadata.
+    /// Returns the id of the write that created this version, which lets a writer recognise its own
+    /// write if the response was lost. `None` if another tool wrote the object without fence
+    /// metadata.
     pub(crate) fn last_write(&self) -> Option<WriteId> {
         self.fence_metadata.as_ref().and_then(FenceMetadata::last_write)
     }
 }
 
-/// Whether this is one of the metadata entries that fenced writes add, such as the token. The
-/// user's own metadata, and headers such as the content type, are not.
+/// Whether `attribute` is a metadata entry added by fenced writes, such as the token, rather than
+/// user metadata or a header such as the content type.
 fn is_fence_metadata(attribute: &Attribute) -> bool {
     matches!(attribute, Attribute::Metadata(name) if FenceMetadata::owns(name))
 }
@@ -101,17 +103,18 @@ pub(crate) struct NewObject {
     pub(crate) fence_metadata: FenceMetadata,
 }
 
-/// What we know after the write of an object has met another version than it expected.
+/// Details of a conflict: the object didn't have the version that our write expected.
 #[derive(Debug)]
 pub(crate) struct ConflictingObject {
-    /// The object that the store holds instead, if any.
+    /// The object now in the store, if any.
     pub(crate) current: Option<FencedObject>,
-    /// Whether our write was certainly never applied. If this is false, it may have been applied
-    /// and then overwritten, and the caller has to look for its id in the fence metadata.
+    /// Whether our write was definitely never applied. If false, it may have been applied and then
+    /// overwritten, so the caller must look for its write id in the fence metadata.
     pub(crate) never_applied: bool,
 }
 
-/// Reads a whole object, and retries transient errors as `policy` allows. `None` if it is absent.
+/// Reads a whole object, retrying transient errors as `policy` allows. Returns `None` if it doesn't
+/// exist.
 ///
 /// # Errors
 /// The read failed, or the fence metadata is corrupt.
@@ -123,12 +126,11 @@ pub(super) async fn read(
     transfers: &Transfers,
 ) -> Result<Option<FencedObject>> {
     let read = |timeout| read_once(transport, path, on_absence, timeout, transfers);
-    // Only an outage can end by itself. A denial or corrupt metadata would fail again.
+    // Retry only outages. A denial or corrupt metadata would just fail again.
     Retries::new(transport, policy).with_transfers(transfers).read(read, Error::is_transient).await
 }
 
-/// One read of a whole object, without retries after an error, which callers add by their own
-/// rules. `None` if there is no object.
+/// Reads a whole object once, leaving retries to the caller. Returns `None` if it doesn't exist.
 async fn read_once(
     transport: &Transport,
     path: &Path,
@@ -143,21 +145,22 @@ async fn read_once(
     }
 }
 
-/// Which content a write may pad, on a store that can give equal bodies the same ETag.
+/// Which content may be padded on stores that can give identical bodies the same ETag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Padding {
-    /// The object is written only once, or the user vouches that the store never repeats an ETag.
+    /// Don't pad: the object is written only once, or the user guarantees that the store never
+    /// repeats an ETag.
     Unneeded,
-    /// JSON is padded, and other content is refused.
+    /// Pad JSON, and reject any other content.
     OnlyJson,
-    /// The user vouches that the object's readers do not mind.
+    /// Pad any content. The user guarantees that the object's readers tolerate it.
     AnyContent,
 }
 
-/// The conditional write of an object.
+/// A conditional write of a fenced object.
 pub(super) struct ObjectWrite<'a> {
     pub(super) path: &'a Path,
-    /// The version that the object must have, or `None` if there must be no object.
+    /// The version that the object must have, or `None` if it must not exist.
     pub(super) expected: Option<&'a Version>,
     pub(super) new: &'a NewObject,
     pub(super) padding: Padding,
@@ -196,8 +199,8 @@ impl ObjectWrite<'_> {
         let mut retries = Retries::new(transport, policy).with_transfers(transfers);
         let outcome = retries.resolve(verifier, &write, error, read, |found| match found {
             None => Found::Nothing,
-            // Every write of ours has an id, so the first test is only defensive: with two missing
-            // ids, another tool's write would pass for ours.
+            // All our writes have an id, so `is_some` is only defensive: if both ids were missing,
+            // another tool's write would be mistaken for ours.
             Some(object) if our_id.is_some() && object.last_write() == our_id => {
                 Found::OurWrite(&object.version)
             }
@@ -209,10 +212,10 @@ impl ObjectWrite<'_> {
             WriteOutcome::Unknown(error) => WriteOutcome::Unknown(error),
             WriteOutcome::Failed(error) => WriteOutcome::Failed(error),
             WriteOutcome::Conflict(current) => {
-                // An attempt that timed out may have been applied and overwritten since. And where
-                // requests can be duplicated, the rejection that we saw may be that of a duplicate,
-                // whose original was applied (hazard H1). If we claimed "never" in either case, the
-                // caller could make its change twice.
+                // An attempt that timed out may have been applied and then overwritten. And if
+                // requests can be duplicated, the store may have rejected a duplicate after
+                // applying the original (hazard H1). Reporting `never_applied` in either case could
+                // make the caller apply its change twice.
                 let never_applied =
                     retries.were_all_rejected() && transport.delivery() == Delivery::AtMostOnce;
                 WriteOutcome::Conflict(ConflictingObject { current, never_applied })
@@ -220,8 +223,8 @@ impl ObjectWrite<'_> {
         }
     }
 
-    /// The user's attributes together with the fence metadata. Ours is inserted last, so an
-    /// attribute of the user's with the same name cannot replace the token.
+    /// Returns the user's attributes plus the fence metadata. Ours is inserted last, so that a user
+    /// attribute with the same name can't replace the token.
     fn attributes(&self) -> Attributes {
         let mut attributes = self.new.attributes.clone();
         for (name, value) in self.new.fence_metadata.encode() {
@@ -230,16 +233,16 @@ impl ObjectWrite<'_> {
         attributes
     }
 
-    /// The content, with padding if the store might otherwise give it an ETag that it had before.
+    /// Returns the content, padded if the store might otherwise reuse an earlier ETag.
     ///
     /// # Errors
-    /// The content needs padding, but that might make it unreadable for other tools.
+    /// Fails if the content needs padding, but padding might make it unreadable to other tools.
     fn body(&self, backend: &Backend) -> Result<Bytes> {
         let content = &self.new.content;
         let needs_padding = self.padding != Padding::Unneeded && backend.may_repeat_versions();
         let write_id = match self.new.fence_metadata.last_write() {
             Some(write_id) if needs_padding => write_id,
-            // No padding is needed. The test for an id is only defensive, since every write has
+            // No padding is needed. Matching on the id is only defensive, since every write has
             // one.
             _ => return Ok(content.clone()),
         };
@@ -252,7 +255,7 @@ impl ObjectWrite<'_> {
     }
 }
 
-/// The error for content that needs padding, but may not get it.
+/// Returns the error for content that needs padding but isn't allowed to be padded.
 fn not_json(path: &Path) -> Error {
     let message = format!(
         "{path} was not changed: on this store leaselock has to add whitespace to it, which can \

@@ -1,5 +1,5 @@
-//! Removes the scratch objects that earlier checks have left, because they were killed or because
-//! the store throttled their deletions.
+//! Removes scratch objects left behind by earlier store checks that were killed, or whose deletes
+//! the store throttled.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::storage::key::SCRATCH;
 use crate::storage::time::store_clock;
 use crate::storage::transport::Transport;
 
-/// A younger object may belong to a check that is still running, which would fail without it.
+/// Younger objects are kept, since a check may still be running and would fail without them.
 pub(super) const MIN_AGE: Duration = Duration::from_secs(3600);
-/// The largest number of objects that one call looks at. The rest is left for the next call.
+/// Maximum number of objects that one call examines. The rest are left for the next call.
 const MAX_OBJECTS: usize = 10_000;
 const CONCURRENT_DELETIONS: usize = 16;
 
-/// Removes what it can. Leftovers do no harm, and locks need no right to list or to delete, so a
-/// failure is no error.
+/// Deletes leftovers on a best-effort basis. Failures are ignored: leftovers are harmless, and
+/// locks don't require list or delete permission.
 pub(super) async fn remove(transport: &Transport) {
     let listing = transport.list(&transport.scratch_folder()).take(MAX_OBJECTS);
     let scratch_objects: Vec<ObjectMeta> =
@@ -28,7 +28,7 @@ pub(super) async fn remove(transport: &Transport) {
         return;
     }
 
-    // By our own clock, which may be hours ahead, the objects of a running check could look old.
+    // Don't use the local clock: if it were hours fast, a running check's objects would look old.
     let Ok(now) = store_clock::probe(transport, transport.optional_request_timeout()).await else {
         return;
     };
@@ -44,12 +44,14 @@ pub(super) async fn remove(transport: &Transport) {
             |key| async move { transport.delete(&key, transport.optional_request_timeout()).await },
         )
         .buffer_unordered(CONCURRENT_DELETIONS);
-    // After one failure, the other deletions would most likely be denied or throttled too.
+    // Stop at the first failure. The remaining deletes would probably be denied or throttled too.
     while let Some(Ok(())) = deletions.next().await {}
 }
 
-/// The folder also holds tickets. The key of a ticket contains the name of its lock,
-/// which the user chooses, so the object must lie directly in the folder.
+/// Whether `object` is a store check's scratch object.
+///
+/// It must be directly inside the scratch folder. The subfolders hold tickets, whose keys contain
+/// user-chosen lock names and so could match the prefix too.
 fn is_of_a_check(object: &ObjectMeta) -> bool {
     let mut parts = object.location.as_ref().rsplit('/');
     parts.next().is_some_and(|name| name.starts_with(SCRATCH_PREFIX))

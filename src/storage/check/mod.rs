@@ -1,14 +1,16 @@
-//! The checks of a store, because some servers accept conditions and ignore them.
+//! The store check, which detects servers that accept conditional writes but ignore the conditions.
 //!
-//! - Begin with [`verifier`], which knows whether the store has passed, and runs the check before the first lock.
-//! - [`cache`] leaves the result in the store for other processes, [`claim`] lets one process of a
-//!   crowd do the check, and [`leftovers`] removes the objects of checks that were cut short.
-//! - [`own_client`] saves the result of the races for a client that the user has built.
-//! - [`proof`] is the result that keeps a store refused, however many later checks pass.
+//! - Start with [`verifier`], which tracks whether the store has passed, and runs the check before
+//!   the first lock.
+//! - [`cache`] saves the result in the store for other processes.
+//! - [`claim`] picks one process to run the check when many need it at once.
+//! - [`leftovers`] removes the scratch objects of interrupted checks.
+//! - [`own_client`] saves the result of the check's write races for a user-supplied client.
+//! - [`proof`] records evidence that a store is unfit, which outweighs any number of later passes.
 //! - [`replica`] warns if the bucket is a replica of another.
-//! - [`diagnosis`] is the full report for people. For it, [`advice`] concludes what works from the
-//!   results of the [`probes`](super::probes).
-//! - [`providers`] has what is known about particular stores.
+//! - [`diagnosis`] builds the full report for users. [`advice`] adds which features work, based on
+//!   the results of the [`probes`](super::probes).
+//! - [`providers`] holds what we know about specific providers.
 
 pub(super) mod advice;
 mod cache;

@@ -1,19 +1,21 @@
-//! The saved result of the races for a client that the user has built.
+//! Saves the result of the store check's write races for a user-supplied client.
 //!
-//! Such a client cannot use the [check cache](super::cache), because we see neither its endpoint nor
-//! what its wrappers do to a request. So every process runs the sequential steps, which test the client.
-//! The races test the server and make up nearly all of the 700 requests, so their result is saved in
-//! `.leaselock/checked-1-DIGEST`, as the text of a [`CachedCheck`] or of a [`Proof`].
+//! Such a client can't use the [check cache](super::cache), because we can't see its endpoint or
+//! how its wrappers modify requests. Every process therefore runs the sequential steps, which test
+//! the client. The races test the server and account for nearly all of the 700 requests, so their
+//! result is saved in `.leaselock/checked-1-DIGEST`. It is either a pass ([`CachedCheck`]) or a
+//! [`Proof`] that the store is unfit.
 //!
-//! A pass must not cover another server or another client (hazard H52). `DIGEST` is that of the
-//! client's `Display`, which names the bucket and most wrappers. A pass that was copied from another
-//! bucket is recognised by its `Last-Modified`, which is later than the date in its text.
+//! A pass must not carry over to a different server or client (hazard H52). `DIGEST` is a hash of
+//! the client's `Display` output, which names the bucket and most wrappers. A pass copied from
+//! another bucket is detected because its `Last-Modified` is later than the timestamp in its body.
 //!
-//! A proof refuses nobody, because a faulty wrapper may have the same name as a good client. It only
-//! stays in the place of the pass, so that every process runs the races until somebody deletes it.
+//! A saved proof doesn't make other processes refuse the store, because a faulty wrapper may have
+//! the same name as a good client. It only replaces the pass, so every process runs the races until
+//! the proof is deleted.
 //!
-//! Nothing here sleeps, and a failed request only means that later processes run the races. Users wrap
-//! `InMemory` in their tests, where a delay on a manual clock would never end.
+//! This module never sleeps: users wrap `InMemory` in their tests, where a delay on a manual clock
+//! would never end. A failed request only means that later processes run the races.
 
 use std::time::Duration;
 
@@ -28,34 +30,35 @@ use crate::storage::check::proof::Proof;
 use crate::storage::transport::error::RequestError;
 use crate::storage::transport::{FetchedObject, Transport, uncached};
 
-/// By how much the date in a pass may differ from its `Last-Modified`. The first is by the clock of
-/// the host that wrote it, and the second by the store's. A copy within this time goes unnoticed.
+/// Maximum difference between the timestamp in a pass (by the writer's clock) and its
+/// `Last-Modified` (by the store's). A copy made within this window goes undetected.
 const MAX_SKEW: Duration = Duration::from_secs(5 * 60);
-/// A larger object is none of ours, and is not downloaded.
+/// A larger object can't be ours, so its body isn't downloaded.
 const MAX_BYTES: usize = 1024;
-/// How often we read the object while we withdraw a pass. Each write is followed by another read.
+/// Maximum number of reads while withdrawing a pass. Every write is confirmed by another read.
 const WITHDRAWAL_ATTEMPTS: usize = 4;
 
-/// The object that has the result of the races for all clients of one name.
+/// The object that stores the race result for all clients with the same name.
 #[derive(Debug)]
 pub(super) struct SavedRaces {
     object_name: String,
 }
 
 impl SavedRaces {
-    /// `client_name` is the client's `Display`. We keep only a digest, because it may contain a secret.
+    /// `client_name` is the client's `Display` output. It may contain a secret, so only its hash is
+    /// kept.
     pub(super) fn new(client_name: &str) -> Self {
         let digest = sha256_hex(client_name.as_bytes());
         Self { object_name: format!("{OBJECT_NAME}-{}", &digest[..16]) }
     }
 
-    /// The dialect with which the store has passed, if there is a valid pass.
+    /// Returns the dialect of the saved pass, if there is one and it's still fresh.
     pub(super) async fn fresh_pass(&self, transport: &Transport) -> Option<Dialect> {
         let Content::Pass(pass) = self.read(transport).await.ok()?.content else { return None };
         pass.is_fresh(transport.clock().now().wall).then_some(pass.dialect)
     }
 
-    /// Saves that the store has just passed its races, unless it has ever failed them.
+    /// Records that the store just passed the races, unless a proof of an earlier failure is saved.
     pub(super) async fn save_pass(&self, transport: &Transport, dialect: Dialect) {
         if let Err(error) = self.try_save_pass(transport, dialect).await
             // A conflict means that another process has just saved its own result.
@@ -85,9 +88,10 @@ impl SavedRaces {
         self.replace(transport, &old, pass.to_string(), dialect).await
     }
 
-    /// Removes the pass after a failed check, and puts the `proof` in its place if there is one.
+    /// Removes the pass after a failed check, replacing it with `proof` if given.
     ///
-    /// We believe only a read, because this store or client has just shown that its writes are unreliable.
+    /// Success is confirmed by a read, since this store or client has just shown that its writes
+    /// are unreliable.
     pub(super) async fn withdraw_pass(
         &self,
         transport: &Transport,
@@ -138,7 +142,7 @@ impl SavedRaces {
         text: String,
         dialect: Dialect,
     ) -> Result<(), RequestError> {
-        // Without the condition, a pass could overwrite a proof that has arrived since our read.
+        // Write conditionally, or a pass could overwrite a proof that was saved since our read.
         let mode = dialect.condition(old.version.as_ref().map(to_condition));
         let (key, timeout) = (self.key(transport), transport.optional_request_timeout());
         transport.put(&key, text.into(), mode, uncached("text/plain"), timeout).await?;
@@ -150,19 +154,19 @@ impl SavedRaces {
     }
 }
 
-/// The object as one read has found it.
+/// The result of one read of the saved object.
 struct Snapshot {
     content: Content,
-    /// `None` if there is no object.
+    /// `None` if the object doesn't exist.
     version: Option<Version>,
 }
 
 #[derive(PartialEq)]
 enum Content {
-    /// A pass of any age that was written here.
+    /// A pass of any age that wasn't copied from elsewhere.
     Pass(CachedCheck),
     Proof,
-    /// No object, a pass that was withdrawn or copied, or damage.
+    /// The object is missing or corrupt, or its pass was withdrawn or copied from elsewhere.
     Nothing,
 }
 

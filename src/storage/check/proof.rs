@@ -1,9 +1,10 @@
-//! The proof that a store is unfit: it has acknowledged a write that it had to refuse.
+//! Proof that a store is unfit: it acknowledged a write that it should have rejected.
 //!
-//! A store whose conditions fail only now and then passes most checks, and cron or a retry repeats a
-//! check until it does. So a pass says little, while one such write settles the matter (hazard H14).
-//! The proof takes the place of the pass in the [check cache](super::cache), and never ages. Only the
-//! pass of a check that a person has asked for after a repair *lifts* it.
+//! A store that violates conditions only occasionally passes most checks, and cron or a retry loop
+//! will repeat the check until it does. A pass is therefore weak evidence, while a single wrongly
+//! accepted write is conclusive (hazard H14). The proof replaces the pass in the [check
+//! cache](super::cache) and never expires. It is *lifted* (removed) only when a user explicitly
+//! requests a check after a repair, and that check passes.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use proto::types::error::{Error, ErrorKind};
 
 use crate::runtime::clock::WallTime;
 
-/// The first word of its text. That of a pass is a number.
+/// The first word of a serialised proof. A pass starts with a number instead.
 const MARK: &str = "unfit";
 
 const HINT: &str = "keep your locks in another store. Once this one is repaired, only `leaselock \
@@ -22,20 +23,22 @@ const HINT: &str = "keep your locks in another store. Once this one is repaired,
      library, get that command from the package leaselock-cli, or in Rust call \
      `Store::diagnose_after_repair`";
 
-/// What a check has seen, and when. Its text has the fields in this order:
+/// What the check observed, and when. Serialised with the fields in declaration order:
 ///
 /// ```text
 /// unfit 1798162800 7391845620 false races of 16 updates: 2 of 16 won, in race 4
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Proof {
-    /// The time in Unix seconds.
+    /// When the proof was found, in Unix seconds.
     seconds: i64,
-    /// Tells two proofs of the same second apart, so that a check lifts only the one from before it began.
+    /// Distinguishes proofs from the same second, so that a check lifts only the proof that existed
+    /// before it started.
     nonce: u64,
-    /// Whether the store wants ETags without quotes. Renewals and releases go on, and need to know.
+    /// Whether the store needs unquoted ETags. Renewals and releases continue despite a proof, so
+    /// they still need this.
     bare_e_tags: bool,
-    /// The step of the check, and what the store did in it.
+    /// The step that failed, and how the store behaved in it.
     seen: String,
 }
 
@@ -50,7 +53,7 @@ impl Proof {
         Self { seconds, nonce, bare_e_tags, seen: format!("{}: {}", finding.check, finding.seen) }
     }
 
-    /// `None` if `text` is not that of a proof.
+    /// Returns `None` if `text` isn't a serialised proof.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let fields: Vec<&str> = text.splitn(5, ' ').collect();
         let [MARK, seconds, nonce, bare_e_tags, seen] = fields[..] else { return None };
@@ -58,7 +61,7 @@ impl Proof {
             seconds: seconds.parse().ok()?,
             nonce: nonce.parse().ok()?,
             bare_e_tags: bare_e_tags.parse().ok()?,
-            // The text comes from the store, and will be shown on a terminal.
+            // Strip control characters: the text comes from the store and is shown on a terminal.
             seen: seen.replace(char::is_control, " "),
         })
     }
@@ -67,7 +70,7 @@ impl Proof {
         self.bare_e_tags
     }
 
-    /// The error for a caller who wants a lock.
+    /// Returns the error for callers that try to acquire a lock.
     pub(super) fn to_error(&self) -> Error {
         let message = format!(
             "the store cannot hold locks, because at {} it accepted a write that it had to refuse ({})",
@@ -77,7 +80,7 @@ impl Proof {
         Error::new(ErrorKind::UnfitStore, message).with_hint(HINT)
     }
 
-    /// The failed step with which every report on this store begins.
+    /// Returns the failed step that goes first in every report on this store.
     pub(super) fn to_finding(&self) -> Finding<Error> {
         let mut finding = Finding::from(Failure::Rejected(self.to_error()));
         finding.seen = format!("that happened at {}", self.date());
@@ -86,8 +89,8 @@ impl Proof {
         finding
     }
 
-    /// Adds the warning that this proof concerns `origin`, while the check has reached `ours`. The two
-    /// may be one server under two names, or before and after an update.
+    /// Adds a warning that this proof applies to `origin`, whereas the check ran against `ours`.
+    /// These may be the same server under two names, or before and after an upgrade.
     pub(super) fn warn_of_origin(&self, origin: &str, ours: &str, steps: &mut Diagnosis<Error>) {
         let seen = format!(
             "at {}, two writers won at {origin}. This check reached {ours}, so that proof does not \
@@ -111,8 +114,8 @@ impl Proof {
     }
 }
 
-/// Adds a step that says whether a check after a repair has lifted a proof for `origin`, and if not,
-/// why. The other two arguments are the proofs that we knew of `before` and `after` it.
+/// Adds a step that reports whether a post-repair check lifted the proof for `origin`, and if not,
+/// why. `before` and `after` are the proofs known before and after that check.
 pub(super) fn report_lifting(
     before: Option<&Proof>,
     after: Option<&Proof>,
@@ -128,7 +131,7 @@ pub(super) fn report_lifting(
         };
         return steps.add_pass(STEP, seen, Duration::ZERO);
     };
-    // The proof itself is one of the steps that speak against the store.
+    // The proof itself counts as one failed step.
     let failures = steps.findings.iter().filter(|finding| finding.speaks_against()).count();
     let reason = if failures > 1 {
         "the store did not pass this check"

@@ -1,16 +1,17 @@
-//! Recognises the endpoints at which Amazon, Google and Microsoft themselves answer.
+//! Recognises the official storage endpoints of Amazon, Google and Microsoft.
 //!
-//! The races of the check are there to unmask unknown servers. These three document that their
-//! conditional writes are atomic, so the sequential steps are enough for them. A wrong "no" only
-//! costs the races, while a wrong "yes" could let an unfit server pass. We therefore accept only
-//! names of the storage services: below `amazonaws.com`, for example, customers run servers too.
+//! The store check races writers in order to catch unknown servers whose conditional writes aren't
+//! atomic. These three providers document that theirs are, so the sequential steps are enough. A
+//! false negative only costs the races, but a false positive could let an unfit server pass. We
+//! therefore match only the storage services' own host names. Matching all of `amazonaws.com`, for
+//! example, would include servers run by customers.
 
 use crate::storage::backend::Backend;
 use crate::storage::transport::response::ObservedResponse;
 
-/// Whether `response` came from the provider whose protocol `backend` speaks.
+/// Whether `response` came from an official endpoint of the provider whose API `backend` uses.
 pub(super) fn is_own_endpoint(backend: &Backend, response: &ObservedResponse) -> bool {
-    // Without a valid certificate, any server could answer to the name.
+    // Without certificate validation, any server could impersonate the host.
     let uri = &response.uri;
     let is_authenticated = uri.scheme_str() == Some("https") && response.requires_valid_certificate;
     if !is_authenticated || uri.port_u16().is_some_and(|port| port != 443) {
@@ -19,7 +20,8 @@ pub(super) fn is_own_endpoint(backend: &Backend, response: &ObservedResponse) ->
 
     let host = uri.host().unwrap_or_default().to_ascii_lowercase();
     match backend {
-        // Google also speaks the protocol of S3, but its promise is about its own conditions.
+        // Google also offers an S3-compatible API, but its guarantee covers only its own
+        // conditions.
         Backend::Cloud { has_digest_etags: true } => is_amazon_s3(&host),
         Backend::Cloud { has_digest_etags: false } => {
             host == "storage.googleapis.com" || is_azure_blob_storage(&host)
@@ -28,8 +30,8 @@ pub(super) fn is_own_endpoint(backend: &Backend, response: &ObservedResponse) ->
     }
 }
 
-/// Whether `host` is a global, regional, dual-stack, FIPS or zonal endpoint of S3, with or without
-/// a bucket in front.
+/// Whether `host` is a global, regional, dual-stack, FIPS or zonal S3 endpoint, with or without a
+/// leading bucket name.
 fn is_amazon_s3(host: &str) -> bool {
     let domains = [".amazonaws.com", ".amazonaws.com.cn"];
     let Some(name) = domains.iter().find_map(|domain| host.strip_suffix(domain)) else {
@@ -46,8 +48,8 @@ fn is_amazon_s3(host: &str) -> bool {
     }
 }
 
-/// Whether `label` looks like `eu-west-1` or `us-gov-east-1`, and unlike a service such as `elb` or
-/// `compute-1`, whose customers choose the labels before it.
+/// Whether `label` looks like a region (`eu-west-1`, `us-gov-east-1`) rather than a service such as
+/// `elb` or `compute-1`, whose customers choose the preceding labels.
 fn is_region(label: &str) -> bool {
     let parts: Vec<&str> = label.split('-').collect();
     matches!(parts[..], [area, _, .., number] if area.len() == 2 && number.parse::<u8>().is_ok())

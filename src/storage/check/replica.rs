@@ -1,9 +1,9 @@
 //! Warns if the bucket is a replica of another (hazard H68).
 //!
-//! Replication lags behind, and each bucket judges conditional writes by itself. If some hosts use
-//! the original and others the replica, a lock can therefore have a holder in each, with the same
-//! token. We only warn, because after a failover the replica rightly is the only store, and still
-//! has objects that were replicated.
+//! Replication is asynchronous, and each bucket evaluates conditional writes independently. If some
+//! hosts use the original and others the replica, a lock can have a holder in each bucket, both
+//! with the same token. This is only a warning because after a failover the replica is legitimately
+//! the only store, yet still contains replicated objects.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,19 +21,21 @@ const CONSEQUENCE: &str = "two holders with the same token, if other hosts use t
      survive the loss of a region, use a quorum of independent buckets. After a failover, follow \
      docs/operate/incidents.md#disaster-recovery-backup-restore-and-failover";
 
-/// How many objects a diagnosis lists at most. The prefix may also have millions of the user's own.
+/// Maximum number of objects that a diagnosis lists. The prefix may also hold millions of user
+/// objects.
 const MAX_LISTED: usize = 1000;
-/// How many records it reads at most. One that was last written in this bucket shows nothing.
+/// Maximum number of records that a diagnosis reads. One isn't enough, since a record last written
+/// in this bucket isn't marked as a replica.
 const MAX_READ: usize = 16;
 
-/// Remembers whether a record has been a replica, so that each store warns only once.
+/// Watches for replicated records, and warns at most once per store.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct ReplicaWatch {
     has_warned: AtomicBool,
 }
 
 impl ReplicaWatch {
-    /// Looks at the record that a read of `key` has returned.
+    /// Called with the `record` that a read of `key` returned.
     pub(in crate::storage) fn on_read(&self, key: &Path, record: &FetchedObject) {
         if is_replica(record) && !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -43,8 +45,9 @@ impl ReplicaWatch {
         }
     }
 
-    /// Reads some records, because the scratch objects of a check are never replicas. A failure is
-    /// ignored, since other steps report it.
+    /// Samples some records, and adds a warning to `diagnosis` if one is a replica. The check's own
+    /// scratch objects are never replicas, so they can't be used. Errors are ignored, since other
+    /// steps report them.
     pub(in crate::storage) async fn diagnose(&self, transport: &Transport, diagnosis: &mut Steps) {
         if !diagnosis.is_fit() || !matches!(transport.backend(), Backend::Cloud { .. }) {
             return;

@@ -1,28 +1,29 @@
-//! Knows whether a store honours conditional writes, and checks it if not.
+//! Tracks whether a store honours conditional writes, and runs the store check to find out.
 //!
-//! Some S3-compatible servers accept `If-Match` and ignore it, or test it without atomicity. On
-//! those, two contenders would both acquire a lock, and neither would see an error (hazard H14).
-//! So we try the store out on scratch objects before we rely on it. There are three checks:
+//! Some S3-compatible servers accept `If-Match` but ignore it, or don't evaluate it atomically. Two
+//! contenders could then both acquire a lock without either seeing an error (hazard H14). So we
+//! test the store on scratch objects before relying on it. There are three checks:
 //!
-//! - The *full check* lets writers race, with some 700 requests, except at the endpoints that
-//!   [`providers`](crate::storage::check::providers) knows. A store that has passed it is *verified*, which it must
-//!   be before a write admits a holder.
-//! - The *short check* only tries conditions one after the other, with some 10 requests. That is
-//!   enough for writes that admit nobody, such as a renewal or a break. They still need to know the
-//!   store's *dialect*, above all whether it wants ETags with or without quotes.
-//! - The *metadata check* tries whether the store keeps the metadata of objects, where fenced
-//!   writes put their tokens.
+//! - The *full check* races concurrent writers, and takes about 700 requests. The races are skipped
+//!   for endpoints that [`providers`](crate::storage::check::providers) recognises. A store that
+//!   has passed is *verified*, which is required before any write that adds a holder.
+//! - The *short check* only tests conditions sequentially, and takes about 10 requests. That's
+//!   enough for writes that add no holder, such as a renewal or a break. They still need to know
+//!   the store's *dialect* (its quirks), chiefly whether it wants ETags quoted or unquoted.
+//! - The *metadata check* tests whether the store preserves object metadata, which is where fenced
+//!   writes keep their tokens.
 //!
-//! A passed full check is written to the *check cache*, an object in the store, so that other
-//! processes can skip it. Processes that need a check at the same time let the one that gets the
-//! [claim] run it. A cached pass of any age counts, because a job that has worked for a
-//! month must not suddenly wait for a check that it has no time for. Once the pass is stale, one
-//! process *refreshes* it in the background. A client that the user has built only gets to skip the
-//! races, as [`own_client`](super::own_client) explains.
+//! A passed full check (a *pass*) is saved in the *check cache*, an object in the store, so that
+//! other processes can skip it. If several processes need a check at once, the one that gets the
+//! [claim] runs it. A cached pass counts regardless of age: a job that has worked for a month must
+//! not suddenly block on a check that it has no time for. Once the pass is stale, one process
+//! *refreshes* it in the background. A user-supplied client can skip only the races; see
+//! [`own_client`](super::own_client).
 //!
-//! A bucket can change while we use it. Ceph, for one, ignores conditions once versioning is turned
-//! on. So we compare each acknowledged write with the bucket that has passed, and admit no holder
-//! after a difference until it has passed again (hazard H52). [`CheckState`] follows all this:
+//! A bucket can change while in use. Ceph, for example, ignores conditions once versioning is
+//! enabled. So we compare the versioning and server of each acknowledged write with those that
+//! passed. If they differ, no new holder is accepted until the store passes again (hazard H52).
+//! [`CheckState`] tracks this:
 //!
 //! ```text
 //!                                     ── a write differs ──►
@@ -32,8 +33,9 @@
 //!                          Revoked
 //! ```
 //!
-//! Most failures only remove the pass, and the next call checks again. But while we know of a [`Proof`]
-//! that the store lets two writers win, no pass counts. The cache brings that proof to later processes.
+//! Most failures only remove the pass, so the next call checks again. The exception is a [`Proof`]
+//! that the store lets two writers win: while we know of one, no pass counts. Proofs are saved in
+//! the cache for later processes.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,26 +57,28 @@ use crate::storage::check::own_client::SavedRaces;
 use crate::storage::check::proof::{self, Proof};
 use crate::storage::transport::Transport;
 
-/// How long after the read of a stale result its refresh begins. The lock that caused the read is
-/// usually acquired by then, and does not compete with the races. A process that ends sooner could
-/// not have finished the refresh, and would only have left scratch objects.
+/// Delay between reading a stale pass and starting to refresh it. By then, the acquisition that
+/// triggered the read has usually finished, so it doesn't compete with the races. A process that
+/// exits sooner couldn't have finished the refresh, and would only have left scratch objects
+/// behind.
 const REFRESH_DELAY: Duration = Duration::from_secs(1);
-/// How often the check of a bucket that has changed is repeated in the background, until it passes.
+/// Interval between background checks of a bucket that has changed, until one passes.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// After this many passes in a row that have found another versioning than the write which caused
-/// them, we stop comparing, also the server. The versioning then depends on the key, as MinIO
-/// allows, and each lock would otherwise cost a check.
+/// A recheck is needless if it passes, but finds different versioning than the write that triggered
+/// it. After this many in a row, we stop comparing both the versioning and the server of writes.
+/// Versioning must then vary by key, which MinIO allows, and every lock would otherwise cost a
+/// check.
 const MAX_NEEDLESS_CHECKS: u32 = 2;
 
-/// What this process knows about the abilities of one store.
+/// What this process knows about one store's capabilities.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct Verifier {
     results: Mutex<CheckResults>,
     policy: Policy,
-    /// Whether a read of a record has already been accompanied by a read of the cache.
+    /// Whether a record read has already prefetched the check cache.
     has_prefetched_cache: AtomicBool,
-    /// Held during a check for which writes wait. Tasks that start together thus share one check,
-    /// instead of each sending hundreds of requests.
+    /// Held during any check that blocks writes, so that concurrent tasks share one check instead
+    /// of each sending hundreds of requests.
     check_turn: tokio::sync::Mutex<()>,
     /// Wakes [`refresh_when_stale`](Self::refresh_when_stale).
     found_stale_pass: Notify,
@@ -85,28 +89,30 @@ pub(in crate::storage) struct Verifier {
 /// How much of the check a process may skip.
 #[derive(Debug, Default)]
 enum Policy {
-    /// All of it, if the check cache has a pass.
+    /// Skip the whole check if the check cache has a pass.
     #[default]
     Cached,
-    /// The races, if a client of the same name has passed them.
+    /// Skip the races if a client with the same name has passed them.
     OwnClient(SavedRaces),
-    /// All of it. Not even a proof stops the locks of such a store.
+    /// Always skip the check. Locks keep working even if the store is proved unfit.
     Trusted,
 }
 
 impl Verifier {
-    /// For a store that has to pass the checks. That is any store that is reached over a network,
-    /// unless the user has turned the check off.
+    /// Creates a verifier for a store that must pass the checks: any store reached over a network,
+    /// unless the user has disabled the check.
     pub(in crate::storage) fn unverified() -> Self {
         Self::default()
     }
 
-    /// As [`unverified`](Self::unverified), for a client that the user has built. `name` is its `Display`.
+    /// Like [`unverified`](Self::unverified), but for a user-supplied client. `name` is the
+    /// client's `Display` output.
     pub(in crate::storage) fn of_own_client(name: &str) -> Self {
         Self { policy: Policy::OwnClient(SavedRaces::new(name)), ..Self::default() }
     }
 
-    /// For a store that needs no check at all: a local one, or one for which the user vouches.
+    /// Creates a verifier for a store that needs no check, because it's local or the user has
+    /// disabled the check.
     pub(in crate::storage) fn trusted() -> Self {
         let results = CheckResults {
             state: CheckState::Trusted,
@@ -116,8 +122,8 @@ impl Verifier {
         Self { results: Mutex::new(results), policy: Policy::Trusted, ..Self::default() }
     }
 
-    /// Whether a write that admits a holder may be sent without a check. If it is false, the store
-    /// may be one that ignores conditions, and such a write could give a lock two holders.
+    /// Whether a write that adds a holder may be sent without checking first. If not, the store
+    /// might ignore conditions, and such a write could give a lock two holders.
     pub(in crate::storage) fn is_verified(&self) -> bool {
         self.results.lock().is_verified()
     }
@@ -130,12 +136,12 @@ impl Verifier {
         matches!(self.policy, Policy::Cached)
     }
 
-    /// Whether the bucket has changed since its pass, and has not passed again.
+    /// Whether the bucket has changed since it passed, and hasn't passed again yet.
     pub(in crate::storage) fn is_contradicted(&self) -> bool {
         matches!(self.results.lock().state, CheckState::Contradicted { .. })
     }
 
-    /// Fails if we know of a proof that the store is unfit. This sends no request.
+    /// Fails if the store is known to have been proved unfit. Sends no request.
     pub(in crate::storage) fn ensure_no_proof(&self) -> Result<()> {
         match self.results.lock().proof() {
             Some(proof) => Err(proof.to_error()),
@@ -143,45 +149,50 @@ impl Verifier {
         }
     }
 
-    /// Whether a fenced object may be written without a check. A store that drops metadata would
-    /// lose the fencing token, and one that ignores conditions would accept a former holder's
+    /// Whether a fenced object may be written without checking first. A store that drops metadata
+    /// would lose the fencing token, and one that ignores conditions would accept a former holder's
     /// write.
     pub(in crate::storage) fn is_verified_for_objects(&self) -> bool {
         let results = self.results.lock();
         results.keeps_metadata && results.is_verified()
     }
 
-    /// Whether a task is reading the cache, running a check or waiting for that of another process,
-    /// while writes wait for it. A refresh, a check that the user has asked for, and the metadata
-    /// check do not take the turn, and so do not count.
+    /// Whether writes are blocked on a task that is reading the cache, running a check, or waiting
+    /// for another process's check.
+    ///
+    /// Refreshes, user-requested checks and the metadata check don't lock `check_turn`, so they
+    /// don't count.
     pub(in crate::storage) fn is_being_checked(&self) -> bool {
         self.check_turn.try_lock().is_err()
     }
 
-    /// How much of the time after `since` writes have spent waiting for the store's latest pass.
+    /// Returns how long writes waited for the store's latest pass, counting only time after
+    /// `since`.
     pub(in crate::storage) fn check_time_since(&self, since: BootTime) -> Duration {
         let Range { start, end } = self.results.lock().last_wait_for_pass;
         end.since(start.max(since))
     }
 
-    /// The store's quirks. Until a check or the cache has shown any, we assume that it has none.
-    /// Conditions are then sent with ETags as the store gave them. A trusted store stays at that
-    /// unless the user has it diagnosed.
+    /// Returns the store's quirks.
+    ///
+    /// We assume none until a check or the cache shows otherwise, so conditions use ETags exactly
+    /// as the store returned them. A trusted store keeps this default unless the user runs a
+    /// diagnosis.
     pub(in crate::storage) fn dialect(&self) -> Dialect {
         self.results.lock().dialect.unwrap_or_default()
     }
 
-    /// Makes sure that the store has passed the full check, in this process or in another.
+    /// Ensures that the store has passed the full check, in this process or another.
     ///
     /// # Errors
-    /// [`UnfitStore`](ErrorKind::UnfitStore) if it fails, or another kind if access is denied or
-    /// the result is unclear. Only a proof is remembered. After any other error, the next call checks
-    /// again.
+    /// [`UnfitStore`](ErrorKind::UnfitStore) if the store fails, or another kind if access is
+    /// denied or the result is inconclusive. Only a proof is remembered; after any other error, the
+    /// next call checks again.
     pub(in crate::storage) async fn ensure_verified(&self, transport: &Transport) -> Result<()> {
         let began = transport.now();
         let _turn = self.check_turn.lock().await;
 
-        // The task that had the turn before us may have saved us the check.
+        // The previous holder of `check_turn` may have verified the store already.
         if self.is_verified() {
             return Ok(());
         }
@@ -193,14 +204,16 @@ impl Verifier {
 
         match result {
             Ok(()) => self.results.lock().last_wait_for_pass = began..transport.now(),
-            // The doubt was not needless, also if the check that has failed was another process's.
-            // Otherwise we would stop comparing after a mistake has been made and undone twice.
+            // This recheck wasn't needless, even if the check that failed ran in another process.
+            // Without the reset, we'd stop comparing writes once a misconfiguration had been made
+            // and reverted twice.
             Err(_) => self.results.lock().needless_checks = 0,
         }
         result
     }
 
-    /// Runs every step of the full check, but no races if they have been passed before.
+    /// Runs the full check on a user-supplied client, skipping the races if a saved pass covers
+    /// them.
     async fn check_own_client(&self, transport: &Transport, saved: &SavedRaces) -> Result<()> {
         self.ensure_no_proof()?;
 
@@ -209,7 +222,7 @@ impl Verifier {
             let dialect = diagnosis.dialect;
             to_result(diagnosis)?;
 
-            // With another versioning or another quirk, this is not the store that has passed the races
+            // If the versioning or any quirk differs, this isn't the store that passed the races
             // (hazard H52).
             if dialect == passed_with {
                 self.results.lock().on_cache_hit(CacheHit::Fresh(dialect));
@@ -221,7 +234,8 @@ impl Verifier {
         self.require_pass(transport, Depth::Full).await
     }
 
-    /// Runs the full check, unless the cache has a result or another process delivers a result.
+    /// Runs the full check, unless the cache has a result or another process produces one while we
+    /// wait.
     async fn check_or_wait(&self, transport: &Transport) -> Result<()> {
         let mut claimant = Claimant::new(transport, claim::CLAIM_TIMEOUT);
         loop {
@@ -240,7 +254,7 @@ impl Verifier {
         }
     }
 
-    /// Runs the full check, and ends the `claim` so that those who wait learn the result.
+    /// Runs the full check, then ends `claim` so that waiting processes learn the result.
     async fn check_under_claim(&self, transport: &Transport, claim: Claim<'_>) -> Result<()> {
         let (diagnosis, origin) = claim.keep_during(self.run(transport, Depth::Full, None)).await;
         let result = to_result(diagnosis);
@@ -248,21 +262,21 @@ impl Verifier {
             (Err(error), Some(origin)) if error.kind() == ErrorKind::UnfitStore => {
                 claim.end_with_failure(origin, error.message().to_owned()).await;
             }
-            // A pass is in the cache. A denial or an outage may concern this process alone, so the
-            // next one has to try for itself.
+            // A pass is already in the cache. A denial or an outage may affect only this process,
+            // so let the next process run its own check.
             _ => claim.release().await,
         }
         result
     }
 
-    /// Runs the checks for which no write waits. This never returns.
+    /// Runs the background checks. Never returns.
     pub(in crate::storage) async fn keep_checked(&self, transport: &Transport) {
         let refresh = self.refresh_when_stale(transport);
         futures::future::join(refresh, self.recheck_when_changed(transport)).await;
     }
 
-    /// Checks a bucket that has changed. An acquisition does that too, but a process that only
-    /// renews its leases would otherwise never learn of a failure, nor withdraw the cached pass.
+    /// Rechecks the bucket whenever it changes. Acquisitions do this too, but a process that only
+    /// renews leases would otherwise never notice a failure or withdraw the cached pass.
     async fn recheck_when_changed(&self, transport: &Transport) {
         loop {
             self.found_change.notified().await;
@@ -277,18 +291,19 @@ impl Verifier {
         }
     }
 
-    /// Waits until we rely on a stale pass, and then until some process has refreshed it.
+    /// Waits until we're relying on a stale pass, then retries until this or another process has
+    /// refreshed it.
     async fn refresh_when_stale(&self, transport: &Transport) {
         self.found_stale_pass.notified().await;
         transport.pause_until(transport.now().plus(REFRESH_DELAY)).await;
 
-        // The process that has the claim may end too soon, so those that live longer try again.
+        // Keep trying, since the process with the claim may exit before it finishes.
         while Box::pin(self.try_refresh(transport)).await == Refresh::StillDue {
             transport.pause_until(transport.now().plus(claim::REFRESH_INTERVAL)).await;
         }
     }
 
-    /// Repeats the full check, unless another process does so or has done so.
+    /// Repeats the full check, unless another process is doing so or already has.
     async fn try_refresh(&self, transport: &Transport) -> Refresh {
         match cache::look_up(transport, transport.optional_request_timeout()).await {
             Some(Entry::Pass { hit: CacheHit::Fresh(_), .. }) => return Refresh::Done,
@@ -302,8 +317,7 @@ impl Verifier {
         let mut claimant = Claimant::new(transport, claim::REFRESH_INTERVAL);
         let Turn::Ours(claim) = claimant.try_claim().await else { return Refresh::StillDue };
 
-        // Leftovers go first. If every process ends before its refresh does, they would otherwise
-        // pile up.
+        // Remove leftovers first. Otherwise they'd pile up if every process exited mid-refresh.
         leftovers::remove(transport).await;
         let (diagnosis, _) = self.run(transport, Depth::Full, None).await;
 
@@ -314,7 +328,8 @@ impl Verifier {
                 self.results.lock().state = CheckState::Revoked;
                 alert_failure(&error);
             }
-            // The old pass stays. So does the claim, which makes others wait for the interval too.
+            // Keep the old pass. Keep the claim too, so that other processes also wait out the
+            // interval.
             Err(error) => {
                 tracing::info!(%error, "the store check will be repeated later");
                 return Refresh::StillDue;
@@ -324,17 +339,17 @@ impl Verifier {
         Refresh::Done
     }
 
-    /// Prepares a write that admits no holder.
+    /// Ensures that the store is ready for a write that adds no holder.
     ///
-    /// Such a write may renew a lease, which could expire during the full check. So we accept a
-    /// cached result, or else run the short check. A proof is a result too: it stops new holders, but
-    /// those who hold a lock have to be able to keep it and to give it up.
+    /// Such a write may be renewing a lease that could expire during a full check, so we use a
+    /// cached result or else run the short check. A proof also counts as a result: it blocks new
+    /// holders, but existing ones must still be able to renew and release.
     ///
     /// # Errors
-    /// As for [`ensure_verified`](Self::ensure_verified).
+    /// Same as [`ensure_verified`](Self::ensure_verified).
     pub(in crate::storage) async fn ensure_basic_check(&self, transport: &Transport) -> Result<()> {
-        // We look before we take the turn, or a renewal could wait for another task's full check.
-        // We look again afterwards, because that task or the cache may have saved us the check.
+        // Test before locking `check_turn`, so that a renewal doesn't wait for another task's full
+        // check. Test again afterwards, in case that task or the cache has supplied a result.
         if self.results.lock().has_passed_basic_check() {
             return Ok(());
         }
@@ -345,22 +360,24 @@ impl Verifier {
             return Ok(());
         }
         let result = self.require_pass(transport, Depth::Short).await;
-        // A proof that this very check has found stops the write no more than one in the cache would.
+        // If this check found a proof, allow the write anyway, just as we would for a cached proof.
         if self.results.lock().has_passed_basic_check() { Ok(()) } else { result }
     }
 
-    /// As [`ensure_verified`](Self::ensure_verified), but also refuses a store that drops metadata.
-    /// There, an object would forget its fencing token, and a former holder could overwrite it.
+    /// Like [`ensure_verified`](Self::ensure_verified), but also rejects a store that drops
+    /// metadata. On such a store, an object would lose its fencing token and a former holder could
+    /// overwrite it.
     pub(in crate::storage) async fn ensure_verified_for_objects(
         &self,
         transport: &Transport,
     ) -> Result<()> {
-        // An earlier check or a cached result may have shown it already, which saves the requests.
-        // This read may be the first of the process, and then has to connect and to get credentials.
+        // An earlier check or a cached result may already show that metadata is kept. Allow the
+        // default timeout, since this may be the process's first request and have to connect and
+        // fetch credentials.
         Box::pin(self.consult_cache(transport, DEFAULT_REQUEST_TIMEOUT)).await;
 
-        // The metadata check comes first, because it can refuse a store with three requests instead
-        // of hundreds. A failure is not remembered, so the next call tries again.
+        // Run the metadata check first: it can reject a store in three requests instead of
+        // hundreds. Failures aren't remembered, so the next call tries again.
         if !self.results.lock().keeps_metadata {
             // This check has a single step.
             let (mut diagnosis, _) = self.run(transport, Depth::Metadata, None).await;
@@ -372,10 +389,10 @@ impl Verifier {
         self.ensure_verified(transport).await
     }
 
-    /// Awaits `read`, the read of a record that a write may follow.
+    /// Awaits `read`, a record read that may be followed by a write.
     ///
-    /// The first time, we read the cache concurrently, which saves the first acquisition a round
-    /// trip. We do it only once, or each poll of an unverified store would cost two requests.
+    /// The first call also reads the check cache concurrently, which saves the first acquisition a
+    /// round trip. Later calls don't, or every poll of an unverified store would cost two requests.
     pub(in crate::storage) async fn with_cache_prefetch<T>(
         &self,
         transport: &Transport,
@@ -385,8 +402,7 @@ impl Verifier {
         if self.is_verified() {
             return read.await;
         }
-        // A verified store, above, has no use for the cache. Of all other reads, only the first
-        // fetches it.
+        // The store is unverified, so the cache is useful. Fetch it on the first read only.
         let has_prefetched = self.has_prefetched_cache.swap(true, Ordering::SeqCst);
         if has_prefetched {
             return read.await;
@@ -397,11 +413,11 @@ impl Verifier {
         result
     }
 
-    /// Compares the `version` of a write that the store has just applied, and the server that has
-    /// answered, with the bucket that has passed. If they differ, it is no longer verified.
+    /// Called when the store has just applied a write. If `version` or the responding server shows
+    /// that the bucket has changed since it passed, the store is no longer verified.
     ///
-    /// The write itself stands, because a renewal or a release must not wait for a check. Whoever
-    /// makes a guard from it asks [`is_verified`](Self::is_verified) first.
+    /// The write itself stands, because renewals and releases must not wait for a check. Callers
+    /// must test [`is_verified`](Self::is_verified) before making a guard from it.
     pub(in crate::storage) fn on_recent_write(&self, transport: &Transport, version: &Version) {
         let is_new_server = transport.take_new_server();
         let has_changed = self.results.lock().on_write(version.shows_versioning(), is_new_server);
@@ -411,22 +427,23 @@ impl Verifier {
         }
     }
 
-    /// As [`on_recent_write`](Self::on_recent_write), for a write that a read has found.
+    /// Like [`on_recent_write`](Self::on_recent_write), but for a write that was confirmed by
+    /// reading it back.
     pub(in crate::storage) fn on_write_read_back(&self, transport: &Transport, version: &Version) {
-        // Some stores leave the number out of reads, so its absence says nothing.
+        // Some stores omit the version number from reads, so a missing one tells us nothing.
         if version.shows_versioning() {
             self.on_recent_write(transport, version);
         }
     }
 
-    /// Runs every step of the check whatever we know already, and remembers the result.
+    /// Runs every step of the check, regardless of earlier results, and records the outcome.
     pub(in crate::storage) async fn diagnose(
         &self,
         transport: &Transport,
         purpose: Purpose,
     ) -> Steps {
-        // We look before the check begins. A proof that comes later may be from after the repair, so
-        // this check must not lift it.
+        // Read the proof before the check starts. One that appears later may postdate the repair,
+        // so this check must not lift it.
         if self.uses_cache() {
             self.read_cache(transport, transport.optional_request_timeout()).await;
         }
@@ -453,10 +470,11 @@ impl Verifier {
         diagnosis
     }
 
-    /// Runs a check and remembers its result. Returns it, and its origin if that is known.
+    /// Runs a check and records its result. Returns the steps and, if known, the *origin*: the
+    /// location and server that were checked.
     ///
-    /// If there is a proof afterwards, that is the first step of the result, which has thus failed.
-    /// Only a pass of the check that `lifts` a proof removes it.
+    /// If a proof is known afterwards, it's inserted as the first step, so the check fails. A pass
+    /// removes only the proof given in `lifts`.
     async fn run(
         &self,
         transport: &Transport,
@@ -469,24 +487,24 @@ impl Verifier {
         let began_in = self.results.lock().state;
         let (mut diagnosis, origin) = diagnosis::run(transport, depth).await;
 
-        // False may only mean that this check has not tried metadata, so it must not erase what we
-        // know.
+        // Never reset the flag: false may only mean that this check didn't test metadata.
         if diagnosis.dialect.keeps_metadata {
             self.results.lock().keeps_metadata = true;
         }
-        // The metadata check tries no conditions, and so says nothing about the rest.
+        // The metadata check doesn't test conditions, so there's nothing else to record.
         if depth == Depth::Metadata {
             return (diagnosis, origin);
         }
 
-        // A check that could not read a single object has not found out whom it was talking to, so
-        // there is no line of the cache that it could change. Nor can it have passed, so this
-        // process has nothing to remember either.
+        // The origin is unknown if the check couldn't read any object. Then we can't tell which
+        // cache line to update, and the check can't have passed, so there's nothing to record
+        // locally either.
         if let Some(origin) = &origin {
             if !diagnosis.is_fit() {
                 Box::pin(self.on_check_failed(transport, origin, &diagnosis)).await;
             } else if matches!(depth, Depth::Short | Depth::WithoutRaces) {
-                // A store without atomicity passes these checks, which never let writers race.
+                // These checks have no races, so a non-atomic store passes too. Keep only the
+                // dialect.
                 self.results.lock().dialect = Some(diagnosis.dialect);
             } else {
                 let passed = self.on_check_passed(transport, origin, diagnosis.dialect, lifts);
@@ -503,13 +521,13 @@ impl Verifier {
         (diagnosis, origin)
     }
 
-    /// Runs a check, and turns the first step that speaks against the store into an error.
+    /// Runs a check, and returns an error for its first failed or inconclusive step.
     async fn require_pass(&self, transport: &Transport, depth: Depth) -> Result<()> {
         let (diagnosis, _) = self.run(transport, depth, None).await;
         to_result(diagnosis)
     }
 
-    /// Reads the cache and takes in what it says, unless we know better already.
+    /// Reads the cache and applies its result, unless we already have better information.
     async fn consult_cache(&self, transport: &Transport, timeout: Duration) {
         if !self.uses_cache() || self.is_verified() {
             return;
@@ -531,10 +549,10 @@ impl Verifier {
         }
     }
 
-    /// Reads the cache, and takes in whether it has a proof. `None` if the read fails.
+    /// Reads the cache, and records whether it contains a proof. Returns `None` if the read fails.
     async fn read_cache(&self, transport: &Transport, timeout: Duration) -> Option<Entry> {
-        // Only a proof that was in the cache before this read can have been lifted. One that we
-        // have not saved yet is missing there too, and must not be forgotten for that.
+        // A missing proof counts as lifted only if it was in the cache before this read. An unsaved
+        // proof is missing from the cache too, but must not be forgotten.
         let saved = match &self.results.lock().proof {
             Some(KnownProof::Saved(proof)) => Some(proof.clone()),
             Some(KnownProof::Unsaved(_)) | None => None,
@@ -550,13 +568,14 @@ impl Verifier {
         Some(entry)
     }
 
-    /// Saves the pass of a check with races, unless the cache has a proof that it may not lift.
+    /// Saves the pass of a check that included the races, unless the cache has a proof other than
+    /// `lifts`.
     ///
-    /// This comes before the store is verified. A short program may exit as soon as it may use the
-    /// store, and the next one would have to check again.
+    /// This runs before the store is marked verified. Otherwise a short-lived program could exit
+    /// before its pass was saved, and the next one would have to check again.
     ///
     /// # Errors
-    /// We cannot tell whether there is a proof, so the pass must not count.
+    /// Fails if we can't tell whether there is a proof. The pass must not count then.
     async fn on_check_passed(
         &self,
         transport: &Transport,
@@ -566,7 +585,7 @@ impl Verifier {
     ) -> Result<()> {
         self.results.lock().dialect = Some(dialect);
 
-        // Another task may have found a proof meanwhile, which has not reached the cache.
+        // Another task may have just found a proof that isn't in the cache yet.
         if self.results.lock().proof().is_some_and(|proof| Some(proof) != lifts) {
             return Ok(());
         }
@@ -587,10 +606,11 @@ impl Verifier {
         Ok(())
     }
 
-    /// Sees to it that no process goes on trusting a store whose check has not passed.
+    /// Handles a check that didn't pass. If the store is at fault, saves the proof or removes the
+    /// pass so that other processes don't rely on it.
     async fn on_check_failed(&self, transport: &Transport, origin: &str, diagnosis: &Steps) {
-        // A check that failed early has not found out that the store wants ETags without quotes.
-        // Unless we add what we knew before, the store would reject our write of the cache.
+        // A check that failed early may not have detected that the store needs unquoted ETags.
+        // Merge in what we already knew, or the store would reject our cache write.
         let bare_e_tags = diagnosis.dialect.bare_e_tags || self.dialect().bare_e_tags;
         let dialect = Dialect { bare_e_tags, ..diagnosis.dialect };
 
@@ -600,7 +620,7 @@ impl Verifier {
             return self.on_proof_found(transport, origin, proof, dialect).await;
         }
 
-        // An outage or a denial is no failure of the store, and changes nothing.
+        // An outage or a denial doesn't show that the store is unfit, so change nothing.
         if !diagnosis::shows_unfit_store(diagnosis) {
             return;
         }
@@ -617,7 +637,7 @@ impl Verifier {
         }
     }
 
-    /// Stops new holders, at once in this process and then through the cache in later ones.
+    /// Blocks new holders: immediately in this process, and through the cache in later ones.
     async fn on_proof_found(
         &self,
         transport: &Transport,
@@ -646,39 +666,39 @@ impl Verifier {
     }
 }
 
-/// Why the user asks for a diagnosis.
+/// Why the user requested a diagnosis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// To learn whether the store is fit. Scripts do that, and may repeat it until it passes.
+    /// To find out whether the store is fit. Scripts may repeat this until it passes, so it never
+    /// lifts a proof.
     Routine,
-    /// The store has been repaired, so a pass lifts the proof from before.
+    /// The store has been repaired, so a pass lifts the existing proof.
     AfterRepair,
 }
 
-/// The step that keeps a pass from counting, because of this `error` in reading the cache.
+/// Returns the step that invalidates a pass when reading the cache failed with `error`.
 fn unread_cache_finding(error: Error) -> Finding {
     let mut finding = Finding::from(Failure::Unclear(error));
     finding.check = "read the result of earlier checks";
     finding
 }
 
-/// Reports the failure of a check in the background, whose `error` no call returns.
+/// Logs the failure of a background check, since there's no caller to return `error` to.
 fn alert_failure(error: &Error) {
     tracing::error!(target: ALERT_TARGET, "the store no longer passes its check: {error}");
 }
 
-/// Turns the first step that speaks against the store into an error.
+/// Returns an error for the first failed or inconclusive step, if any.
 fn to_result(diagnosis: Steps) -> Result<()> {
     let Some(finding) = diagnosis.findings.into_iter().find(Finding::speaks_against) else {
         return Ok(());
     };
 
-    // The error of a request, such as a denial, tells the user more than our summary would.
+    // Prefer the request's own error, such as a denial. It's more informative than our summary.
     if let Some(error) = finding.error {
         return Err(error);
     }
-    // A step speaks against the store if it has failed, or if it was unclear. The second may be an
-    // outage, so it gets a kind that callers retry.
+    // An inconclusive step may be due to an outage, so give it an error kind that callers retry.
     let (kind, summary) = match finding.verdict {
         Verdict::Failed => (ErrorKind::UnfitStore, "the store cannot hold locks"),
         _ => (ErrorKind::Unavailable, "the store gave its check too few clear responses"),
@@ -686,13 +706,13 @@ fn to_result(diagnosis: Steps) -> Result<()> {
     Err(Error::new(kind, format!("{summary} ({}: {})", finding.check, finding.seen)))
 }
 
-/// The error for a metadata check that did not pass.
+/// Returns the error for a metadata check that didn't pass.
 fn metadata_error(finding: Finding) -> Error {
     match finding.error {
-        // An outage or a denial says nothing about metadata, and must not be reported as if it did.
+        // An outage or a denial says nothing about metadata support, so pass it on unchanged.
         Some(error) if error.kind() != ErrorKind::UnfitStore => error,
-        // The store has accepted the write and dropped the metadata, or has refused metadata as
-        // something that it does not support.
+        // The store either accepted the write and dropped the metadata, or rejected metadata as
+        // unsupported.
         _ => Error::new(
             ErrorKind::UnfitStore,
             "the store does not keep object metadata, where fences write their tokens",
@@ -700,35 +720,36 @@ fn metadata_error(finding: Finding) -> Error {
     }
 }
 
-/// What came of an attempt to refresh a stale pass.
+/// The outcome of an attempt to refresh a stale pass.
 #[derive(Debug, PartialEq, Eq)]
 enum Refresh {
-    /// The store has passed or failed, here or in another process.
+    /// A check has passed or failed, in this process or another.
     Done,
     StillDue,
 }
 
-/// The results of checks so far, our own and cached ones.
+/// The combined results of our own checks and cached ones.
 #[derive(Debug, Default)]
 struct CheckResults {
     state: CheckState,
-    /// While there is one, `state` is not verified.
+    /// While this is set, `state` is never verified.
     proof: Option<KnownProof>,
-    /// Set by a cached result of any age, by a check of conditions that has passed, and by a proof.
+    /// Set by a cached result of any age, a passed check of conditions, or a proof.
     dialect: Option<Dialect>,
     /// False until we know that the store keeps metadata.
     keeps_metadata: bool,
     /// See [`MAX_NEEDLESS_CHECKS`].
     needless_checks: u32,
-    /// When writes last waited for a full check that passed. It is empty if they never have.
+    /// The most recent period during which writes waited for a full check that passed. Empty if
+    /// they never have.
     last_wait_for_pass: Range<BootTime>,
 }
 
 #[derive(Debug)]
 enum KnownProof {
-    /// We have seen it in the cache, so another process can lift it for us.
+    /// Seen in the cache, so another process can lift it for us.
     Saved(Proof),
-    /// Only this process knows it.
+    /// Known only to this process.
     Unsaved(Proof),
 }
 
@@ -737,29 +758,31 @@ enum KnownProof {
 enum CheckState {
     #[default]
     Unchecked,
-    /// It has passed with this versioning, here or by the cache's account.
+    /// The store passed with this versioning, according to our own check or the cache.
     Verified { has_versions: bool },
-    /// A write has shown that the bucket has changed since its pass, and now has this versioning.
-    /// Only a check of the bucket as it is now will do.
+    /// A write showed that the bucket has changed since it passed, and now has this versioning.
+    /// Only a check of the changed bucket can verify it again.
     Contradicted { has_versions: bool },
-    /// It needs no check, and its writes are compared with nothing.
+    /// The store needs no check, and writes aren't watched for changes.
     Trusted,
-    /// It has failed a refresh or was proved unfit, so no new holder is admitted until it passes again.
-    /// Leases are still renewed and released: to drop them would only invite a second holder sooner.
+    /// The store failed a refresh or was proved unfit, so no new holder is accepted until it passes
+    /// again. Leases are still renewed and released: abandoning them would only let a second holder
+    /// in sooner.
     Revoked,
 }
 
 impl CheckResults {
-    /// Whether a new holder may be admitted. A cached pass counts, or every short program
-    /// would have to run the full check. `Contradicted` does not, since that pass no longer
-    /// describes the bucket.
+    /// Whether a new holder may be added. A cached pass counts, or every short-lived program would
+    /// have to run the full check. `Contradicted` doesn't, since its pass no longer describes the
+    /// bucket.
     fn is_verified(&self) -> bool {
         matches!(self.state, CheckState::Verified { .. } | CheckState::Trusted)
     }
 
-    /// Whether a write that admits no holder may be sent. A known dialect means that some check of
-    /// conditions has passed, however long ago, or has ended with a proof. A trusted store is verified
-    /// without having one.
+    /// Whether a write that adds no holder may be sent.
+    ///
+    /// A known dialect means that a check of conditions either passed, however long ago, or
+    /// produced a proof. A trusted store is verified even without a known dialect.
     fn has_passed_basic_check(&self) -> bool {
         self.is_verified() || self.dialect.is_some()
     }
@@ -769,7 +792,7 @@ impl CheckResults {
         Some(proof)
     }
 
-    /// Takes in a proof, which ends our trust in any pass.
+    /// Records a proof, which invalidates any pass.
     fn on_proof(&mut self, known: KnownProof) {
         let (KnownProof::Saved(proof) | KnownProof::Unsaved(proof)) = &known;
         let bare_e_tags = proof.bare_e_tags();
@@ -780,14 +803,14 @@ impl CheckResults {
         }
     }
 
-    /// Forgets the `lifted` proof, but no later one. The store still needs a pass.
+    /// Forgets the `lifted` proof, but not a newer one. The store still has to pass a check.
     fn on_proof_lifted(&mut self, lifted: &Proof) {
         if self.proof() == Some(lifted) {
             self.proof = None;
         }
     }
 
-    /// Takes in a pass that the cache has recorded for this server, unless we know better.
+    /// Applies a cached pass for this server, unless we have better information.
     fn on_cache_hit(&mut self, hit: CacheHit) {
         if self.proof.is_some() {
             return;
@@ -795,11 +818,11 @@ impl CheckResults {
         let (CacheHit::Fresh(dialect) | CacheHit::Stale(dialect)) = hit;
         let is_believed = match self.state {
             CheckState::Unchecked => true,
-            // We must not trust again in the very result that a write or a refresh has disproved.
-            // A later pass by another process counts, or each of many would run its own check.
+            // Don't accept the same pass that a write or a refresh has disproved. Do accept a newer
+            // pass from another process, or every process would run its own check.
             CheckState::Contradicted { has_versions } => dialect.has_versions == has_versions,
             CheckState::Revoked => matches!(hit, CacheHit::Fresh(_)),
-            // Another task has learned as much while the read was in flight.
+            // Another task verified the store while the read was in flight.
             CheckState::Verified { .. } | CheckState::Trusted => false,
         };
         if is_believed {
@@ -809,14 +832,14 @@ impl CheckResults {
         }
     }
 
-    /// Takes in a pass of our own, by a check that began while we were in the state `began_in`.
+    /// Records that our own check passed. `began_in` is the state in which that check started.
     fn on_pass(&mut self, has_versions: bool, began_in: CheckState) {
         if self.proof.is_some() {
             return;
         }
         match self.state {
             CheckState::Trusted => return,
-            // The bucket has changed during this check, which may have tested it as it was before.
+            // The bucket changed during this check, so the pass may predate the change.
             CheckState::Contradicted { .. } if self.state != began_in => return,
             CheckState::Contradicted { has_versions: shown } if shown != has_versions => {
                 self.needless_checks += 1;
@@ -830,7 +853,7 @@ impl CheckResults {
         };
     }
 
-    /// Takes in what a write has shown, and returns whether that contradicts the pass.
+    /// Records what a write revealed about the bucket. Returns whether it contradicts the pass.
     fn on_write(&mut self, shows_versioning: bool, is_new_server: bool) -> bool {
         let CheckState::Verified { has_versions } = self.state else { return false };
         let has_changed = has_versions != shows_versioning || is_new_server;
@@ -889,7 +912,7 @@ mod tests {
         results.on_cache_hit(CacheHit::Fresh(UNVERSIONED));
         assert!(!results.is_verified());
 
-        // Another process has checked the bucket as it is now.
+        // Another process has checked the changed bucket.
         results.on_cache_hit(CacheHit::Fresh(Dialect { has_versions: true, ..UNVERSIONED }));
         assert!(results.is_verified());
     }

@@ -1,6 +1,7 @@
-//! Hooks for the project's own verifiers, which only the feature `__internals` compiles.
+//! Hooks for the project's own verification tools. Compiled only with the `__internals` feature.
 //!
-//! Begin with [`simulated_connector`] for the simulation, or with `response_watch.rs` for the test of a real bucket.
+//! The simulation uses [`simulated_connector`], and tests against real buckets use
+//! `response_watch.rs`.
 
 #[cfg(feature = "__http")]
 pub(crate) mod response_watch;

@@ -1,5 +1,5 @@
-//! Shows our verifiers what `object_store` hides of a response. `./test bucket` compares that with
-//! the profile of a cloud.
+//! Exposes the HTTP response details that `object_store` hides. `./test bucket` compares them with
+//! our profile of that cloud's behaviour.
 
 use std::sync::Arc;
 
@@ -8,26 +8,26 @@ use http::Extensions;
 use crate::runtime::clock::WallTime;
 use crate::storage::transport::response::SharedExchange;
 
-/// Watches one read or write of a cloud's raw client.
+/// Captures the response to one read or write sent through a cloud's raw client.
 #[derive(Debug, Default)]
 pub struct ResponseWatch {
     exchange: SharedExchange,
 }
 
 impl ResponseWatch {
-    /// The extensions to put into the options of the request.
+    /// Returns the extensions to set in the request's options.
     pub fn extensions(&self) -> Extensions {
         let mut extensions = Extensions::new();
         extensions.insert(Arc::clone(&self.exchange));
         extensions
     }
 
-    /// The HTTP status, if a response has come.
+    /// Returns the HTTP status, or `None` if no response has arrived.
     pub fn status(&self) -> Option<u16> {
         Some(self.exchange.lock().response.as_ref()?.status)
     }
 
-    /// The `Date` of the response, whether or not we trust it.
+    /// Returns the response's `Date` header, whether or not we trust it.
     pub fn date(&self) -> Option<WallTime> {
         self.exchange.lock().response.as_ref()?.date
     }

@@ -1,4 +1,4 @@
-//! Takes the place of our HTTP connector in the simulation, which has no HTTP.
+//! Stands in for our HTTP connector in the simulation, which doesn't use HTTP.
 
 use http::Extensions;
 
@@ -6,22 +6,22 @@ use crate::runtime::clock::{BootTime, WallTime};
 use crate::storage::time::date_monitor::DateMonitor;
 use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
 
-/// Tells the library what became of the requests to a simulated cloud, and how they were dated.
+/// Reports requests to a simulated cloud, and the dates of their responses, to the library.
 #[derive(Debug, Default)]
 pub struct SimulatedConnector {
     dates: DateMonitor,
 }
 
 impl SimulatedConnector {
-    /// Notes that the request with these `extensions` is on its way.
+    /// Records that the request with these `extensions` has been sent.
     pub fn on_send(&self, extensions: &Extensions) {
         if let Some(exchange) = extensions.get::<SharedExchange>() {
-            // The simulated network may deliver any request twice, and answer either copy.
+            // The simulated network may deliver any request twice, and return either response.
             *exchange.lock() = Exchange { sends: 2, response: None };
         }
     }
 
-    /// Notes the `date` of the response to the request with these `extensions`.
+    /// Records the `date` of the response to the request with these `extensions`.
     pub fn on_response(
         &self,
         extensions: &Extensions,

@@ -1,22 +1,21 @@
-//! Turns any text into a valid part of a name.
+//! Escapes arbitrary text for use in a name.
 //!
-//! The rules for names (see `key`) refuse much of what users' data contains. [`escape`] maps every
-//! input but the empty one to a text that these rules accept. It must never map two inputs to the
-//! same text, because unrelated work would then share a lock, or be skipped as already done.
+//! The naming rules (see `key`) reject much of what appears in user data. [`escape`] maps every
+//! non-empty input to a string that they accept. It must never map two inputs to the same string,
+//! or unrelated work would share a lock or be skipped as already done.
 
 use proto::record::fingerprint::sha256_hex;
 use proto::types::error::{Error, ErrorKind, Result};
 
-/// The longest escaped part in bytes. It leaves room for some text of the user's own in the same
-/// segment, and for three such parts in a name below a short prefix.
+/// Maximum length of an escaped part, in bytes. This leaves space for some extra text in the same
+/// segment, and lets three such parts fit in a name under a short prefix.
 const MAX_ESCAPED: usize = 150;
 
-/// Escapes any string or bytes into a valid part of a lock's name or a key, such that different
-/// inputs never give the same part.
+/// Escapes a string or bytes for use as part of a lock name or key.
 ///
-/// Use it for names that are made from user input. A URL or an email address may contain slashes,
-/// spaces or invisible characters, and would otherwise be refused, or be mistaken for several
-/// parts.
+/// Different inputs never produce the same part. Use this for names built from user input: a URL or
+/// email address may contain slashes, spaces or invisible characters, and would otherwise be
+/// rejected or split into several parts.
 ///
 /// ```
 /// use leaselock::escape;
@@ -26,24 +25,23 @@ const MAX_ESCAPED: usize = 150;
 /// # Ok::<(), leaselock::Error>(())
 /// ```
 ///
-/// The rules will not change, because programs that disagreed about them would not exclude each
+/// These rules will not change, because programs that escaped differently would not exclude each
 /// other:
 ///
-/// - ASCII letters, digits, `-`, `_` and `@` stay as they are. Case matters, and Unicode is not
+/// - ASCII letters, digits, `-`, `_` and `@` are unchanged. Case is significant, and Unicode is not
 ///   normalised.
-/// - A dot stays too, unless it is the first or the last byte, or begins a final `.lock`.
-/// - Every other byte becomes `=` and two upper-case hexadecimal digits.
-/// - If that gives more than 150 bytes, the part is the first 84 of them, `==`, and the SHA-256
-///   digest of the input in lower-case hexadecimal. Two such inputs could only share a part through
-///   a collision of SHA-256.
+/// - A dot is unchanged too, unless it is the first or last byte, or starts a trailing `.lock`.
+/// - Every other byte becomes `=` followed by two upper-case hexadecimal digits.
+/// - A result longer than 150 bytes is cut to its first 84, followed by `==` and the SHA-256 digest
+///   of the input in lower-case hexadecimal. Two such inputs can only share a part through a
+///   SHA-256 collision.
 ///
-/// Put a slash between two escaped parts. With a separator that can occur in them, such as `-`, the
-/// pairs (`a-b`, `c`) and (`a`, `b-c`) would get the same name.
+/// Separate escaped parts with a slash. With a separator that can occur inside a part, such as `-`,
+/// the pairs (`a-b`, `c`) and (`a`, `b-c`) would get the same name.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName): the input is empty. It then usually stands for a
-/// missing value, such as a header that was not sent, and all callers without one would share a
-/// key.
+/// Returns [`InvalidName`](ErrorKind::InvalidName) if the input is empty. That usually indicates a
+/// missing value, such as a header that wasn't sent, and all callers without one would share a key.
 pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
     let bytes = text.as_ref();
     if bytes.is_empty() {
@@ -53,13 +51,13 @@ pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
             .with_hint("check that the variable or field which it comes from is set"));
     }
 
-    // The escape character is not the usual `%`, because keys are percent-encoded once more on
-    // their way to the store. A part would then outgrow the 255 bytes that a file name may have.
+    // Escape with `=` rather than `%`, because keys are percent-encoded on their way to the store.
+    // Encoding twice could push a part past the 255-byte limit on file names.
     let mut part = String::new();
     for (index, &byte) in bytes.iter().enumerate() {
         let stays = match byte {
-            // No part of a name may begin or end with a dot, and none before a slash may end like
-            // the key of a record.
+            // A part can't start or end with a dot. Before a slash, it also can't end in `.lock`,
+            // the suffix of record keys.
             b'.' => index > 0 && !matches!(&bytes[index..], b"." | b".lock"),
             b'-' | b'_' | b'@' => true,
             _ => byte.is_ascii_alphanumeric(),
@@ -72,7 +70,7 @@ pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
     }
 
     if part.len() > MAX_ESCAPED {
-        // No shorter part contains `==`, so a user cannot choose a text that imitates this form.
+        // Untruncated parts never contain `==`, so no input can be crafted to imitate this form.
         let digest = format!("=={}", sha256_hex(bytes));
         part.truncate(MAX_ESCAPED - digest.len());
         part.push_str(&digest);
@@ -90,7 +88,8 @@ mod tests {
     use crate::storage::key::key_of;
     use proto::record::Kind;
 
-    /// Every sequence of up to four pieces that the rules of names or of escaping treat specially.
+    /// Returns every sequence of up to four pieces that the naming or escaping rules treat
+    /// specially.
     fn awkward_texts() -> Vec<Vec<u8>> {
         let long = "x".repeat(MAX_ESCAPED - 1);
         let texts =

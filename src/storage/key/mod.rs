@@ -1,19 +1,20 @@
-//! Which names a lock may have, and under which keys things are stored. Begin with [`key_of`].
+//! Validates lock names and maps them to object keys. Start with [`key_of`].
 //!
-//! A user opens a store with a *prefix* and calls a lock by a *name*, whose *segments* are
-//! separated by slashes. Below the prefix, the keys are:
+//! A store is opened with a *prefix*. Each lock has a *name*, made of *segments* separated by
+//! slashes. Under the prefix, the keys are:
 //!
 //! ```text
 //! etl/nightly.lock                      the record of a lock, a key or any other primitive
 //! .leaselock/queue/etl/nightly.lock/    the queue of a lock, with one object for each ticket
 //! ```
 //!
-//! Two processes exclude each other only if they arrive at the same key. So we refuse names that
-//! some store would change or could not hold, and names that a person could not tell from another.
-//! The rules are those of the strictest store, so that a program which was tested on one store works
-//! on all. They also leave room for a ticket's key, which is only needed once somebody waits.
+//! Two processes exclude each other only if they compute the same key. So we reject names that some
+//! store would alter or couldn't hold, and names that look identical to a different name. The rules
+//! follow the strictest store, so that a program tested on one store works on all of them. They
+//! also allow for the longer key of a ticket (a waiter's place in the queue), even though it isn't
+//! needed until the lock has a waiter.
 //!
-//! [`escape`] makes a valid segment of any text.
+//! [`escape`] turns any text into a valid segment.
 
 pub(crate) mod escape;
 #[cfg(test)]
@@ -25,46 +26,47 @@ use proto::record::{Kind, Ticket};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::holder::HolderId;
 
-/// The most bytes of a prefix, a slash and an encoded name together.
+/// Maximum combined length of the prefix, a slash and the encoded name, in bytes.
 ///
-/// With a hierarchical namespace, Google Cloud Storage allows 512 bytes for the path of a folder,
-/// and that of a queue adds to the name. Even the longest ticket then stays far below the 1,024
-/// bytes that all clouds allow for a key.
+/// With a hierarchical namespace, Google Cloud Storage limits a folder path to 512 bytes, and a
+/// queue's path is longer than its lock's name. At this limit, even the longest ticket key is well
+/// below the 1,024 bytes that all clouds allow.
 const MAX_BYTES: usize = 512 - ".leaselock/queue/".len() - ".lock/".len();
-/// The most segments of a prefix and a name together. Such a bucket allows 50 levels of folders, of
-/// which a queue adds two. Azure allows 61 segments with a hierarchical namespace, and 254 without.
+/// Maximum number of segments in the prefix and name combined. With a hierarchical namespace, GCS
+/// allows 50 levels of folders, and a queue adds two. Azure allows 61 segments with a hierarchical
+/// namespace, and 254 without.
 const MAX_SEGMENTS: usize = 50 - 2;
-/// The longest encoded segment in bytes. File systems and MinIO allow 255, of which the suffix of a
-/// record takes five, and the directory store one.
+/// Maximum length of an encoded segment, in bytes. File systems and MinIO allow 255. The record
+/// suffix takes five of those, and the directory store takes one.
 const MAX_SEGMENT_BYTES: usize = 255 - ".lock#".len();
-/// The longest prefix in bytes. It leaves room for the library's own objects, and for any text that
-/// was [escaped](crate::escape).
+/// Maximum length of a prefix, in bytes. This leaves space for the library's own objects, and for
+/// any [escaped](crate::escape) text.
 const MAX_PREFIX_BYTES: usize = 256;
-/// The most segments of a prefix.
 const MAX_PREFIX_SEGMENTS: usize = 32;
-/// The folder of the library's own objects, such as tickets and probes. No name begins with a dot,
-/// so no lock can be in it.
+/// The folder for the library's own objects, such as tickets and probes. Names can't start with a
+/// dot, so it never contains a lock.
 pub(super) const SCRATCH: &str = ".leaselock";
-/// How the names of scratch objects begin: those of a check, of one from two hosts, and of a probe.
+/// Name prefixes of scratch objects: for the store check, the two-host check, and time probes.
 const SCRATCH_NAMES: [&str; 3] = ["check-", "meet-", "time-"];
 
-/// The end of the key of a record that a user has named.
+/// The key suffix of every user-named record.
 ///
-/// All kinds share one suffix on purpose. A process that opens a semaphore's name as a lock then finds
-/// the semaphore and fails, instead of excluding nobody. One that locks the name of a key waits for
-/// its work.
+/// All kinds deliberately share one suffix. A process that opens a semaphore's name as a lock then
+/// finds the semaphore and fails, instead of holding a lock that excludes nobody. A process that
+/// locks the name of a `once` key waits for that key's work.
 const RECORD_SUFFIX: &str = ".lock";
 
-/// The end of the key of a ticket.
 const TICKET_SUFFIX: &str = ".ticket";
 
-/// The key of the record of this `name` below `prefix`. The `kind` only chooses the words of an error.
+/// Returns the key of the record called `name` under `prefix`. `kind` only affects the wording of
+/// errors.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks, or
-/// [`InvalidUrl`](ErrorKind::InvalidUrl) if the prefix breaks one.
+/// Returns [`InvalidName`](ErrorKind::InvalidName) if the name breaks a rule, or
+/// [`InvalidUrl`](ErrorKind::InvalidUrl) if the prefix does. The message says which rule.
 pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
-    // The name gets the room that the prefix leaves, and a prefix beyond its limits may leave none.
+    // Check the prefix first: the name gets whatever space remains, and an oversized prefix may
+    // leave none.
     check_prefix(prefix)?;
 
     let refusal = |fault: String, hint: &str| {
@@ -89,16 +91,16 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
 
     let file = format!("{name}{RECORD_SUFFIX}");
 
-    // `PathPart::from` percent-encodes. The prefix is already encoded, and must not be again.
+    // `PathPart::from` percent-encodes. The prefix is already encoded, so don't encode it again.
     let below_prefix = file.split('/').map(PathPart::from);
     Ok(prefix.parts().chain(below_prefix).collect())
 }
 
-/// Refuses a prefix that some store would change, that looks like another, or that leaves too little
-/// room for names. Unlike a name, a prefix goes into keys without being encoded.
+/// Rejects a prefix that some store would alter, that looks like a different prefix, or that leaves
+/// too little space for names. Unlike a name, a prefix is used in keys without being encoded.
 ///
 /// # Errors
-/// [`InvalidUrl`](ErrorKind::InvalidUrl), with the rule that the prefix breaks.
+/// Returns [`InvalidUrl`](ErrorKind::InvalidUrl), naming the rule that the prefix breaks.
 pub(super) fn check_prefix(prefix: &Path) -> Result<()> {
     let Some(fault) = prefix_fault(prefix) else { return Ok(()) };
     let message =
@@ -107,14 +109,15 @@ pub(super) fn check_prefix(prefix: &Path) -> Result<()> {
         .with_hint("choose another prefix, such as team/locks, for all users of these locks"))
 }
 
-/// The path of the user's object whose key below the prefix is exactly `text`.
+/// Returns the path of a user object whose key under the prefix is exactly `text`.
 ///
-/// Unlike a name, it is not encoded, because other programs have to find the object.
+/// Unlike a name, it isn't encoded, because other programs need to find the object.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName): `object_store` or some store cannot have that key.
+/// Returns [`InvalidName`](ErrorKind::InvalidName) if `object_store` or some store can't represent
+/// that key.
 pub(crate) fn object_path(text: &str) -> Result<Path> {
-    // `Path::parse` alone would drop a slash at either end.
+    // `Path::parse` alone would silently drop a leading or trailing slash.
     let fault = if text.split('/').any(str::is_empty) {
         "it is empty, begins or ends with '/', or contains \"//\""
     } else if text.contains(char::is_control) {
@@ -131,10 +134,10 @@ pub(crate) fn object_path(text: &str) -> Result<Path> {
     ))
 }
 
-/// Refuses the path of a user's object or of a folder if some store would take it for another path.
+/// Rejects the path of a user object or folder if some store would treat it as a different path.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName), with what the store would change.
+/// Returns [`InvalidName`](ErrorKind::InvalidName), saying what the store would change.
 pub(super) fn check_unchanged(path: &Path) -> Result<()> {
     let Some(fault) = path.as_ref().split('/').find_map(changed_by_azure) else { return Ok(()) };
     let message = format!("the path {:?} cannot be used: {fault}", shorten(path.as_ref()));
@@ -142,27 +145,28 @@ pub(super) fn check_unchanged(path: &Path) -> Result<()> {
         .with_hint("leave that character out, or let `escape` make a valid part from the string"))
 }
 
-/// The folder of the tickets of the lock whose record is at `key`.
+/// Returns the folder that holds the tickets for the lock record at `key`.
 ///
-/// The folder's name keeps the `.lock` of the key. No segment before a slash may end in that, so
-/// the folder of one lock never lies inside that of another.
+/// The folder name keeps the key's `.lock` suffix. Only the last segment of a name may end in
+/// `.lock`, so one lock's folder is never nested inside another's.
 pub(super) fn ticket_folder(prefix: &Path, key: &Path) -> Path {
     let queues = queues_root(prefix);
     let below_prefix = key.prefix_match(prefix).into_iter().flatten();
     queues.parts().chain(below_prefix).collect()
 }
 
-/// The folder of all [folders of tickets](ticket_folder).
+/// Returns the folder that contains all [ticket folders](ticket_folder).
 pub(crate) fn queues_root(prefix: &Path) -> Path {
     own_folder(prefix).join("queue")
 }
 
-/// The key of `ticket` in the queue of the record at `lock`.
+/// Returns the key of `ticket` in the queue of the record at `lock`.
 pub(crate) fn ticket_key(prefix: &Path, lock: &Path, ticket: &Ticket) -> Path {
     ticket_folder(prefix, lock).join(file_of(ticket))
 }
 
-/// The key that the ticket at `key` would have with another `id`. `None` if no ticket is there.
+/// Returns the ticket key `key` with its id replaced by `id`, or `None` if `key` isn't a ticket
+/// key.
 pub(super) fn ticket_key_with_id(key: &Path, id: HolderId) -> Option<Path> {
     Some(key.parent()?.join(file_of(&ticket_at(key)?.with_id(id))))
 }
@@ -171,27 +175,27 @@ fn file_of(ticket: &Ticket) -> String {
     format!("{}{TICKET_SUFFIX}", ticket.name())
 }
 
-/// The ticket that is stored at `key`. `None` if that is the key of some other object.
+/// Parses the ticket from `key`. Returns `None` if `key` isn't a ticket key.
 pub(crate) fn ticket_at(key: &Path) -> Option<Ticket> {
     Ticket::from_name(key.filename()?.strip_suffix(TICKET_SUFFIX)?)
 }
 
-/// The folder of all the library's own objects.
+/// Returns the folder that contains all of the library's own objects.
 pub(crate) fn own_folder(prefix: &Path) -> Path {
     prefix.clone().join(SCRATCH)
 }
 
-/// An object in the library's own folder whose key is never used for another.
+/// An object in the library's own folder whose key is never reused.
 #[derive(Debug, PartialEq)]
 pub(crate) enum OwnObject {
     /// A ticket in the queue of the record whose key is `lock`.
     Ticket { lock: Path, ticket: Ticket },
-    /// An object of a check of the store or of a question for its time.
+    /// A scratch object from a store check or a time probe.
     Scratch,
 }
 
-/// What the library keeps at `key`. `None` for the check cache and its claim, whose keys are used
-/// again, and for any key that this version would not make.
+/// Identifies the library object at `key`. Returns `None` for the check cache and its claim, whose
+/// keys are reused, and for any key that this version wouldn't generate.
 pub(crate) fn own_object(prefix: &Path, key: &Path) -> Option<OwnObject> {
     let parts: Vec<PathPart<'_>> = key.prefix_match(&own_folder(prefix))?.collect();
     let names: Vec<&str> = parts.iter().map(AsRef::as_ref).collect();
@@ -211,25 +215,26 @@ pub(crate) fn own_object(prefix: &Path, key: &Path) -> Option<OwnObject> {
     }
 }
 
-/// The kind that the suffix of `key` stands for. [`Kind::Lock`] stands for all that share its keys.
+/// Infers the record kind from the suffix of `key`. [`Kind::Lock`] stands for every kind that uses
+/// the lock suffix.
 pub(crate) fn kind_of(key: &Path) -> Kind {
     if key.as_ref().ends_with(TICKET_SUFFIX) { Kind::Ticket } else { Kind::Lock }
 }
 
-/// The name for which [`key_of`] returns `key`, or `None` if there is no such name.
+/// Returns the name that [`key_of`] maps to `key`, or `None` if there is no such name.
 pub fn record_name(prefix: &Path, key: &Path) -> Option<String> {
     let below_prefix: Path = key.prefix_match(prefix)?.collect();
     let file = percent_decode_str(below_prefix.as_ref()).decode_utf8_lossy();
     let name = file.strip_suffix(RECORD_SUFFIX)?.to_owned();
 
-    // Another program's object may decode to an invalid name, or to the name of a lock that has
-    // another key: `%61.lock` is not the record of `a`.
+    // Check the round trip. Another program's object may decode to an invalid name, or to a name
+    // with a different key: `%61.lock` is not the record of `a`.
     let leads_back = key_of(Kind::Lock, prefix, &name).is_ok_and(|own_key| own_key == *key);
     leads_back.then_some(name)
 }
 
-/// Whether the library may keep a record or one of its own objects at `key`, so that a user's
-/// object must not be written there.
+/// Whether `key` is reserved for a record or one of the library's own objects. User objects must
+/// not be written there.
 pub(crate) fn is_reserved(prefix: &Path, key: &Path) -> bool {
     if record_name(prefix, key).is_some() {
         return true;
@@ -238,7 +243,7 @@ pub(crate) fn is_reserved(prefix: &Path, key: &Path) -> bool {
     first_part.is_some_and(|part| part.as_ref() == SCRATCH)
 }
 
-/// Says why `prefix` is not allowed, or returns `None` if it is.
+/// Returns why `prefix` is invalid, or `None` if it's valid.
 fn prefix_fault(prefix: &Path) -> Option<String> {
     let text = prefix.as_ref();
     if text.len() > MAX_PREFIX_BYTES {
@@ -251,7 +256,7 @@ fn prefix_fault(prefix: &Path) -> Option<String> {
             "it has {parts} parts, and at most {MAX_PREFIX_SEGMENTS} are allowed"
         ));
     }
-    // Azure refuses these, and a listing in XML cannot carry all of them.
+    // Azure rejects these characters, and XML listings can't represent some of them.
     if text.chars().any(|character| character.is_control() || is_noncharacter(character)) {
         return Some("it contains a control character or a noncharacter".to_owned());
     }
@@ -266,7 +271,8 @@ fn prefix_fault(prefix: &Path) -> Option<String> {
     })
 }
 
-/// Says why some key of `name` would be too long or too deep, or returns `None` if none would.
+/// Returns why a key derived from `name` would be too long or too deep, or `None` if all of them
+/// fit.
 fn size_fault(prefix: &Path, name: &str) -> Option<String> {
     let encoded_bytes = |segment: &str| PathPart::from(segment).as_ref().len();
     let (prefix_bytes, condition) = match prefix.as_ref().len() {
@@ -293,7 +299,7 @@ fn size_fault(prefix: &Path, name: &str) -> Option<String> {
     ))
 }
 
-/// Says why `name` is not allowed whatever its size, or returns `None` if it is.
+/// Returns why `name` is invalid, ignoring size limits, or `None` if it's valid.
 fn name_fault(name: &str) -> Option<String> {
     if name.is_empty() {
         return Some("it is empty".to_owned());
@@ -308,8 +314,8 @@ fn name_fault(name: &str) -> Option<String> {
             return Some(fault);
         }
 
-        // In a directory, the folder `a.lock` of the name `a.lock/b` would take the place of the
-        // file that is the record of `a`.
+        // In a directory store, the name `a.lock/b` needs a directory `a.lock`, which would collide
+        // with the record file of `a`.
         let is_folder = segments.peek().is_some();
         if is_folder && segment.ends_with(RECORD_SUFFIX) {
             return Some(format!("the part {segment:?} before a '/' ends in {RECORD_SUFFIX:?}"));
@@ -318,9 +324,9 @@ fn name_fault(name: &str) -> Option<String> {
     None
 }
 
-/// Says why `segment` is not allowed anywhere in a name, or returns `None` if it is.
+/// Returns why `segment` can't appear anywhere in a name, or `None` if it can.
 fn segment_fault(segment: &str) -> Option<String> {
-    // Keys have no empty parts, so `a//b` would be another name for `a/b`.
+    // Keys have no empty parts, so `a//b` would be an alias of `a/b`.
     if segment.is_empty() {
         return Some("it begins or ends with '/', or contains \"//\"".to_owned());
     }
@@ -334,14 +340,14 @@ fn segment_fault(segment: &str) -> Option<String> {
              same thing on every store"
         ));
     }
-    // The store sees only the encoded form, in which a backslash does no harm.
+    // The store sees only the encoded form, in which a backslash is harmless.
     changed_by_azure(PathPart::from(segment).as_ref())
 }
 
-/// Says how Azure would change this segment of a key, or returns `None` if it would keep it.
+/// Returns how Azure would alter this key segment, or `None` if it wouldn't.
 ///
-/// It does so without an error, so two keys would be one object: `Acme Inc/7` would count as done
-/// after `Acme Inc./7` has run. Windows changes the names of files in the same ways.
+/// Azure does this silently, so two keys would refer to one object: `Acme Inc/7` would count as
+/// done after `Acme Inc./7` had run. Windows alters file names in the same ways.
 fn changed_by_azure(encoded: &str) -> Option<String> {
     let fault = if encoded.ends_with('.') {
         "ends in a dot, which Azure drops"
@@ -353,16 +359,16 @@ fn changed_by_azure(encoded: &str) -> Option<String> {
     Some(format!("the part {:?} {fault}", percent_decode_str(encoded).decode_utf8_lossy()))
 }
 
-/// The [`look_alike`] of a segment, as a sentence.
+/// Formats the result of [`look_alike`] for an error message.
 fn look_alike_fault(segment: &str) -> Option<String> {
     let fault = look_alike(segment)?;
     Some(format!("the part {segment:?} has {fault}, so it looks like another name"))
 }
 
-/// Says what makes `text` look like a different text, or returns `None` if nothing does.
+/// Returns why `text` could be visually confused with a different string, or `None` if it couldn't.
 ///
-/// Two names that look the same in two configuration files would be two locks, and their users
-/// would not exclude each other (hazard H49).
+/// Names that differ but look the same in two configuration files would be separate locks, and
+/// their users wouldn't exclude each other (hazard H49).
 fn look_alike(text: &str) -> Option<&'static str> {
     let is_unusual_space = |character: char| character.is_whitespace() && character != ' ';
 
@@ -371,15 +377,15 @@ fn look_alike(text: &str) -> Option<&'static str> {
     } else if text.chars().any(|character| is_invisible(character) || is_unusual_space(character)) {
         Some("an invisible character or an unusual space")
     } else if !unicode_normalization::is_nfc(text) {
-        // For example, `é` can be one character, or `e` and an accent.
+        // For example, `é` can be a single character, or `e` plus a combining accent.
         Some("characters that are not in Unicode normalization form NFC")
     } else {
         None
     }
 }
 
-/// Whether `character` is displayed as nothing: a `Default_Ignorable_Code_Point` of Unicode 16, the
-/// blank of Braille, or one of the marks of annotations.
+/// Whether `character` renders as nothing: a Unicode 16 `Default_Ignorable_Code_Point`, the Braille
+/// blank, or an interlinear annotation mark.
 fn is_invisible(character: char) -> bool {
     matches!(
         u32::from(character),
@@ -403,13 +409,13 @@ fn is_invisible(character: char) -> bool {
     )
 }
 
-/// Whether Unicode has set `character` aside as one that is not meant for interchange.
+/// Whether `character` is a Unicode noncharacter, which isn't meant for interchange.
 fn is_noncharacter(character: char) -> bool {
     let code = u32::from(character);
     (0xFDD0..=0xFDEF).contains(&code) || code & 0xFFFE == 0xFFFE
 }
 
-/// Cuts a long name for an error message.
+/// Truncates a long name for an error message.
 fn shorten(name: &str) -> String {
     if name.len() <= 80 {
         return name.to_owned();

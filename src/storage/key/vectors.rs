@@ -1,5 +1,5 @@
-//! Checks keys and records against the test vectors that `docs/internals/protocol.md` offers to other
-//! clients.
+//! Checks keys and records against the test vectors that `docs/internals/protocol.md` publishes for
+//! other implementations.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ fn records_mean_what_the_vectors_say() {
             None => text(&fields.remove("text").unwrap()).to_owned(),
         };
 
-        // What is left of the vector is the meaning.
+        // The vector's remaining fields are the expected meaning.
         assert_eq!(meaning(&key, &body), vector, "{about}");
     }
 }

@@ -1,10 +1,11 @@
-//! Opens a [`RecordStore`], from a URL or on an [`ObjectStore`] that the caller has built.
+//! Opens a [`RecordStore`] from a URL or a user-supplied [`ObjectStore`].
 //!
-//! Opening sends no request to a bucket. It chooses the backend, works out the prefix, and refuses
-//! settings that are unknown or ambiguous. We are strict about those, because two processes that
-//! end up in different places would both acquire "the" lock, and neither would see an error.
+//! Opening sends no request to the bucket. It selects the backend, determines the prefix, and
+//! rejects unknown or ambiguous settings. We're strict because two processes that ended up at
+//! different locations would both acquire "the" lock, and neither would see an error.
 //!
-//! Begin with [`url()`]. Equal stores of one process get the same client from `shared_clients.rs`.
+//! Start with [`url()`]. Identically configured stores in one process share a client; see
+//! `shared_clients.rs`.
 
 #[cfg(feature = "__http")]
 mod shared_clients;
@@ -36,25 +37,26 @@ use crate::storage::key;
 use crate::storage::records::store::RecordStore;
 use crate::storage::transport::Transport;
 
-/// `leaselock run` keeps secret options out of the URL that it gives to its child. For each one it
-/// writes `withheld.NAME=ORIGIN` instead, which says where it has got that option from.
+/// `leaselock run` strips secret options from the URL that it passes to its child. It replaces each
+/// one with `withheld.NAME=ORIGIN`, where `ORIGIN` says where the option came from.
 const WITHHELD: &str = "withheld.";
 
-/// Opens the store at the URL `text`, and returns it with a form of the URL that is safe to print.
+/// Opens the store at the URL `text`. Also returns a version of the URL that is safe to print.
 ///
 /// # Errors
-/// The URL or an option is invalid, a withheld option is missing, or a directory cannot be used.
+/// Fails if the URL or an option is invalid, a withheld option is missing, or the directory is
+/// unusable.
 pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, String)> {
     let mut url = Url::parse(text).map_err(|error| not_a_url(text, error))?;
-    // az://CONTAINER@ACCOUNT… is another spelling of the form with `abfss`, which alone keeps the
-    // part before the `@`. The change cannot fail, since neither scheme is special to the parser.
+    // Treat az://CONTAINER@ACCOUNT… as an alias of the `abfss` form, which preserves the part
+    // before the `@`. `set_scheme` can't fail, since neither scheme is special to the parser.
     if url.scheme() == "az" && !url.username().is_empty() && azure_domain(&url).is_some() {
         let _ = url.set_scheme("abfss");
     }
     reject_misleading(text, &url)?;
 
-    // The options have to be taken out first, because `remove_secrets` drops the query. An option
-    // in the URL replaces the caller's option of the same spelling.
+    // Extract the options first, because `remove_secrets` drops the query. An option in the URL
+    // overrides a caller's option with the same spelling.
     options.store_options.extend(options_in(&url));
     remove_secrets(&mut url);
     require_withheld_options(&mut options)?;
@@ -86,8 +88,8 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
                 cloud::gcp::open(&url, options)
             })?
         }
-        // An `http` URL ends up here, as does an `https` URL whose host is of no known cloud, and
-        // so do the clouds whose Cargo feature is off.
+        // This covers `http` URLs, `https` URLs whose host isn't a known cloud, and clouds whose
+        // Cargo feature is disabled.
         other => return Err(unsupported(&url, &other)),
     };
     opened.prefix = full_prefix(&opened.prefix, &options)?;
@@ -95,7 +97,7 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     Ok((assemble(opened, options), printable))
 }
 
-/// Whether the URL `text` may be that of a cloud, and the system has no root certificates for it.
+/// Whether the URL `text` may refer to a cloud store, but the system has no root certificates.
 #[cfg_attr(not(feature = "__http"), allow(unused_variables))]
 pub(crate) fn lacks_root_certificates(text: &str, variables: &Variables) -> bool {
     #[cfg(feature = "__http")]
@@ -105,16 +107,16 @@ pub(crate) fn lacks_root_certificates(text: &str, variables: &Variables) -> bool
     false
 }
 
-/// Opens a store on the caller's own [`ObjectStore`], and returns it with a name to print.
+/// Opens a store on a user-supplied [`ObjectStore`]. Also returns a printable name for it.
 ///
 /// # Errors
-/// The prefix is invalid, or there are store options that could have no effect.
+/// Fails if the prefix is invalid, or if any store option would have no effect.
 pub(crate) fn object_store(
     objects: Arc<dyn ObjectStore>,
     mut options: OpenOptions,
 ) -> Result<(RecordStore, String)> {
     let printable = with_prefix(&objects.to_string(), options.prefix.as_deref());
-    // We cannot know whether its requests need file descriptors.
+    // Ignore the open-file limit, since we can't tell whether this client uses file descriptors.
     options.take_max_requests(None)?;
     let complaint = "a store that you built yourself has no options other than max_requests";
     reject_remaining_options(&options, complaint)?;
@@ -126,18 +128,18 @@ pub(crate) fn object_store(
     Ok((assemble(opened, options), printable))
 }
 
-/// A store on `objects` that are in this process, and that are dated by the clock of `options`.
+/// Opens a store on in-process `objects`, which must be timestamped by the clock in `options`.
 pub(crate) fn in_memory(objects: Arc<dyn ObjectStore>, options: OpenOptions) -> RecordStore {
     let opened = OpenedStore::custom(objects, Path::default());
     assemble(OpenedStore { backend: Backend::Memory, ..opened }, options)
 }
 
-/// A store on the caller's own [`ObjectStore`], with the clock and the randomness of `store`.
+/// Opens a store on a user-supplied [`ObjectStore`], reusing the clock and randomness of `store`.
 ///
-/// It is for `Store::objects_on`, where the users' objects are on another server than their locks.
-/// That the user has vouched for `store` says nothing about this server, which might ignore
-/// conditions and accept a former holder's write. So it always has to pass its own check. The
-/// prefix of `store` does not apply either.
+/// Used by `Store::objects_on`, where the user's objects and locks are on different servers. The
+/// new store must always pass its own check, even if the check is disabled for `store`: this server
+/// might ignore conditions and accept a former holder's write. It doesn't inherit the prefix of
+/// `store` either.
 pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStore>) -> RecordStore {
     let options = OpenOptions {
         clock: Arc::clone(&store.clock),
@@ -147,17 +149,17 @@ pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStor
     assemble(OpenedStore::custom(objects, Path::default()), options)
 }
 
-/// Makes the [`RecordStore`], and decides whether it has to pass the check of conditional writes.
+/// Builds the [`RecordStore`], and decides whether it needs the store check.
 fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
     if let Some(delete) = options.conditional_delete {
         opened.deleter = Some(Deleter::ByKey(delete));
     }
     let backend = &opened.backend;
 
-    // Some servers accept conditions and ignore them, which would give a lock two holders. So an
-    // unverified store is checked before its first lock. That takes hundreds of requests, which we
-    // save if the user vouches for the store, or if it is memory or a directory on a local disk,
-    // whose writes are atomic by construction.
+    // Some servers accept conditions but ignore them, which would give a lock two holders, so an
+    // unverified store is checked before its first lock. That takes hundreds of requests. Skip it
+    // if the user has disabled the check, or if the store is in memory or on a local disk, where
+    // writes are atomic by construction.
     let verifier = if !options.check || backend.is_local() {
         Verifier::trusted()
     } else if matches!(backend, Backend::Custom) && !options.simulates_bucket {
@@ -166,7 +168,8 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
         Verifier::unverified()
     };
     let identity = opened.identity;
-    // The program's own provider of credentials may choose the account. A directory ignores it.
+    // A custom credential provider may select the account, so it's part of the identity. Directory
+    // stores ignore the provider.
     #[cfg(feature = "__http")]
     let identity = match backend {
         Backend::Directory(_) => identity,
@@ -177,12 +180,14 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
     RecordStore::new(transport.with_hedging(options.hedges), verifier, identity)
 }
 
-/// The error for a `text` that cannot be parsed. Mostly it is a plain path, so we suggest its URL.
+/// Returns the error for a `text` that doesn't parse as a URL. It's usually a plain path, so we
+/// suggest the corresponding URL.
 fn not_a_url(text: &str, error: url::ParseError) -> Error {
     let fault = "it is not a URL such as s3://bucket/prefix or file:///directory";
     let invalid = invalid_url(text, fault);
 
-    // The message hides a text that begins like this, so the user could not see the mistake.
+    // The message redacts text that starts with a quote or `$`, so the hint has to name the
+    // mistake.
     if text.starts_with(['"', '\'']) {
         return invalid.with_hint("remove the quotes around it");
     }
@@ -200,8 +205,8 @@ fn not_a_url(text: &str, error: url::ParseError) -> Error {
         );
     }
 
-    // The hint repeats only a plain path, because any other text may be a secret. Windows has no
-    // directory store, so neither of the two hints below would help there.
+    // Echo only a plain path in the hint, since any other text may be a secret. Neither hint
+    // applies on Windows, which has no directory store.
     if cfg!(unix)
         && redact::is_plain(text)
         && !text.contains(':')
@@ -210,21 +215,24 @@ fn not_a_url(text: &str, error: url::ParseError) -> Error {
     {
         return invalid.with_hint(format!("for a directory, write {url}"));
     }
-    // A path with a random name, such as that of `mktemp`, looks like a key that begins with a slash.
+    // A path with a random name, such as one from `mktemp`, looks like a secret key that starts
+    // with a slash, so don't echo it.
     if cfg!(unix) && text.starts_with(['/', '.']) {
         return invalid.with_hint("for a directory, write file:// before its absolute path");
     }
     invalid.caused_by(error)
 }
 
-/// Refuses a URL that would silently lead to another place than its author means.
+/// Rejects a URL that would silently point somewhere other than its author intended.
 fn reject_misleading(text: &str, url: &Url) -> Result<()> {
-    // The parser passes over white space around a URL, and over line breaks within it.
+    // Check both the raw and the parsed URL: the parser drops surrounding whitespace and embedded
+    // line breaks.
     if let Some(fault) = redact::misplaced_secret(text).or(redact::misplaced_secret(url.as_str())) {
         return Err(invalid_url(text, fault));
     }
-    // If we ignored the fragment, `team#1` and `team#2` would be one store. An empty one counts too,
-    // as in `lang=C#`. The error does not quote it, because it may be the rest of a secret.
+    // Ignoring the fragment would make `team#1` and `team#2` the same store. An empty fragment, as
+    // in `lang=C#`, is rejected too. Don't quote it in the error, since it may be the tail of a
+    // secret.
     if url.fragment().is_some() {
         let fault = "it continues with a #, which begins a URL fragment";
         return Err(invalid_url(text, fault).with_hint(
@@ -235,15 +243,15 @@ fn reject_misleading(text: &str, url: &Url) -> Result<()> {
         _ if before_query(text).trim().contains(['\t', '\n', '\r']) => {
             "it has a tab or a line break, which would be ignored; remove it"
         }
-        // The parser turns a backslash into a slash in an `https` URL, but not in one such as
-        // `s3://`, so the same prefix would name different records in the two. We look at `text`,
-        // because `url` no longer shows it. In the query, a backslash stays as it is.
+        // The parser turns backslashes into slashes in `https` URLs but not in, say, `s3://` URLs,
+        // so the same prefix would name different records. Check `text`, since `url` has already
+        // been normalised. Backslashes in the query are left alone.
         "https" if before_query(text).contains('\\') => {
             "a backslash would be read as a slash; write it as %5C"
         }
-        // In az://container@account, `remove_secrets` would drop the container as a user's name,
-        // and the account would be taken for the container. It keeps that part only for `abfs` and
-        // `abfss`.
+        // In az://container@account, `remove_secrets` would drop the container as if it were a
+        // username, and the account would be mistaken for the container. It preserves that part
+        // only for `abfs` and `abfss`.
         "az" | "adl" | "azure" if !url.username().is_empty() => {
             "write az://CONTAINER/PREFIX, or abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PREFIX"
         }
@@ -252,8 +260,8 @@ fn reject_misleading(text: &str, url: &Url) -> Result<()> {
     Err(invalid_url(text, fault))
 }
 
-/// Refuses an option that has run into a secret one, for lack of a `&` or a line break between them.
-/// Later errors would quote it as a host, a profile or a file.
+/// Rejects an option whose value has swallowed a secret option because of a missing `&` or line
+/// break. Later errors would otherwise print the secret as part of a host, profile or file name.
 fn reject_joined_options(options: &OpenOptions) -> Result<()> {
     for (name, value) in &options.store_options {
         if redact::has_swallowed_secret(name, value) {
@@ -266,11 +274,11 @@ fn reject_joined_options(options: &OpenOptions) -> Result<()> {
     Ok(())
 }
 
-/// Takes the notes about [`WITHHELD`] options out of `options`, and checks that the caller has given
-/// each of them again.
+/// Removes the [`WITHHELD`] placeholders from `options`, and checks that the caller has supplied
+/// each withheld option again.
 ///
-/// Without its key we would go on to whatever identity the host has. A connection string or a key
-/// of Google may also name the server, so not even a provider of credentials can replace them.
+/// Without a withheld key, we'd fall back to whatever identity the host has. Even a credential
+/// provider is no substitute, because a connection string or a Google key may also name the server.
 fn require_withheld_options(options: &mut OpenOptions) -> Result<()> {
     let all = std::mem::take(&mut options.store_options);
     let (notes, given): (BTreeMap<_, _>, _) =
@@ -297,9 +305,9 @@ fn require_withheld_options(options: &mut OpenOptions) -> Result<()> {
     ))
 }
 
-/// The kind of store that `url` names. `text` is the URL as the user wrote it.
+/// Returns the kind of store that `url` refers to. `text` is the URL as the user wrote it.
 fn scheme_of(text: &str, url: &Url) -> Result<ObjectStoreScheme> {
-    // `object_store` takes the hosts of national clouds for plain web servers.
+    // `object_store` mistakes the hosts of national clouds for plain web servers.
     if url.scheme() == "https" {
         let host = url.host_str().unwrap_or_default();
         if azure_domain(url).is_some() {
@@ -310,19 +318,19 @@ fn scheme_of(text: &str, url: &Url) -> Result<ObjectStoreScheme> {
         }
     }
 
-    // `object_store` also returns a prefix, but misreads that of some URLs. We parse the path
-    // ourselves, and hide it here.
+    // `object_store` also extracts a prefix, but gets it wrong for some URLs. We parse the path
+    // ourselves, so strip it here.
     let mut without_path = url.clone();
     without_path.set_path("/");
 
     let (scheme, _prefix) = ObjectStoreScheme::parse(&without_path).map_err(|_| {
-        // We leave out the cause, because it quotes the URL. One of an unknown form may have
-        // secrets where we do not expect them.
+        // Omit the cause, because it quotes the URL. A URL of unknown form may have secrets in
+        // unexpected places.
         let fault = "its scheme or form is unknown; use s3, gs, az, abfs, abfss, file or memory";
         let invalid = invalid_url(text, fault);
 
-        // In s3:/bucket or s3:bucket, the bucket is read as a part of the path. The hint only
-        // repeats a path that can have no password in it.
+        // In s3:/bucket or s3:bucket, the bucket is parsed as part of the path. Echo the path in
+        // the hint only if it can't contain a password.
         let is_cloud = ["s3", "s3a", "gs", "az", "azure"].contains(&url.scheme());
         let path = url.path().trim_start_matches('/');
         let is_safe = redact::is_plain(path) && !text.contains('@');
@@ -334,7 +342,8 @@ fn scheme_of(text: &str, url: &Url) -> Result<ObjectStoreScheme> {
     Ok(scheme)
 }
 
-/// The error for a kind of store that `object_store` knows, but that this build cannot use.
+/// Returns the error for a kind of store that `object_store` recognises but this build doesn't
+/// support.
 fn unsupported(url: &Url, scheme: &ObjectStoreScheme) -> Error {
     let missing = match scheme {
         ObjectStoreScheme::Http if looks_like_azurite(url) => {
@@ -351,17 +360,17 @@ fn unsupported(url: &Url, scheme: &ObjectStoreScheme) -> Error {
         ObjectStoreScheme::AmazonS3 => "the Cargo feature `aws`",
         ObjectStoreScheme::MicrosoftAzure => "the Cargo feature `azure`",
         ObjectStoreScheme::GoogleCloudStorage => "the Cargo feature `gcp`",
-        // Only a kind that a later `object_store` adds: directories and memory are always built in.
+        // Only reachable if `object_store` adds a kind: directories and memory are always built in.
         _ => "support for it",
     };
     invalid_url(url.as_str(), &format!("leaselock was built without {missing}"))
 }
 
-/// Makes a new and empty store in this process. To open the same URL again gives another one, whose
-/// locks do not exclude those of the first.
+/// Creates an empty in-memory store. Opening the same URL again creates a separate store, whose
+/// locks are independent of the first one's.
 ///
 /// # Errors
-/// There is a store option, or the URL's path is not a valid prefix.
+/// Fails if any store option is set, or if the URL's path isn't a valid prefix.
 fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     reject_remaining_options(options, "memory:// has no options")?;
     let memory = Arc::new(MemoryStore::default());
@@ -371,24 +380,24 @@ fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
         backend: Backend::Memory,
         listing: None,
         prefix: prefix_in(url, url.path())?,
-        // Each opening makes a new store, so no other one can be the same.
+        // Every call creates a new store, so it's never the same as another.
         identity: None,
         limiter: None,
     })
 }
 
-/// Opens the directory of a `file://` URL. A missing one is only created with the option
-/// `create=true`, which we take out of `options`.
+/// Opens the directory of a `file://` URL. A missing directory is created only if `create=true` is
+/// set. That option is removed from `options`.
 ///
 /// # Errors
-/// There is another option, or the directory is missing or cannot hold locks.
+/// Fails if any other option remains, or if the directory is missing or can't hold locks.
 #[cfg(unix)]
 fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     use crate::platform::DirectoryStore;
     use crate::storage::backend::identity::StoreIdentity;
 
-    // A missing directory may be a share that is not mounted. If we created it unasked, it would
-    // hold locks that exclude the processes of this host only.
+    // Don't create the directory by default. It may be a network share that isn't mounted, and
+    // locks in a local replacement would only exclude processes on this host.
     let may_create = match options.store_options.remove("create").as_deref() {
         None | Some("false") => false,
         Some("true") => true,
@@ -405,33 +414,32 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         if may_create { DirectoryStore::create(&root) } else { DirectoryStore::open(&root) };
     let directory = opened.map_err(|error| unusable_directory(&root, error))?;
 
-    // The path is resolved, so that a quorum notices a directory that is listed again through a
-    // link. If that fails, we make do with what we have.
+    // Resolve symlinks so that a quorum can detect the same directory listed twice. If that fails,
+    // use the path as given.
     let real_path = std::fs::canonicalize(&root).unwrap_or(root);
     Ok(OpenedStore {
         objects: Arc::new(directory.clone()),
         deleter: Some(Deleter::ByKey(Arc::new(directory.clone()))),
         backend: Backend::Directory(directory),
         listing: None,
-        // The whole path of the URL is the root of the store, so none is left for a prefix.
+        // The URL's whole path is the store's root, so there is no prefix.
         prefix: Path::default(),
         identity: Some(StoreIdentity::new(real_path, ())),
         limiter: Some(options.new_limiter()),
     })
 }
 
-/// Refuses the URL. The directory store's conditional writes are only known to be atomic with the
-/// file operations of Unix.
+/// Always fails. The directory store's conditional writes are only known to be atomic with Unix
+/// file operations.
 #[cfg(windows)]
 fn open_directory(url: &Url, _options: &mut OpenOptions) -> Result<OpenedStore> {
     let hint = "use a bucket (s3://, az:// or gs://), or memory:/// for locks within one process";
     Err(invalid_url(url.as_str(), "a directory cannot hold locks on Windows").with_hint(hint))
 }
 
-/// The error for a directory that cannot be opened or created.
+/// Returns the error for a directory that can't be opened or created.
 ///
-/// `hints::explain` recognises common causes, such as a full disk, and returns an error with a
-/// message and a hint for each.
+/// `hints::explain` supplies a message and a hint for common causes, such as a full disk.
 #[cfg(unix)]
 fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Error {
     use object_store::Error::{NotFound, NotSupported, PermissionDenied};
@@ -440,16 +448,16 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
 
     let kind = match error {
         PermissionDenied { .. } => ErrorKind::PermissionDenied,
-        // Whatever else is wrong, there is no usable store at this path.
+        // Any other error also means that there's no usable store at this path.
         _ => ErrorKind::StoreNotFound,
     };
     let unusable = Error::new(kind, format!("the directory {} cannot hold locks", root.display()));
 
     match hints::explain(&error) {
-        // The explanation of a missing directory (`NotFound`) or of a bucket that is mounted as one
-        // (`NotSupported`) names the directory and has the right kind already.
+        // For a missing directory (`NotFound`) or a mounted bucket (`NotSupported`), the
+        // explanation already names the directory and has the right kind.
         Some(explanation) if matches!(error, NotFound { .. } | NotSupported { .. }) => explanation,
-        // Any other may not name the directory, so we keep our message and take only the hint.
+        // Other explanations may not name the directory, so keep our message and use only the hint.
         Some(explanation) => {
             unusable.with_hint(explanation.hint().unwrap_or_default()).caused_by(error)
         }
@@ -457,12 +465,12 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
     }
 }
 
-/// The prefix from the URL, followed by the prefix from the options, if there is one. All keys of
-/// the store are below it, so processes only share locks if it is equal.
+/// Appends the prefix in `options`, if any, to the URL's prefix. All of the store's keys are under
+/// the result, so processes share locks only if it matches.
 ///
 /// # Errors
-/// The prefix from the options has an empty segment, a `.` or `..`, a control character, or a store
-/// option. Or the whole prefix breaks a [rule](key::check_prefix).
+/// Fails if the prefix in `options` contains an empty segment, `.` or `..`, a control character, or
+/// a store option. Also fails if the combined prefix breaks a [rule](key::check_prefix).
 fn full_prefix(from_url: &Path, options: &OpenOptions) -> Result<Path> {
     let below = options.prefix.as_deref().unwrap_or_default();
     if redact::has_option(below) {
@@ -477,9 +485,11 @@ fn full_prefix(from_url: &Path, options: &OpenOptions) -> Result<Path> {
     Ok(prefix)
 }
 
-/// Refuses any store option that the caller has not consumed, with a message that begins with
-/// `complaint`. To ignore it would hide a typing error, or an option meant for another store. The
-/// message names only the first, and never shows a value, which may be a secret.
+/// Rejects any store option that the caller hasn't consumed, since ignoring it would hide a typo or
+/// an option meant for a different store.
+///
+/// The message starts with `complaint` and names only the first such option. It never shows the
+/// value, which may be a secret.
 fn reject_remaining_options(options: &OpenOptions, complaint: &str) -> Result<()> {
     let Some((name, value)) = options.store_options.first_key_value() else { return Ok(()) };
     let message = format!("{complaint}: remove {}", option_name(name, value));

@@ -1,15 +1,14 @@
-//! Lets equal stores of one process share a client: its credentials, its connections, and its
-//! bound on requests.
+//! Lets identically configured stores in one process share a client, including its credentials,
+//! connections and request limit.
 //!
-//! Task queues and batch frameworks open a store for each task, or unpickle one. With a client of
-//! its own, each task would fetch credentials from a service that throttles, and make new
-//! connections. So we keep the clients of the buckets that were opened last, also when no store
-//! uses them at the moment. Everything above the client, such as locks and a shutdown,
-//! still belongs to one store.
+//! Task queues and batch frameworks open or unpickle a store for every task. With a client each,
+//! every task would open new connections and fetch credentials from a rate-limited service. So we
+//! cache the clients of the most recently opened buckets, even while no store is using them.
+//! Everything above the client, such as locks and shutdown, remains per store.
 //!
-//! A store must never act with the credentials of a different one. Two stores therefore count as
-//! equal only if everything from which a client is made is equal: see [`ClientKey`]. A needless
-//! difference merely costs a new client.
+//! A store must never use a different store's credentials. Stores therefore share a client only if
+//! everything used to build it is equal; see [`ClientKey`]. An irrelevant difference only costs an
+//! extra client.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -26,30 +25,31 @@ use crate::storage::backend::OpenedStore;
 use crate::storage::config::credentials::Callback;
 use crate::storage::config::options::OpenOptions;
 
-/// How many clients we keep. A process rarely uses more stores at a time. One that does loses only
-/// the sharing, because a store keeps its client alive when we forget it.
+/// Maximum number of cached clients. A process rarely uses more stores at once. If it does, it only
+/// loses the sharing, because a store keeps its client alive after eviction.
 const CAPACITY: usize = 16;
 
-/// AWS Lambda sets this variable anew for each call of a function, and it is no setting.
+/// Excluded from the key: AWS Lambda changes this variable on every invocation, and it isn't a
+/// setting.
 const TRACE_VARIABLE: &str = "_X_AMZN_TRACE_ID";
 
-/// Variables that begin like this may name a file with credentials, settings or certificates.
+/// Prefixes of variables that may point to a credentials, settings or certificate file.
 const FILE_VARIABLES: [&str; 5] = ["AWS_", "AZURE_", "GOOGLE_", "SERVICE_ACCOUNT", "SSL_"];
 
-/// The files below the home directory that are read although no variable names them.
+/// Files in the home directory that are read even if no variable points to them.
 const HOME_FILES: [&str; 2] = [".aws/config", ".aws/credentials"];
 
-/// The file that `gcloud auth application-default login` writes into the folder of `gcloud`.
+/// The file that `gcloud auth application-default login` writes to the `gcloud` config directory.
 const ADC_FILE: &str = "application_default_credentials.json";
 
-/// A forked child starts without clients. Those of its parent have sockets that the parent goes on
-/// using, and belong to a runtime that has no threads in the child (hazard H22).
+/// A forked child starts with an empty cache. The parent's clients have sockets that the parent is
+/// still using, and belong to a runtime whose threads don't exist in the child (hazard H22).
 static CLIENTS: ProcessLocal<Mutex<RecentClients>> = ProcessLocal::new();
 
-/// Returns the client of an equal store, or else the one that `open` makes for `url` and `options`.
+/// Returns the cached client for `url` and `options`, or calls `open` to create one.
 ///
 /// # Errors
-/// Those of `open`, which are not remembered.
+/// Returns any error from `open`. Errors aren't cached.
 pub(super) fn get_or_open(
     url: &Url,
     options: &mut OpenOptions,
@@ -65,8 +65,8 @@ pub(super) fn get_or_open(
         return Ok(shared);
     }
 
-    // Opening reads files, which may hang, so we must not hold the mutex meanwhile. If another
-    // thread was faster, we take its client. Ours has not sent a request yet.
+    // Don't hold the mutex while opening: it reads files, which may hang. If another thread gets
+    // there first, use its client. Ours hasn't sent any requests yet.
     let opened = open(options)?;
     let mut clients = clients.lock();
     if let Some(shared) = clients.reuse(&key) {
@@ -74,13 +74,13 @@ pub(super) fn get_or_open(
     }
     let evicted = clients.insert(key, opened.clone());
 
-    // Dropping a client may run the destructor of the program's provider of credentials.
+    // Unlock first: dropping a client may run the destructor of the user's credential provider.
     drop(clients);
     drop(evicted);
     Ok(opened)
 }
 
-/// Everything from which a client is made. It has no `Debug`, because it contains secrets.
+/// Everything used to build a client. Doesn't implement `Debug`, because it contains secrets.
 #[derive(PartialEq, Eq)]
 struct ClientKey {
     url: Url,
@@ -90,12 +90,13 @@ struct ClientKey {
     check: bool,
     own_credentials: Option<usize>,
     root_certificates: Vec<Vec<u8>>,
-    /// We compare all variables, because a profile can name a program that hands out credentials,
-    /// and we cannot know which variables that reads.
+    /// Compared in full, because a profile can name a credential process, and we can't know which
+    /// environment variables it reads.
     variables: BTreeMap<OsString, OsString>,
-    /// Settings may name files by relative paths.
+    /// The working directory, since settings may contain relative paths.
     directory: Option<PathBuf>,
-    /// A store that is opened after a new login must not go on with the former identity.
+    /// The versions of referenced files, so that a store opened after a new login doesn't reuse the
+    /// old identity.
     files: Vec<Option<FileVersion>>,
 }
 
@@ -105,7 +106,7 @@ impl ClientKey {
         let variables: BTreeMap<_, _> =
             relevant.map(|(name, value)| (name.clone(), value.clone())).collect();
 
-        // We do not know which settings are paths. Any other value just names no file.
+        // We don't know which settings are paths, so try them all. The others won't match a file.
         let mut paths: Vec<PathBuf> = options.store_options.values().map(PathBuf::from).collect();
         for (name, value) in &variables {
             let name = name.to_string_lossy();
@@ -120,7 +121,7 @@ impl ClientKey {
             paths.push(parent.join(platform::GCLOUD_DIR).join(ADC_FILE));
         }
         if let Some(home) = options.variables.home() {
-            // Amazon's tools allow a path to begin with a tilde.
+            // AWS tools expand a leading tilde.
             for path in &mut paths {
                 if let Ok(below_home) = path.strip_prefix("~") {
                     *path = home.join(below_home);
@@ -144,20 +145,20 @@ impl ClientKey {
     }
 }
 
-/// `None` if there is no regular file at `path`.
+/// Returns `None` if there is no regular file at `path`.
 fn version_of(path: &Path) -> Option<FileVersion> {
     let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
     Some(FileVersion::of(&metadata))
 }
 
-/// At most [`CAPACITY`] clients, with the one that was asked for last at the end.
+/// An LRU cache of at most [`CAPACITY`] clients, with the most recently used one last.
 #[derive(Default)]
 struct RecentClients {
     clients: Vec<(ClientKey, OpenedStore)>,
 }
 
 impl RecentClients {
-    /// Returns the client for `key`, and makes it the last one to be evicted.
+    /// Returns the client for `key`, and marks it as most recently used.
     fn reuse(&mut self, key: &ClientKey) -> Option<OpenedStore> {
         let index = self.clients.iter().position(|(known, _)| known == key)?;
         let (key, client) = self.clients.remove(index);
@@ -165,7 +166,7 @@ impl RecentClients {
         Some(client)
     }
 
-    /// Adds a client, and returns the one that has had to make room for it.
+    /// Adds a client, and returns the evicted one, if any.
     fn insert(&mut self, key: ClientKey, client: OpenedStore) -> Option<OpenedStore> {
         self.clients.push((key, client));
         if self.clients.len() <= CAPACITY {

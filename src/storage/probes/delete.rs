@@ -1,9 +1,9 @@
 //! Checks whether a store can delete records safely (hazard H63).
 //!
-//! Some servers ignore the condition of a delete. Others honour it in sequence, but let both an
-//! update and a delete of one version succeed if they arrive together. Either would remove the entry
-//! of a holder, so each run of pruning first tries both on scratch objects. The result is not cached:
-//! the check is cheap beside a run, and a server can change between two of them.
+//! Some servers ignore the condition on a delete. Others honour it for sequential requests, but let
+//! a concurrent update and delete of the same version both succeed. Either bug could remove a
+//! holder's entry, so every prune first tests for both on scratch objects. The result isn't cached:
+//! the check is cheap compared with a prune, and the server can change between prunes.
 
 use std::time::Duration;
 
@@ -20,42 +20,46 @@ use crate::storage::records::delete::{Candidate, Deletion};
 use crate::storage::records::store::RecordStore;
 use crate::storage::transport::error::RequestError;
 
-/// SeaweedFS 4.48 with versions loses about a third of the races. Much rarer faults stay undetected.
+/// Number of races to run. SeaweedFS 4.48 with versioning fails about a third of them. Much rarer
+/// faults go undetected.
 const RACES: usize = 50;
-/// Each race has an object of its own. One after the other, they would be slow on a distant store.
+/// Races run concurrently, each on its own object. Running them serially would be slow on a distant
+/// store.
 const RACES_AT_ONCE: usize = 5;
-/// No races begin later than this after the first.
+/// No new race starts once this long has passed since the first.
 const RACING_TIME: Duration = Duration::from_secs(15);
-/// Some stores accept one write a second to an object, and throttle both sides of a race that follows
-/// its creation at once. After an unclear race, the others therefore wait this long.
+/// Delay between writing an object and racing on it, used once any race has been inconclusive. Some
+/// stores accept one write per second per object, and would throttle both sides of a race that
+/// immediately follows the object's creation.
 const REST: Duration = Duration::from_millis(1100);
 
-/// What the check has found.
+/// The result of the deletion check.
 #[derive(Debug)]
 pub(crate) struct DeletionCheck {
-    /// Why no record may be deleted, if that is so.
+    /// If set, records must not be deleted, and this says why.
     pub(crate) unfit: Option<Error>,
-    /// Whether the store takes the update of a missing object for a creation. A late renewal would
-    /// then bring back a ticket that was deleted.
+    /// Whether updating a missing object creates it. If so, a late renewal would resurrect a
+    /// deleted ticket.
     pub(crate) updates_create: bool,
 }
 
-/// How a race has ended in which the store made no mistake.
+/// The outcome of a race in which the store didn't misbehave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Race {
-    /// Both requests had a clear answer.
+    /// Both requests got a definite response.
     Decided,
-    /// One had none, so the race proves nothing.
+    /// A request got no definite response, so the race proves nothing.
     Unclear,
 }
 
 impl RecordStore {
-    /// Checks the conditional delete, with about 350 requests for scratch objects.
+    /// Tests conditional deletes on scratch objects. Takes about 350 requests.
     ///
     /// # Errors
-    /// The store denies a request, gives too few clear answers, or cannot even hold locks.
+    /// Fails if the store denies a request, gives too few definite responses, or can't hold locks
+    /// at all.
     pub(crate) async fn check_deletion(&self) -> Result<DeletionCheck> {
-        // This finds out in which form the store wants its conditions.
+        // This determines the format in which the store expects conditions.
         self.ensure_basic_check().await?;
         // Unlike a renewal or a release, pruning can wait until the store is repaired.
         self.verifier.ensure_no_proof()?;
@@ -74,11 +78,13 @@ impl RecordStore {
         Ok(DeletionCheck { unfit, updates_create })
     }
 
-    /// Runs the check, and adds it to the `steps` of a store that can hold locks. Locks do not need
-    /// it, so it can only warn. A store of the caller's own has no conditional delete to check.
+    /// Runs the deletion check on a store that can hold locks, and adds the result to `steps`.
+    ///
+    /// Locks don't need conditional deletes, so a failure is only a warning. No step is added if
+    /// the store has no conditional delete, as with a user-supplied client.
     ///
     /// # Errors
-    /// As [`check_conditional_delete`](Self::check_conditional_delete).
+    /// Same as [`check_conditional_delete`](Self::check_conditional_delete).
     pub(super) async fn diagnose_deletion(&self, steps: &mut Steps) -> Result<()> {
         let began = self.transport.now();
         let checked = self.check_conditional_delete().await;
@@ -96,8 +102,8 @@ impl RecordStore {
         checked
     }
 
-    /// Reads and deletes the record at `absent` as pruning would, with the version of `scratch`. That
-    /// only shows whether we are permitted to. The store must have passed the check.
+    /// Tests whether we have permission to prune, by reading and deleting the nonexistent record
+    /// `absent` with the version of `scratch`. The store must have passed the deletion check.
     pub(super) async fn try_record_deletion(
         &self,
         scratch: &DeleteTarget,
@@ -108,7 +114,8 @@ impl RecordStore {
     }
 
     /// # Errors
-    /// [`UnfitStore`](ErrorKind::UnfitStore) if the store fails. Other kinds are no verdict.
+    /// Returns [`UnfitStore`](ErrorKind::UnfitStore) if the store fails the check. Any other kind
+    /// is inconclusive.
     async fn check_conditional_delete(&self) -> Result<()> {
         if !self.transport.has_conditional_delete() {
             return Err(fault("leaselock has no conditional delete for this kind of store"));
@@ -137,8 +144,8 @@ impl RecordStore {
         Ok(())
     }
 
-    /// Tries to update an object that has never existed, with the version of the one at `key`.
-    /// Returns whether that has created it.
+    /// Returns whether updating an object that has never existed creates it. The update borrows the
+    /// version of a new scratch object at `key`.
     async fn update_missing_object(&self, key: Path) -> Result<bool> {
         let (_, version) = self.create_scratch(&key).await?;
         let update = |missing: Path| async move {
@@ -147,7 +154,8 @@ impl RecordStore {
         self.with_scratch_key(update).await
     }
 
-    /// Deletes a stale and then the current version, and updates the deleted object.
+    /// Tests the sequential cases: deleting a stale version, deleting the current version, and
+    /// updating the deleted object.
     async fn delete_in_sequence(&self, key: Path) -> Result<()> {
         let (stale, version) = self.create_scratch(&key).await?;
         if self.write_scratch(&key, Some(&version)).await?.is_none() {
@@ -161,26 +169,27 @@ impl RecordStore {
         }
 
         self.delete_if_unchanged(&current.target).await?;
-        // An object with another version comes from a late copy of the creation.
+        // A leftover object with a different version comes from a delayed duplicate of our create.
         let left = self.read_candidate(&key).await?.and_then(|left| left.read.version);
         if left.is_some_and(|left| left.is(&version)) {
             return Err(fault("a delete of the current version leaves the object"));
         }
 
-        // Whoever had read the record before its deletion would bring it back with its old counter.
+        // Otherwise a process that read a record before its deletion could resurrect it with its
+        // old counter.
         if self.does_update_create(&key, &version, self.prune_retry_policy()).await? {
             return Err(fault("an update of a deleted object creates it again"));
         }
         Ok(())
     }
 
-    /// Creates an object, lets it `rest`, and sends an update and a delete of it together. At most one
-    /// may succeed.
+    /// Creates an object, waits for `rest`, then races an update against a delete. At most one may
+    /// succeed.
     async fn race(&self, key: Path, rest: Duration) -> Result<Race> {
         let created = self.write_scratch(&key, None).await?;
 
-        // A late copy of the creation could bring the first version back between the delete and the
-        // update, and a sound store would then apply both. So we race for the second version.
+        // Race on the second version. A delayed duplicate of the create could restore the first one
+        // between the delete and the update, and even a correct store would then apply both.
         if let Some(first) = created
             && self.transport.backend().may_repeat_versions()
         {
@@ -202,7 +211,8 @@ impl RecordStore {
 
         let record = self.empty_record(&key);
         let update = self.compare_and_swap(&key, Some(&version), &record, policy);
-        // A delete has no body, and would mostly be over before the store looks at the update.
+        // Delay the delete. It has no body, so it would usually finish before the store even
+        // evaluated the update.
         let delay = self.rng.up_to(self.write_time());
         let delete = async {
             self.pause(delay).await;
@@ -212,7 +222,7 @@ impl RecordStore {
         let both_won = || fault("an update and a delete of the same version both succeeded");
         match join(update, delete).await {
             (WriteOutcome::Applied(_), Ok(())) => Err(both_won()),
-            // The store may have deleted the new version, whatever it has answered.
+            // The store may have deleted the new version despite returning an error.
             (WriteOutcome::Applied(_), Err(_)) if self.read_candidate(&key).await?.is_none() => {
                 Err(both_won())
             }
@@ -220,8 +230,9 @@ impl RecordStore {
                 WriteOutcome::Applied(_) | WriteOutcome::Conflict(_),
                 Ok(()) | Err(RequestError::PreconditionFailed(_)),
             ) => Ok(Race::Decided),
-            // A store with a strict limit throttles the loser before it looks at its condition. One that
-            // is merely overloaded has shown nothing, so the delete has to lose once it gets through.
+            // A store with a strict rate limit throttles the loser before evaluating its condition.
+            // But the store might just be overloaded, which proves nothing, so retry the delete and
+            // require it to be refused.
             (WriteOutcome::Applied(_), Err(error)) if error.is_throttled() => {
                 match self.delete_if_unchanged(&contested.target).await {
                     Ok(Deletion::Refused) => Ok(Race::Decided),
@@ -239,7 +250,7 @@ impl RecordStore {
         }
     }
 
-    /// Runs `step` with the key of a new scratch object, which it removes afterwards.
+    /// Runs `step` with a fresh scratch key, then tries to delete the object at that key.
     pub(super) async fn with_scratch_key<T, F: Future<Output = T>>(
         &self,
         step: impl FnOnce(Path) -> F,
@@ -254,7 +265,7 @@ impl RecordStore {
         self.transport.scratch_folder().join(format!("{SCRATCH_PREFIX}{:032x}", self.rng.bits()))
     }
 
-    /// Creates the object at `key`, and returns it as a read finds it.
+    /// Creates the object at `key`, and reads it back.
     pub(super) async fn create_scratch(&self, key: &Path) -> Result<(Candidate, Version)> {
         self.write_scratch(key, None).await?;
         self.read_scratch(key).await
@@ -269,7 +280,8 @@ impl RecordStore {
         Ok((found, version))
     }
 
-    /// Writes a scratch object just as records are written, and returns its version if that was applied.
+    /// Writes a scratch object the same way as a record. Returns the new version, or `None` on a
+    /// conflict.
     async fn write_scratch(
         &self,
         key: &Path,

@@ -1,8 +1,8 @@
-//! Tries the requests that queues, retentions and pruning need, for a diagnosis.
+//! Tests the requests that queues, retention and pruning need, as part of a diagnosis.
 //!
-//! A policy may treat records, queues and scratch objects differently, so a scratch object alone does
-//! not show what is permitted. A store judges the permission before it looks for the object, though.
-//! We therefore update and delete objects that do not exist, at the keys in question. That changes
+//! An access policy may treat records, queues and scratch objects differently, so testing a scratch
+//! object alone doesn't show what is permitted. But a store checks permissions before it looks up
+//! the object, so we can update and delete nonexistent objects at keys of each kind. That changes
 //! nothing, and leaves nothing behind if this process is killed.
 
 use std::time::Duration;
@@ -27,12 +27,12 @@ use crate::storage::transport::error::RequestError;
 use crate::storage::transport::retry::OnOutage;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
 
-/// How many successes and how many errors the trial of the clock asks for. The monitor of dates has
-/// also seen the answers of the whole check before.
+/// Number of successful responses, and of error responses, that the clock probe samples. The date
+/// monitor has also seen all responses from the preceding store check.
 const DATED_RESPONSES: usize = 3;
 
 impl RecordStore {
-    /// Runs every check, whatever is known about the store already.
+    /// Runs every check and probe, regardless of earlier results.
     pub(crate) async fn diagnose_features(&self, purpose: Purpose) -> Diagnosis {
         let mut steps = self.diagnose(purpose).await;
         let features = match advice::problem_of_check(&steps) {
@@ -47,7 +47,7 @@ impl RecordStore {
     }
 
     /// # Errors
-    /// Not even the object at `scratch` could be created.
+    /// Fails if even the object at `scratch` can't be created.
     async fn try_features(&self, scratch: Path, steps: &mut Steps) -> Result<Vec<Support>> {
         let conditional_delete = self.diagnose_deletion(steps).await;
 
@@ -72,7 +72,8 @@ impl RecordStore {
         let record = key::key_of(Kind::Lock, &self.prefix, &name)?;
         let ticket = key::ticket_folder(&self.prefix, &record).join("waiter");
 
-        // A server that takes the update of a missing object for a creation would keep our objects.
+        // Skip these probes if updating a missing object might create it, which would leave objects
+        // behind.
         let is_safe = |it: &leaselock_check::Finding<Error>| {
             it.check == step::MISSING && it.verdict == Verdict::Passed
         };
@@ -97,14 +98,15 @@ impl RecordStore {
         }))
     }
 
-    /// Whether the store may grant a request for one key and deny it for another that does not exist.
+    /// Whether the store may have access policies, and so allow a request for one key but deny it
+    /// for another, nonexistent one.
     fn has_policies(&self) -> bool {
         matches!(self.transport.backend(), Backend::Cloud { .. } | Backend::Custom)
     }
 
-    /// Warns if the `version` of a new object shows that the bucket keeps the old ones.
+    /// Warns if the `version` of a new object shows that the bucket keeps old versions.
     fn diagnose_versioning(&self, version: &Version, steps: &mut Steps) {
-        // Google numbers every write, with versioning or without.
+        // GCS gives every write a generation number, even without versioning.
         let name = version.number();
         let is_generation = name.is_some_and(|name| name.parse::<u64>().is_ok());
         if version.shows_versioning() && !is_generation {
@@ -117,10 +119,10 @@ impl RecordStore {
         }
     }
 
-    /// Finds out whether a reader of the object at `key`, which was created after `began`, can tell its
-    /// age by the store's clock.
+    /// Tests whether a reader can tell an object's age by the store's clock. The object at `key`
+    /// must have been created after `began`.
     async fn try_clock(&self, key: &Path, began: BootTime) -> Result<()> {
-        // A store may date its errors otherwise than its successes, as S3 does.
+        // Sample errors too: some stores, including S3, date them differently from successes.
         let absent = self.scratch_key();
         let mut object = self.fetch(key).await?;
         for _ in 0..DATED_RESPONSES {
@@ -144,7 +146,8 @@ impl RecordStore {
             return Err(unfit("the dates of the store's responses contradict each other"));
         };
 
-        // A proxy with a wrong clock may date all answers consistently, but not the objects.
+        // A proxy with a wrong clock may send consistent `Date` headers that disagree with
+        // `Last-Modified`.
         let excess_age = now.at_least.since(written).saturating_sub(now.at.since(began));
         if excess_age > self.time_margin() || written > now.at_most {
             let seconds = excess_age.max(written.since(now.at_least)).as_secs();
@@ -161,7 +164,8 @@ impl RecordStore {
         .await
     }
 
-    /// Updates the object at `absent`, with the `version` of another. That must fail by its condition.
+    /// Tests write permission by updating the nonexistent object `absent` with another object's
+    /// `version`. The precondition is expected to fail.
     async fn try_update(&self, absent: &Path, version: &UpdateVersion) -> Result<()> {
         self.with_retries(|timeout| async move {
             let (mode, attributes) = (PutMode::Update(version.clone()), uncached("text/plain"));
@@ -173,9 +177,11 @@ impl RecordStore {
         .await
     }
 
-    /// Looks for the object at `scratch` in a listing, and lists the folder of `ticket`.
+    /// Checks that a listing includes the object at `scratch`, and that the folder of `ticket` can
+    /// be listed.
     async fn try_listing(&self, scratch: &Path, ticket: &Path) -> Result<()> {
-        // On Azure, `object_store` leaves out an object whose key is the whole prefix of the listing.
+        // Drop the last character: on Azure, `object_store` omits an object whose key equals the
+        // listing prefix.
         let mut name = scratch.filename().unwrap_or_default().to_owned();
         name.pop();
         let name = &PathPart::from(name);
@@ -193,13 +199,13 @@ impl RecordStore {
         self.start_listing(&ticket.parent().unwrap_or_default()).await
     }
 
-    /// Asks for the first page of a listing.
+    /// Requests the first page of a listing.
     async fn start_listing(&self, folder: &Path) -> Result<()> {
         self.with_retries(|_| async move { self.transport.list(folder).try_next().await.map(drop) })
             .await
     }
 
-    /// Deletes the object at `scratch`, and a `ticket` that does not exist.
+    /// Tests deletion on the object at `scratch` and on the nonexistent `ticket`.
     async fn try_deletion(&self, scratch: &Path, ticket: &Path) -> Result<()> {
         self.delete_own_object(scratch).await?;
         if self.read_candidate(scratch).await?.is_some() {

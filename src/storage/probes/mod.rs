@@ -1,7 +1,8 @@
-//! Tries the requests that plain locks do not need, to find out whether a store supports and permits them.
+//! Tests whether a store supports and permits the requests that plain locks don't need.
 //!
-//! Begin with [`features`], which does that for `leaselock doctor`. [`delete`] tests conditional deletes before
-//! anything is pruned. The test that every lock depends on is in [`check`](super::check).
+//! Start with [`features`], which does this for `leaselock doctor`. [`delete`] tests conditional
+//! deletes before pruning. The store check, which every lock depends on, is in
+//! [`check`](super::check).
 
 pub(crate) mod delete;
 mod features;

@@ -1,15 +1,14 @@
-//! Turns records into the bodies of objects and back, and refuses those that would be unsafe.
+//! Encodes and decodes records, rejecting any that would be unsafe to use.
 //!
-//! The JSON itself belongs to `record/`. This file adds the one field that depends on how a process
-//! reaches the record, its `place`.
+//! The JSON format belongs to `record/`. This module adds `place`, the only field that depends on
+//! the path by which a process reaches the record.
 //!
-//! One record can have several names. The lock `a/x` below the prefix `p` is the lock `x` below the
-//! prefix `p/a`, and in a directory, a link can make `current/x` the same as `v2/x`. But a process
-//! keeps its tickets below its own prefix, and under its own name for the lock. A
-//! contender that has come another way would look for the holder's ticket in the wrong folder,
-//! conclude from its absence that it has ended, and acquire the lock beside the holder. So a record
-//! that names tickets also says how its writer has reached it, and other readers refuse it (hazard
-//! H56).
+//! A record can have several names. Lock `a/x` under prefix `p` is also lock `x` under prefix
+//! `p/a`, and in a directory store a symlink can make `current/x` the same as `v2/x`. But each
+//! process keeps its tickets (its places in the queue) under its own prefix and its own name for
+//! the lock. A contender using a different path would look for the holder's ticket in the wrong
+//! folder, conclude that it had ended, and become a second holder. So a record that refers to
+//! tickets also stores its writer's path, and readers with a different path reject it (hazard H56).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -26,11 +25,11 @@ use crate::storage::key;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
 
-/// Decodes the record at `key`. The inner error says that the body is corrupt, or names tickets
-/// that we would not find.
+/// Decodes the record at `key`. The inner error means that the body is corrupt, or refers to
+/// tickets that we wouldn't find.
 ///
 /// # Errors
-/// Our own place could not be found out within `timeout`.
+/// Fails if our own place can't be determined within `timeout`.
 pub(super) async fn decode(
     transport: &Transport,
     key: &Path,
@@ -42,8 +41,8 @@ pub(super) async fn decode(
         Err(error) => return Ok(Err(error)),
     };
 
-    // A record without the field names no tickets, and means the same in any place. We take the
-    // field out, so that it does not outlive the tickets for which it was written.
+    // A record without `place` refers to no tickets, so it's valid from any path. Remove the field
+    // so that it doesn't outlive the tickets it was written for.
     if let Some(writers_place) = record.place.take() {
         let our_place = Box::pin(place(transport, key, timeout)).await?;
         if *writers_place != our_place {
@@ -56,8 +55,8 @@ pub(super) async fn decode(
 /// Encodes the record for `key`.
 ///
 /// # Errors
-/// Readers would refuse the result. A record that nobody can read counts as held, so writing it
-/// would block the lock. Or our place could not be found out within `timeout`.
+/// Fails if readers would reject the result. An unreadable record counts as held, so writing one
+/// would block the lock. Also fails if our place can't be determined within `timeout`.
 pub(super) async fn encode(
     transport: &Transport,
     key: &Path,
@@ -65,8 +64,8 @@ pub(super) async fn encode(
     timeout: Duration,
 ) -> Result<Bytes> {
     let mut record = Cow::Borrowed(record);
-    // With the field in every record, processes with another prefix would be refused even where
-    // they can safely share the lock.
+    // Set `place` only when needed. Otherwise processes with a different prefix would be rejected
+    // even when they can safely share the lock.
     if record.depends_on_prefix() {
         let our_place = Box::pin(place(transport, key, timeout)).await?;
         record.to_mut().place = Some(our_place.into());
@@ -79,21 +78,21 @@ pub(super) async fn encode(
         Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
     };
     let body = record.encode().map_err(unreadable)?;
-    // Decoding takes as long as a whole write to memory, so release builds leave it to the tests,
-    // the simulation and the model to find a record that we could write but not read.
+    // Decoding costs as much as a whole in-memory write, so release builds skip this. We rely on
+    // the tests, the simulation and the model to catch records that we can write but not read.
     if cfg!(debug_assertions) {
         Record::decode_of(key::kind_of(key), &body).map_err(unreadable)?;
     }
     Ok(Bytes::from(body))
 }
 
-/// Refuses a `counter` of fencing tokens that is past the last token.
+/// Rejects a fencing token `counter` that is past the last valid token.
 ///
-/// No process could read such a record, and the counter cannot start again because tokens must
-/// never fall.
+/// No process could read such a record, and the counter can't wrap because tokens must never
+/// decrease.
 ///
 /// # Errors
-/// [`UnreadableRecord`](ErrorKind::UnreadableRecord), with a hint how to continue.
+/// Returns [`UnreadableRecord`](ErrorKind::UnreadableRecord), with a hint on how to recover.
 pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
     if counter <= FencingToken::LAST {
         return Ok(());
@@ -109,16 +108,16 @@ pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
     Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint))
 }
 
-/// How this process reaches the record at `key`: the part of the key below its prefix, and where
-/// that leads if a link is on the way. Two processes with the same place have the same prefix and
-/// the same name for the lock, and so find each other's tickets.
+/// Returns the path by which this process reaches the record at `key`: the key relative to our
+/// prefix, plus the resolved path if it goes through a symlink. Processes with the same place have
+/// the same prefix and lock name, so they find each other's tickets.
 ///
-/// The name alone would not do. With a link from `v2` to `inner/v2`, the name `v2/x` means one
-/// record in a directory and in its subdirectory `inner`, although these are two stores.
+/// The name alone isn't enough. If `v2` links to `inner/v2`, then `v2/x` names the same record in a
+/// directory and in its subdirectory `inner`, although those are two different stores.
 async fn place(transport: &Transport, key: &Path, timeout: Duration) -> Result<String> {
     let below_prefix: Path = key.prefix_match(transport.prefix()).into_iter().flatten().collect();
 
-    // Only a folder can be a link.
+    // Only a directory can be a symlink, so a key without a slash needs no resolving.
     if let Backend::Directory(directory) = transport.backend()
         && key.as_ref().contains('/')
     {

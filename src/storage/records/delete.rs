@@ -1,9 +1,9 @@
-//! The two ways in which pruning deletes: records conditionally, and the library's own objects
-//! plainly.
+//! Deletes for pruning: conditional for records, unconditional for the library's own objects.
 //!
-//! The name of a record is used again, so a plain delete that arrives late could remove a holder's
-//! entry (hazard H59). A record can therefore only be deleted through a [`DeleteTarget`], which only
-//! a read makes. Nobody uses a name below `.leaselock/` twice, and such objects need no condition.
+//! Record names are reused, so a delayed unconditional delete could remove a holder's entry (hazard
+//! H59). Deleting a record therefore requires a [`DeleteTarget`], which only a read can produce.
+//! The tickets and scratch objects under `.leaselock/` never reuse a name, so they need no
+//! condition.
 
 use std::time::Duration;
 
@@ -22,33 +22,33 @@ use crate::storage::records::store::RecordStore;
 use crate::storage::transport::error::{OnAbsence, RequestError};
 use crate::storage::write::read_back::Retries;
 
-/// The timeout of each request. No lease depends on these requests, so they can be patient.
+/// Timeout for each request. It can be generous, since no lease depends on these requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a request without a clear answer is sent, unless the store throttles it.
+/// Maximum attempts for a request that gets no definite response. Throttled requests may get more.
 const ATTEMPTS: u32 = 4;
 
-/// An object that may be deleted next.
+/// An object that has been read and may now be deleted.
 #[derive(Debug)]
 pub(crate) struct Candidate {
     pub(crate) read: Read,
     pub(crate) target: DeleteTarget,
 }
 
-/// What a conditional delete has achieved.
+/// The outcome of a conditional delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Deletion {
-    /// The object is gone, by this request, by a copy of it, or by another process.
+    /// The object was deleted by this request, a duplicate of it, or another process.
     Gone,
-    /// The store has refused the condition, and there is still an object.
+    /// The precondition failed, and an object still exists.
     Refused,
 }
 
 impl RecordStore {
-    /// Reads the object at `key`, and retries during a short outage. `None` if it is absent. An object
-    /// that is no record is reported as corrupt, with its times.
+    /// Reads the object at `key`, retrying through a short outage. Returns `None` if it doesn't
+    /// exist. An object that isn't a record is reported as corrupt, along with its timestamps.
     ///
     /// # Errors
-    /// As [`read`](Self::read).
+    /// Same as [`read`](Self::read).
     pub(crate) async fn read_candidate(&self, key: &Path) -> Result<Option<Candidate>> {
         self.with_retries(|timeout| self.read_candidate_once(key, timeout)).await
     }
@@ -61,8 +61,8 @@ impl RecordStore {
         let max_bytes = key::kind_of(key).max_bytes();
         let object = match self.transport.get(key, None, max_bytes, timeout).await {
             Ok(object) => object,
-            // An absent ticket frees the records under it, so a proxy's 404 must not pass (hazard
-            // H30).
+            // A missing ticket frees the records held under it, so don't trust a proxy's 404
+            // (hazard H30).
             Err(error) if error.shows_absence(OnAbsence::Act) => return Ok(None),
             Err(error) => return Err(error.into_error(key)),
         };
@@ -76,18 +76,20 @@ impl RecordStore {
         Ok(Some(Candidate { read, target: DeleteTarget { key: key.clone(), version, address } }))
     }
 
-    /// Deletes an object if it still has the version that was read. The store must have passed
-    /// [`check_deletion`](Self::check_deletion), because others delete whatever version they have.
+    /// Deletes an object if it still has the version that was read.
+    ///
+    /// The store must have passed [`check_deletion`](Self::check_deletion), because some stores
+    /// ignore the condition and delete whichever version is current.
     ///
     /// # Errors
-    /// That version may be gone or not, and may still be deleted at any time.
+    /// After an error, that version may or may not be gone, and may still be deleted at any time.
     pub(crate) async fn delete_if_unchanged(&self, target: &DeleteTarget) -> Result<Deletion> {
-        // No version returns, so a copy of the request is harmless however late it arrives.
+        // Versions never repeat, so a duplicate request is harmless however late it arrives.
         self.with_retries(|timeout| async move {
             match self.transport.delete_if(target, timeout).await {
                 Ok(()) => Ok(Deletion::Gone),
-                // Azure answers 412 for an absent object too, and this may be the answer to a copy
-                // of a request that has succeeded (hazard H1).
+                // Azure also returns 412 for a missing object, and this may be the response to a
+                // duplicate of a request that succeeded (hazard H1).
                 Err(RequestError::PreconditionFailed(_)) => {
                     let found = self.read_candidate_once(&target.key, timeout).await?;
                     Ok(if found.is_some() { Deletion::Refused } else { Deletion::Gone })
@@ -98,10 +100,10 @@ impl RecordStore {
         .await
     }
 
-    /// Deletes an object below `.leaselock/`, whatever its version. An absent one is no error.
+    /// Unconditionally deletes an object under `.leaselock/`. Succeeds if it doesn't exist.
     ///
     /// # Errors
-    /// The object may still exist.
+    /// After an error, the object may still exist.
     pub(crate) async fn delete_own_object(&self, key: &Path) -> Result<()> {
         if !key.prefix_matches(&self.transport.scratch_folder()) {
             let message = format!("{key} must not be deleted without a condition");
@@ -110,12 +112,14 @@ impl RecordStore {
         self.with_retries(|timeout| self.transport.delete(key, timeout)).await
     }
 
-    /// Removes the empty folders that a directory keeps of queues that have not been used for `age`.
-    /// They do no harm, so a failure is only logged, and a later
-    /// call continues where this one has run out of time.
+    /// In a directory store, removes the empty directories of queues that have been idle for `age`.
+    ///
+    /// They're harmless, so a failure is only logged. If this call times out, a later one continues
+    /// the work.
     pub(crate) async fn remove_empty_folders(&self, age: Duration) {
         let Backend::Directory(directory) = self.transport.backend() else { return };
-        // A queue is used again, and a share may not notice at once that its folder has gone.
+        // Spare recently used queues: they get reused, and a network share may be slow to notice
+        // that a directory is gone.
         let idle_since = self.clock.now().wall.minus(age).into();
 
         let folder = key::queues_root(&self.prefix);
@@ -124,7 +128,7 @@ impl RecordStore {
         tracing::debug!(%folder, ?result, "removed empty directories");
     }
 
-    /// The limits for the attempts of one request that begins now.
+    /// Returns the retry policy for a request that starts now.
     pub(in crate::storage) fn prune_retry_policy(&self) -> RetryPolicy {
         let until = self.transport.now().plus(REQUEST_TIMEOUT);
         RetryPolicy {
@@ -135,7 +139,8 @@ impl RecordStore {
         }
     }
 
-    /// Repeats a request that is harmless to repeat, while the store is unavailable.
+    /// Retries an idempotent request while the store is unavailable, within the limits of
+    /// `prune_retry_policy`.
     pub(in crate::storage) async fn with_retries<T, F: Future<Output = Result<T>>>(
         &self,
         request: impl Fn(Duration) -> F,

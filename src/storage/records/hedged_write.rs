@@ -1,15 +1,16 @@
-//! Decides what is sent beside a write of a record that is unusually slow.
+//! Hedges record writes: decides which extra request to send when a write is unusually slow.
 //!
-//! A copy has the same bytes, nonce and condition as its original, so the store applies at most one
-//! of them. To the store and to other processes it is a duplicate, such as any proxy may send (hazard
-//! H1). What is new is that the slower one is often still on its way when we report the outcome.
-//! That matters if the object is then deleted, because a creation would bring it back (hazard H71):
+//! A copy has the same bytes, nonce and condition as the original, so the store applies at most one
+//! of them. To the store and other processes, it's just a duplicate that any proxy might send
+//! (hazard H1). The difference is that the slower request is often still in flight when we report
+//! the outcome. If it's a create and the object is then deleted, it would resurrect the object
+//! (hazard H71). The hedge therefore depends on how soon the object can be deleted:
 //!
-//! | object | is deleted | so a slow write gets |
+//! | object | deleted | hedge |
 //! | --- | --- | --- |
-//! | the record of a lock or a `once` | an hour after its last write at the earliest | a copy |
-//! | a ticket | as soon as its owner is done | only a read, in case the answer is what is slow |
-//! | a scratch object | at once, and a check has to see each attempt | nothing |
+//! | the record of a lock or a `once` | at least an hour after its last write | a copy |
+//! | a ticket | as soon as its owner is done | only a read, in case just the response is slow |
+//! | a scratch object | immediately | none; a check also needs to see every attempt |
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::storage::transport::hedge::{Certainty, Class};
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::Found;
 
-/// The request that is sent beside a slow write.
+/// The extra request sent alongside a slow write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Hedge {
     Copy,
@@ -32,7 +33,8 @@ enum Hedge {
 }
 
 impl RecordStore {
-    /// Sends `write`, whose record has this `nonce`, and finds its outcome.
+    /// Sends `write`, hedging it if it's slow, and determines its outcome. `nonce` is that of the
+    /// record being written.
     pub(super) async fn send_hedged(
         &self,
         write: &ConditionalWrite<'_>,
@@ -51,9 +53,9 @@ impl RecordStore {
             }
         };
         let copy = move || {
-            // After an error, the read-back decides whether to write again. And if this process was
-            // frozen, it must not send a write long after the time for which that was meant (hazard
-            // H7).
+            // Don't hedge after an error: the read-back decides whether to write again. Don't hedge
+            // past the deadline either, or a process that was frozen could send the write much too
+            // late (hazard H7).
             if has_failed.load(Ordering::Relaxed) || self.transport.now() >= policy.until {
                 return None;
             }
@@ -62,8 +64,9 @@ impl RecordStore {
                 match hedge {
                     Hedge::Copy => self.send_copy(write, nonce, policy).await,
                     Hedge::Read => {
-                        // A conflict would end the wait while the write is still on its way. Its
-                        // sender could then delete the ticket, and the write arrive after that.
+                        // Accept only `Applied`. Reporting a conflict would end the wait with the
+                        // write still in flight, and it could then arrive after its sender had
+                        // deleted the ticket.
                         let outcome = self.look_up(write, nonce, policy.request).await;
                         outcome.filter(|outcome| matches!(outcome, WriteOutcome::Applied(_)))
                     }
@@ -72,8 +75,8 @@ impl RecordStore {
         };
 
         let certainty = |outcome: &WriteOutcome| match outcome {
-            // A conflict comes from a read which has shown that the expected version is gone. Both
-            // requests have that condition, so neither can be applied any more.
+            // A conflict means that a read showed the expected version to be gone. Both requests
+            // are conditional on that version, so neither can still be applied.
             WriteOutcome::Applied(_) | WriteOutcome::Conflict(_) => Certainty::Clear,
             WriteOutcome::Unknown(_) => Certainty::Unclear,
             WriteOutcome::Failed(_) => Certainty::NotApplied,
@@ -82,19 +85,20 @@ impl RecordStore {
     }
 
     fn hedge_for(&self, write: &ConditionalWrite<'_>) -> Option<Hedge> {
-        // Such a write may be slow because we have held it back, and a copy would be throttled.
+        // A paced write may be slow because we delayed it ourselves, and a copy would be throttled.
         if self.transport.pacer().earliest_write(write.key, self.transport.now()).is_some() {
             return None;
         }
         if key::kind_of(write.key) == Kind::Ticket {
             return Some(Hedge::Read);
         }
-        // Only its condition keeps a late copy from overwriting later versions (hazard H52).
+        // Require a verified store: only the condition stops a late copy from overwriting newer
+        // versions (hazard H52).
         let is_scratch = write.key.prefix_matches(&self.transport.scratch_folder());
         if self.is_verified() && !is_scratch { Some(Hedge::Copy) } else { None }
     }
 
-    /// Sends `write` a second time. Returns `None` if this attempt has certainly had no effect.
+    /// Sends `write` a second time. Returns `None` if this attempt definitely had no effect.
     async fn send_copy(
         &self,
         write: &ConditionalWrite<'_>,
@@ -106,13 +110,14 @@ impl RecordStore {
             Err(error) if error.may_have_been_applied() => error,
             Err(_) => return None,
         };
-        // A 412 usually means that the original was applied, and a 409 that the store is just applying
-        // it (hazard H4). We do not retry, since the original has its own attempts.
+        // A 412 usually means that the original was applied, and a 409 that it's being applied
+        // right now (hazard H4). Don't retry, since the original has its own retries.
         let outcome = self.look_up(write, nonce, policy.request).await;
         Some(outcome.unwrap_or_else(|| WriteOutcome::Unknown(error.into_error(write.key))))
     }
 
-    /// Reads the record once, and returns the outcome of `write` if that settles it.
+    /// Reads the record once. Returns the outcome of `write`, or `None` if the read doesn't settle
+    /// it.
     async fn look_up(
         &self,
         write: &ConditionalWrite<'_>,

@@ -1,4 +1,4 @@
-//! Finds the records whose names begin with some text, without reading them.
+//! Lists records by name prefix, without reading them.
 
 use std::future::ready;
 
@@ -14,7 +14,7 @@ use crate::storage::key;
 use crate::storage::transport::Transport;
 use crate::storage::transport::retry::OnOutage;
 
-/// What a listing shows of a record. It may be out of date in any way (hazard H33).
+/// A record as it appears in a listing, which may be arbitrarily out of date (hazard H33).
 #[derive(Clone, Debug)]
 pub(crate) struct ListedRecord {
     pub(crate) name: String,
@@ -22,20 +22,20 @@ pub(crate) struct ListedRecord {
 }
 
 impl ListedRecord {
-    /// The store's time of the last write, if its listings have that.
+    /// Returns the time of the last write by the store's clock, if the listing includes it.
     pub(crate) fn last_modified(&self) -> Option<WallTime> {
         last_modified(&self.object)
     }
 }
 
-/// The records of locks and of work that runs once whose names start with `prefix`, in any order.
-/// Other objects are skipped, such as the user's own and the library's tickets. An error is the
-/// last item.
+/// Lists the lock and `once` records whose names start with `prefix`, in no particular order.
+///
+/// Skips other objects, such as user objects and tickets. The stream ends after the first error.
 pub(super) fn list(
     transport: &Transport,
     prefix: &str,
 ) -> BoxStream<'static, Result<ListedRecord>> {
-    // Keys encode names byte by byte, so the start of a name becomes the start of its key.
+    // Names are encoded byte by byte, so a prefix of a name maps to a prefix of its key.
     let (folder, start) = prefix.rsplit_once('/').unwrap_or(("", prefix));
     let folder = Path::from(folder);
     if let Err(error) = key::check_unchanged(&folder) {

@@ -1,11 +1,11 @@
-//! Reads, writes, lists and deletes the records of locks and the tickets of their queues.
+//! Reads, writes, lists and deletes lock records and the tickets in their queues.
 //!
-//! Begin with [`store`], whose `RecordStore` is all that most callers need. It uses the others:
+//! Start with [`store`]. Most callers only need its `RecordStore`, which uses the other modules:
 //!
-//! - [`codec`] turns records into bytes and back.
+//! - [`codec`] encodes and decodes records.
 //! - [`hedged_write`] races a slow write against a copy.
-//! - [`listing`] lists the records, and [`tickets`] the queue of a lock.
-//! - [`delete`] has the requests of pruning.
+//! - [`listing`] lists records, and [`tickets`] lists a lock's queue.
+//! - [`delete`] implements the requests used for pruning.
 
 pub(super) mod codec;
 pub(crate) mod delete;

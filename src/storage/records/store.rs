@@ -1,23 +1,23 @@
-//! [`RecordStore`]: reads and writes the records below one prefix.
+//! [`RecordStore`] reads and writes the records under one prefix.
 //!
-//! A lock is one small JSON object, its *record*. [`RecordStore`] offers the two operations on
-//! which the whole protocol rests:
+//! A lock is one small JSON object, its *record*. The whole protocol is built on two operations:
 //!
-//! - [`read`](RecordStore::read) is a `GET`, with `If-None-Match` if the caller has a version.
+//! - [`read`](RecordStore::read) is a `GET`, with `If-None-Match` if the caller has a cached
+//!   version.
 //! - [`compare_and_swap`](RecordStore::compare_and_swap) is a `PUT` of the whole record, with
-//!   `If-Match` on the expected version, or with `If-None-Match: *` if there must be no record yet.
+//!   `If-Match` on the expected version, or `If-None-Match: *` if the record must not exist yet.
 //!
-//! Both are harder than they look, because a response does not always tell what happened. A write
-//! may be applied although it timed out, or although we were told that its condition failed, and a
-//! response may come from a login page instead of the store. This file sorts such cases into the
-//! few results that callers can rely on, [`Read`] and [`WriteOutcome`].
+//! The difficulty is that a response doesn't always reveal what happened. A write may be applied
+//! even though it timed out or reported a failed precondition, and a response may come from a login
+//! page instead of the store. This module reduces such cases to a few results that callers can rely
+//! on: [`Read`] and [`WriteOutcome`].
 //!
-//! `RecordStore` itself only remembers whether updates can create objects. Four parts have the rest
-//! of its changing state:
+//! `RecordStore` itself only remembers whether updates can create objects, and counts inspections.
+//! The rest of its mutable state is in four components:
 //!
-//! - [`Transport`] sends single requests, chooses their timeouts and classifies their errors.
-//! - [`Verifier`] knows whether the store has been verified to honour conditional writes.
-//! - [`StoreClock`] tells the time by the store's clock.
+//! - [`Transport`] sends individual requests, chooses their timeouts and classifies their errors.
+//! - [`Verifier`] tracks whether the store has been verified to honour conditional writes.
+//! - [`StoreClock`] reads the store's clock.
 //! - [`ReplicaWatch`] warns if the bucket is a replica of another.
 
 use std::sync::Arc;
@@ -58,17 +58,17 @@ use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::{Found, Retries};
 use crate::storage::{check, key};
 
-/// The bound on requests that we assume for a store without one. It is the default on most hosts.
+/// The concurrent request limit assumed for a store that has none. It's the default on most hosts.
 const USUAL_MAX_REQUESTS: usize = 128;
 
-/// The records below one prefix of an object store.
+/// The records under one prefix of an object store.
 #[derive(Debug)]
 pub(crate) struct RecordStore {
-    // These four never change, and the layers above read them directly.
+    // These four fields never change, and higher layers read them directly.
     pub(crate) prefix: Path,
-    /// `None` for a store in memory and for the caller's own, which have no address.
+    /// `None` for in-memory stores and user-supplied clients, which have no address.
     pub(crate) identity: Option<StoreIdentity>,
-    /// The clocks of this host. A simulation replaces them, and the randomness too.
+    /// This host's clocks. The simulation replaces both these and `rng`.
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) rng: Arc<dyn Randomness>,
 
@@ -76,10 +76,9 @@ pub(crate) struct RecordStore {
     pub(in crate::storage) verifier: Verifier,
     store_clock: StoreClock,
     replica: ReplicaWatch,
-    /// Whether the store takes the update of a missing object for a creation, once we have had to
-    /// find that out.
+    /// Whether updating a missing object creates it. Determined on first use.
     updates_create: OnceCell<bool>,
-    /// How many records have been read for display.
+    /// Number of records read for display.
     inspections: AtomicU64,
 }
 
@@ -103,8 +102,8 @@ impl RecordStore {
         }
     }
 
-    /// Whether a name certainly means the same record in both. A store without an identity, such
-    /// as one in memory, is only the same as itself.
+    /// Whether any given name definitely refers to the same record in both stores. A store without
+    /// an identity, such as an in-memory one, matches only itself.
     pub(crate) fn has_same_records(&self, other: &Self) -> bool {
         let has_same_identity = self.identity.is_some() && self.identity == other.identity;
         std::ptr::eq(self, other) || (has_same_identity && self.prefix == other.prefix)
@@ -118,7 +117,7 @@ impl RecordStore {
         self.inspections.load(Ordering::Relaxed)
     }
 
-    /// The client below the transport, for the tests of real buckets.
+    /// Returns the underlying client, bypassing the transport. Used by tests against real buckets.
     #[cfg(feature = "__internals")]
     pub(crate) fn raw_client(&self) -> Arc<dyn object_store::ObjectStore> {
         self.transport.raw_client()
@@ -126,11 +125,12 @@ impl RecordStore {
 
     // Records.
 
-    /// Reads the record at `key`, or only confirms that it still has the version `cached`.
+    /// Reads the record at `key`. If it still has the `cached` version, only reports that it's
+    /// unchanged.
     ///
     /// # Errors
-    /// The request failed, or the response does not seem to come from the store. A corrupt record
-    /// is not an error, but is reported in [`Read::corruption`].
+    /// Fails if the request fails or the response doesn't appear to come from the store. A corrupt
+    /// record isn't an error; it's reported in [`Read::corruption`].
     pub(crate) async fn read(
         &self,
         key: &Path,
@@ -141,20 +141,20 @@ impl RecordStore {
         let if_none_match = cached.and_then(Version::e_tag);
         let max_bytes = key::kind_of(key).max_bytes();
 
-        // Contenders measure a holder's silence from `received`, so we take it after the response.
-        // The record may have been renewed while our request was in flight. Measured from the
-        // sending, that lease would seem older than it is, and would be taken over too early.
+        // Take `received` after the response, because contenders use it to measure how long a lease
+        // has gone unrenewed. The record may have been renewed while our request was in flight, so
+        // measuring from the send would overstate the lease's age and cause an early takeover.
         let result = self.transport.get_hedged(key, if_none_match, max_bytes, timeout).await;
         let received = self.clock.now().boot;
 
         match result {
             Ok(object) => self.interpret_object(key, cached, &object, received, timeout).await,
-            // The usual answer to a poll: the record still has the version `cached`.
+            // The usual response to a poll: the record still has the `cached` version.
             Err(RequestError::NotModified { now }) if cached.is_some() => {
                 Ok(Read::unchanged(received, now))
             }
-            // We sent no condition, so there is no version that could be unchanged. The caller has
-            // no record to fall back on, and could only ask again forever.
+            // We sent no condition, so "not modified" is meaningless. The caller has no cached
+            // record to fall back on, and would retry forever.
             Err(RequestError::NotModified { .. }) => {
                 let message = "the store responded to an unconditional read with 304 Not Modified";
                 Err(Error::new(ErrorKind::UnfitStore, message))
@@ -166,7 +166,8 @@ impl RecordStore {
         }
     }
 
-    /// Turns the object that a read has returned into a record, or into a report of corruption.
+    /// Converts a fetched object into a [`Read`] that holds either the record or a corruption
+    /// report.
     pub(super) async fn interpret_object(
         &self,
         key: &Path,
@@ -179,20 +180,20 @@ impl RecordStore {
         let last_modified = last_modified(&object.meta);
 
         self.replica.on_read(key, object);
-        // A waiter can be admitted without a write of its own, so its polls have to notice a change
-        // too. A single read would not tell, because its object may be from an earlier time.
+        // A waiter can be admitted without writing anything, so its polls must also detect that
+        // versioning was enabled. That takes two reads: a single object may date from before the
+        // store check.
         if version.shows_versioning() && cached.is_some_and(|cached| !cached.shows_versioning()) {
             self.verifier.on_recent_write(&self.transport, &version);
         }
 
-        // Some servers ignore `If-None-Match`, and send the same version again with status 200.
-        // Without this test, each poll of such a server would look like a write by somebody else.
+        // Some servers ignore `If-None-Match` and return the same version with status 200. Without
+        // this test, every poll of such a server would look like another process's write.
         if cached.is_some_and(|cached| cached.is(&version)) {
             return Ok(Read::unchanged(received, object.now));
         }
 
-        // The transport leaves out a body that is too large for a record, and that counts as
-        // corrupt.
+        // The transport omits a body that is too large for a record. Treat that as corruption.
         let decoded = match &object.body {
             Some(body) => codec::decode(&self.transport, key, body, timeout).await?,
             None => Err(RecordError::oversized(object.meta.size, key::kind_of(key).max_bytes())),
@@ -202,32 +203,33 @@ impl RecordStore {
 
         match decoded {
             Ok(mut record) => {
-                // A body that parses as a record cannot be a proxy's error page. We remember the
-                // headers of this response, to recognise those that are not the store's.
+                // A body that parses as a record can't be a proxy's error page. Remember this
+                // response's headers so that we can recognise responses that aren't from the store.
                 if let Some(response) = &object.response {
                     response.learn_as_authentic();
                 }
-                // The caller knew another version, so most likely somebody else has written since.
-                // If we are spacing out our writes of this record, the next one goes without a
-                // pause, which would only delay the processes that take turns with us.
+                // The version has changed, so another process has probably written the record. If
+                // we're pacing our writes to it, skip the next pause, which would only delay the
+                // processes that alternate with us.
                 if cached.is_some() {
                     self.transport.pacer().on_foreign_write(key);
                 }
-                // Our next write will give the object a new `Last-Modified`, even if it only adds
-                // a waiter. The entries keep the old one, or a dead holder's lease would seem to
-                // have been renewed by every such write (hazard H45).
+                // Save `Last-Modified` in the entries. Our next write will update the object's,
+                // even if it only adds a waiter, and would otherwise make a dead holder's lease
+                // look renewed (hazard H45).
                 if let Some(last_modified) = last_modified {
                     record.save_last_modified(last_modified);
                 }
                 Ok(Read { record: Some(Arc::new(record)), ..read })
             }
-            // This is more likely a login page than a corrupt record. Callers retry a failed read,
-            // but would act on corruption as a fact about the record (hazard H30).
+            // This is more likely a login page than a corrupt record, so fail the read. Callers
+            // retry a failed read, but would treat corruption as a fact about the record (hazard
+            // H30).
             Err(_) if object.is_suspect() => {
                 Err(RequestError::not_from_the_store().into_error(key))
             }
             Err(error) => {
-                // The store really holds these bytes. We report their version and whatever fields
+                // The store really does hold these bytes. Report their version and any fields that
                 // still parse, so that an operator's break can replace them.
                 let salvaged =
                     object.body.as_deref().map(SalvagedFields::from_bytes).unwrap_or_default();
@@ -236,11 +238,11 @@ impl RecordStore {
         }
     }
 
-    /// Writes `record` if the object still has the `expected` version, or if it is absent and
-    /// `expected` is `None`. No other function writes a record that is in use.
+    /// Writes `record` if the object still has the `expected` version, or if it doesn't exist and
+    /// `expected` is `None`. This is the only function that writes a record that is in use.
     ///
-    /// The record must have a fresh nonce, because that is how we recognise this write when we
-    /// have to read it back.
+    /// `record` must have a fresh nonce, which is how we recognise this write if we have to read it
+    /// back.
     pub(crate) async fn compare_and_swap(
         &self,
         key: &Path,
@@ -250,8 +252,8 @@ impl RecordStore {
     ) -> WriteOutcome {
         let body = match codec::encode(&self.transport, key, record, policy.request).await {
             Ok(body) => body,
-            // The record is too large or otherwise unreadable, or its tokens are used up. Nothing
-            // was sent, so the failure is certain.
+            // The record is too large, otherwise unreadable, or out of tokens. Nothing was sent, so
+            // the write has definitely failed.
             Err(error) => return WriteOutcome::Failed(error),
         };
         let write = ConditionalWrite {
@@ -264,11 +266,11 @@ impl RecordStore {
         self.send_hedged(&write, record.nonce, policy).await
     }
 
-    /// Finds the outcome of a record's write whose first attempt ended in `error`.
+    /// Determines the outcome of a record write whose first attempt ended in `error`.
     ///
-    /// Even "precondition failed" may be the response to a duplicate of our own write. If we find
-    /// our `nonce` in the store, the write was applied. Without this, we would take our own entry
-    /// for a rival's success (hazard H1).
+    /// Even "precondition failed" may be the response to a duplicate of our own write, so we read
+    /// the record and look for our `nonce`. If it's there, the write was applied. Otherwise we
+    /// could mistake our own entry for another contender's (hazard H1).
     pub(super) async fn read_back(
         &self,
         write: &ConditionalWrite<'_>,
@@ -285,29 +287,29 @@ impl RecordStore {
         outcome.await
     }
 
-    /// Tries to delete the record of a ticket that has ended, and ignores failures.
+    /// Deletes an ended ticket, ignoring failures.
     ///
-    /// Such a record means the same as none, so it does no harm if it stays. The record of a lock
-    /// must never be deleted in this way, because a holder may have entered it meanwhile.
+    /// An ended ticket is equivalent to a missing one, so leaving it is harmless. Never use this on
+    /// a lock's record, which may have gained a holder in the meantime.
     pub(crate) async fn delete(&self, key: &Path, timeout: Duration) {
         self.transport.delete_best_effort(key, timeout).await;
     }
 
-    /// Lists all objects below `folder`, also those in its subfolders and those that are no
-    /// records. It tolerates a short outage, and ends after any other error.
+    /// Recursively lists all objects under `folder`, whether or not they're records. Retries
+    /// through a short outage, and ends after any other error.
     pub(crate) fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
         self.transport.list_matching(folder, &PathPart::default(), OnOutage::Retry)
     }
 
-    /// The records whose names start with `prefix`. See [`listing::list`].
+    /// Lists the records whose names start with `prefix`. See [`listing::list`].
     pub(crate) fn list_records(&self, prefix: &str) -> BoxStream<'static, Result<ListedRecord>> {
         listing::list(&self.transport, prefix)
     }
 
     // The user's own objects.
 
-    /// Reads one of the user's fenced objects, and separates its content from the fencing token and
-    /// write ids in its metadata. `None` if it is absent. Outages are retried as `policy` allows.
+    /// Reads a fenced user object, separating its content from the fencing token and write ids in
+    /// its metadata. Returns `None` if it doesn't exist. Retries outages as `policy` allows.
     pub(crate) async fn read_object(
         &self,
         path: &Path,
@@ -318,10 +320,12 @@ impl RecordStore {
         objects::read(&self.transport, path, on_absence, policy, transfers).await
     }
 
-    /// Writes one of the user's fenced objects if it still has the `expected` version, or is absent
-    /// if that is `None`. It does not compare fencing tokens: the caller has done that for this
-    /// version. `padding` says which content may be padded on stores such as S3, where an equal body
-    /// would keep its ETag and so let a former holder's write succeed. See [`ObjectWrite`].
+    /// Writes a fenced user object if it still has the `expected` version, or if it doesn't exist
+    /// and `expected` is `None`. The caller must already have compared fencing tokens for that
+    /// version.
+    ///
+    /// `padding` says which content may be padded on stores such as S3, where an identical body
+    /// would keep its ETag and let a former holder's write succeed. See [`ObjectWrite`].
     pub(crate) async fn compare_and_swap_object(
         &self,
         path: &Path,
@@ -335,8 +339,8 @@ impl RecordStore {
         let outcome =
             write.compare_and_swap(&self.transport, &self.verifier, policy, transfers).await;
 
-        // This very write may have shown that the bucket has changed since its check. Unless it
-        // passes again, the write may have replaced that of a later holder.
+        // This write may have revealed that the bucket has changed since its check. Unless the
+        // store passes again, the write may have overwritten a later holder's.
         if matches!(outcome, WriteOutcome::Applied(_))
             && let Err(error) = self.ensure_unchanged().await
         {
@@ -345,31 +349,33 @@ impl RecordStore {
         outcome
     }
 
-    /// How many listed records to work on at a time. It is more than the share of reads in the bound on
-    /// requests, so that the next ones are ready. Renewals have a share of their own.
+    /// Returns how many listed records to process concurrently.
+    ///
+    /// This exceeds the share of the request limit that reads may use, so that more reads are
+    /// always ready to go. Renewals have their own share.
     pub(crate) fn concurrent_records(&self) -> usize {
         self.transport.max_requests().unwrap_or(USUAL_MAX_REQUESTS) / 4 * 3
     }
 
-    /// The retries of calls that only read.
+    /// Returns the retrier for read-only calls.
     pub(crate) fn retrier(&self) -> &ReadRetrier {
         self.transport.retrier()
     }
 
     // Tickets, which make up the queue of a lock.
 
-    /// Deletes the ticket at `key`, which ends the entries under it. An absent one is no error.
+    /// Deletes the ticket at `key`, which ends the entries under it. Succeeds if it doesn't exist.
     ///
     /// # Errors
-    /// The ticket may still exist.
+    /// After an error, the ticket may still exist.
     pub(crate) async fn delete_ticket(&self, key: &Path, timeout: Duration) -> Result<()> {
         debug_assert!(key::ticket_at(key).is_some(), "a record needs a conditional delete");
-        // No ticket's name is used twice, so a copy does no harm however late it arrives.
+        // Ticket names are never reused, so a hedged copy is harmless however late it arrives.
         let delete = || self.transport.delete(key, timeout);
         self.transport.hedged_by_copy(Class::Write, delete, Result::is_ok).await
     }
 
-    /// The tickets in the queue of the lock at `lock`. See [`tickets::list`].
+    /// Lists the tickets queued for the lock at `lock`. See [`tickets::list`].
     pub(crate) async fn list_tickets(
         &self,
         lock: &Path,
@@ -379,17 +385,17 @@ impl RecordStore {
         self.transport.hedged_listing(|| tickets::list(&self.transport, lock, from, timeout)).await
     }
 
-    // The tickets of other processes.
+    // Other processes' tickets.
 
-    /// Deletes the record of another owner's ticket, which a write must have ended.
-    /// `version` is any version that this record has had.
+    /// Deletes another process's ticket, which must already have been ended by a write. `version`
+    /// can be any version that the ticket has had.
     ///
-    /// No ticket's name is used twice, so the deletion needs no condition. But the owner may only
-    /// be paused, and send a late renewal. Where that would create the record again, we leave it,
-    /// so that the renewal finds it ended (hazard H66).
+    /// Ticket names are never reused, so the delete is unconditional. But the owner may just be
+    /// frozen, and send a late renewal. If that would recreate the ticket on this store, we leave
+    /// the ticket in place so that the renewal finds it ended (hazard H66).
     ///
     /// # Errors
-    /// The record may still exist, which does no harm.
+    /// After an error, the ticket may still exist, which is harmless.
     pub(crate) async fn delete_ended_ticket(
         &self,
         key: &Path,
@@ -406,14 +412,14 @@ impl RecordStore {
         self.transport.delete(key, timeout).await
     }
 
-    /// Whether we know already that [`delete_ended_ticket`](Self::delete_ended_ticket) would
-    /// leave the record at `key`.
+    /// Whether we already know that [`delete_ended_ticket`](Self::delete_ended_ticket) would leave
+    /// the ticket at `key` in place.
     pub(crate) fn keeps_ended_ticket(&self, key: &Path) -> bool {
         may_be_renewed_late(key) && self.updates_create.get() == Some(&true)
     }
 
-    /// Asks [`does_update_create`](Self::does_update_create) about a ticket that nobody uses, beside
-    /// the one at `model`. Whoever deletes that one has the rights for it, but perhaps not for
+    /// Runs [`does_update_create`](Self::does_update_create) on an unused ticket key next to
+    /// `model`. A process that deletes tickets has permission there, but may not have it for
     /// scratch objects.
     async fn does_update_create_ticket(
         &self,
@@ -422,7 +428,8 @@ impl RecordStore {
         timeout: Duration,
     ) -> Result<bool> {
         let id = HolderId::from_random(self.rng.bits());
-        // If we cannot ask, the cautious answer keeps the ended ticket.
+        // If we can't run the test, assume yes. That's the safe answer, since it keeps the ended
+        // ticket.
         let Some(key) = key::ticket_key_with_id(model, id) else { return Ok(true) };
         let until = self.clock.now().boot.plus(timeout);
         let policy = RetryPolicy {
@@ -439,12 +446,13 @@ impl RecordStore {
         Ok(creates)
     }
 
-    /// Finds out whether the store takes the update of a missing object for a creation, as MinIO
-    /// did until 2025. `version` is any that the store has issued. If the answer is yes, there is
-    /// now an object at `missing`, which the caller deletes.
+    /// Tests whether updating a missing object creates it, as it did on MinIO until 2025.
+    ///
+    /// `version` can be any version that the store has issued. If this returns true, an object now
+    /// exists at `missing`, and the caller must delete it.
     ///
     /// # Errors
-    /// The store gave no clear answer.
+    /// Fails if the store gives no definite response.
     pub(in crate::storage) async fn does_update_create(
         &self,
         missing: &Path,
@@ -462,8 +470,8 @@ impl RecordStore {
             transfers: None,
         };
 
-        // Only the store's own refusal counts as a no. `compare_and_swap` would also report a conflict
-        // if the request had been lost, because it assumes that no update can create an object.
+        // Only an explicit rejection counts as "no". Don't use `compare_and_swap`: it assumes that
+        // updates can't create objects, so it would also report a conflict for a lost request.
         let is_accepted = |_timeout| async {
             match write.send(&self.transport, &self.verifier, policy).await {
                 Ok(_) => Ok(true),
@@ -476,65 +484,67 @@ impl RecordStore {
             return Ok(true);
         }
 
-        // The refusal may be that of a duplicate, whose original has created the object (hazard H1).
+        // The store may have rejected a duplicate after the original created the object (hazard
+        // H1).
         let read = |timeout| self.read(missing, None, OnAbsence::Act, timeout);
         let found = retries.read(read, Error::is_transient).await?;
         Ok(matches!(Found::in_read(&found, record.nonce), Found::OurWrite(_)))
     }
 
-    /// A record without holders, with which we try the store out.
+    /// Returns a record with no holders, for use in probes.
     pub(in crate::storage) fn empty_record(&self, key: &Path) -> Record {
         let mut record = Record::free(key::kind_of(key), 1, FencingToken::ZERO);
         record.nonce = Nonce::from_random(self.rng.bits());
         record
     }
 
-    // The check of whether the store honours conditional writes. `Verifier` has the details.
+    // The store check, which verifies that conditional writes are honoured. See `Verifier`.
 
-    /// Whether a write that admits a holder may be sent without a check of the store. That is so if
-    /// this process or, by the cached result, another has seen it pass, and from the start for a
-    /// local store or one for which the user vouches. A store that ignores conditions would give a
-    /// lock two holders.
+    /// Whether a write that adds a holder may be sent without running the store check first. A
+    /// store that ignores conditions would give a lock two holders.
+    ///
+    /// True once the store has passed, either in this process or according to the check cache. True
+    /// from the start if the store is local or the user has disabled the check.
     pub(crate) fn is_verified(&self) -> bool {
         self.verifier.is_verified()
     }
 
-    /// Whether a fenced object may be written without a check of the store. Besides honouring
-    /// conditions, it must be known to keep metadata, which holds the fencing token.
+    /// Whether a fenced object may be written without running the store check first. The store must
+    /// be known both to honour conditions and to preserve metadata, which holds the fencing token.
     pub(crate) fn is_verified_for_objects(&self) -> bool {
         self.verifier.is_verified_for_objects()
     }
 
-    /// Whether the user has turned the check off for a store that would otherwise have to pass it.
+    /// Whether the user has disabled the check for a store that would otherwise need it.
     pub(crate) fn skips_needed_check(&self) -> bool {
         self.verifier.is_trusted() && !self.transport.backend().is_local()
     }
 
-    /// Whether a check for which writes wait is running. A quorum uses this to tell a member that
-    /// is slow because of its check from one that does not answer.
+    /// Whether writes are blocked on a running check. A quorum uses this to distinguish a member
+    /// that is being checked from one that isn't responding.
     pub(crate) fn is_being_checked(&self) -> bool {
         self.verifier.is_being_checked()
     }
 
-    /// How much of the time after `since` has gone into the latest check that the store has passed.
+    /// Returns how much time since `since` was spent on the latest check that the store passed.
     ///
-    /// That time counts towards no timeout. The machine sees to this within one acquisition, but a
-    /// call that takes several steps has to extend the wait of each later step by it.
+    /// That time doesn't count towards any timeout. The machine handles this within a single
+    /// acquisition, but a multi-step call must extend each later step's wait by this amount.
     pub(crate) fn check_time_since(&self, since: BootTime) -> Duration {
         self.verifier.check_time_since(since)
     }
 
-    /// Checks the store, unless that has been done. Call it before a write that admits a holder.
+    /// Runs the store check unless the store is already verified. Call this before any write that
+    /// adds a holder, since a store that ignores conditions would give a lock two holders.
     ///
-    /// The check lets writers race on scratch objects, with hundreds of requests, because a store
-    /// that ignores conditions would give a lock two holders. If another process is checking, we
-    /// wait for its result. After a failure the next call checks again, unless the store has let
-    /// two writers win.
+    /// The check races writers on scratch objects, and takes hundreds of requests. If another
+    /// process is running it, we wait for that result. After a failure, the next call checks again,
+    /// unless the store let two writers win.
     pub(crate) async fn ensure_verified(&self) -> Result<()> {
         self.verifier.ensure_verified(&self.transport).await
     }
 
-    /// Checks the store again if a write has shown that it has changed since its pass (hazard H52).
+    /// Rechecks the store if a write has shown that it has changed since it passed (hazard H52).
     pub(crate) async fn ensure_unchanged(&self) -> Result<()> {
         if self.verifier.is_contradicted() {
             Box::pin(self.ensure_verified()).await?;
@@ -542,42 +552,46 @@ impl RecordStore {
         Ok(())
     }
 
-    /// Repeats the check of the store whenever its pass has become stale or doubtful. This never
-    /// returns, so drop the future when the store is no longer used.
+    /// Repeats the store check whenever the pass becomes stale or is contradicted. Never returns,
+    /// so drop the future when the store is no longer in use.
     pub(crate) async fn keep_checked(&self) {
         self.verifier.keep_checked(&self.transport).await;
     }
 
-    /// Runs the short check, unless that has been done. Call it before any other write of a record.
+    /// Runs the short check if it's still needed. Call this before any record write that adds no
+    /// holder.
     ///
-    /// It takes some 10 requests, so that a renewal need not wait for the full check, and finds out
-    /// in which form the store wants its conditions. A cached pass of any age stands in for it.
+    /// It takes about 10 requests, so a renewal needn't wait for the full check, and it determines
+    /// the format in which the store expects conditions. A cached pass of any age makes it
+    /// unnecessary.
     pub(crate) async fn ensure_basic_check(&self) -> Result<()> {
         self.verifier.ensure_basic_check(&self.transport).await
     }
 
-    /// As [`ensure_verified`](Self::ensure_verified), but the store must also keep metadata. A
-    /// fenced object has its token there, and without it a former holder could overwrite the
-    /// object.
+    /// Like [`ensure_verified`](Self::ensure_verified), but also requires the store to preserve
+    /// metadata. A fenced object keeps its token there, and without it a former holder could
+    /// overwrite the object.
     pub(crate) async fn ensure_verified_for_objects(&self) -> Result<()> {
         self.verifier.ensure_verified_for_objects(&self.transport).await
     }
 
-    /// Awaits `read`. The first time, it fetches the cached result of the check concurrently. That
-    /// saves the first acquisition a round trip. A verified store skips the fetch.
+    /// Awaits `read`. Unless the store is already verified, the first call also fetches the cached
+    /// check result concurrently, which saves the first acquisition a round trip.
     pub(crate) fn with_cache_prefetch<T>(
         &self,
         timeout: Duration,
         read: impl Future<Output = T>,
     ) -> impl Future<Output = T> {
-        // An `async fn` would hold `read` a second time, and enlarge the future of every poll.
+        // Not an `async fn`, which would store `read` twice and enlarge every poll's future.
         self.verifier.with_cache_prefetch(&self.transport, timeout, read)
     }
 
-    /// Checks the store whatever is known about it already, and remembers the result. A pass
-    /// verifies the store for this process, and through the cache for others. A proof that it is unfit
-    /// does the opposite. Any other failure removes the cached pass, but a process that has verified
-    /// the store goes on using it.
+    /// Runs the store check regardless of earlier results, and records the outcome:
+    ///
+    /// - A pass verifies the store for this process and, through the cache, for others.
+    /// - A proof that the store is unfit does the opposite.
+    /// - Any other failure removes the cached pass, but processes that have already verified the
+    ///   store keep using it.
     pub(in crate::storage) async fn diagnose(&self, purpose: Purpose) -> Steps {
         self.verifier.diagnose(&self.transport, purpose).await
     }
@@ -587,26 +601,29 @@ impl RecordStore {
         self.replica.diagnose(&self.transport, diagnosis).await;
     }
 
-    /// Waits at most `timeout` for another process with the same `name`, and races against it. Both
-    /// write to the same scratch objects, which exposes a store whose conditions only exclude the
-    /// clients of one host, mount or region from each other. The result is not remembered.
+    /// Waits up to `timeout` for another process with the same `name`, then races against it on the
+    /// same scratch objects.
+    ///
+    /// This exposes a store whose conditions are only atomic among clients of one host, mount or
+    /// region. The result isn't remembered.
     pub(crate) async fn diagnose_together(&self, name: &str, timeout: Duration) -> Diagnosis {
         check::diagnosis::run_together(&self.transport, name, timeout).await
     }
 
-    // The store's time. `StoreClock` has the details.
+    // The store's time. See `StoreClock`.
 
-    /// By how much an age that was measured by the store's clock may be too large. Dates are
-    /// rounded down, and may come from different hosts of the store. A contender waits this much
-    /// longer, or it could take over a live lease.
+    /// Returns how much the store's clock may overstate an age, given that dates are rounded down
+    /// and may come from different hosts. A contender must wait this much longer, or it could take
+    /// over a live lease.
     pub(crate) fn time_margin(&self) -> Duration {
         store_clock::margin(self.transport.backend())
     }
 
-    /// The time `from_response` if there is one, or else the store's time if it costs no request.
+    /// Returns `from_response` if set, or else the store's time if that's available without a
+    /// request.
     ///
-    /// A cloud store tells its time only in responses, and the caller's own store only by a probe.
-    /// For those, the result is `None` without `from_response`.
+    /// Cloud stores report their time only in responses, and user-supplied clients need a probe, so
+    /// for those the fallback is always `None`.
     pub(crate) async fn time_without_request(
         &self,
         from_response: Option<StoreTimeBounds>,
@@ -618,8 +635,8 @@ impl RecordStore {
         }
     }
 
-    /// The store's time if it costs no request, and otherwise our own. It is for what we show to
-    /// people when no response has told the time.
+    /// Returns the store's time if that's available without a request, and otherwise the local
+    /// time. Used for display when no response has supplied the time.
     pub(crate) async fn time_for_readers(&self, timeout: Duration) -> WallTime {
         match self.time_without_request(None, timeout).await {
             Some(now) => now.at_least,
@@ -627,52 +644,56 @@ impl RecordStore {
         }
     }
 
-    /// Asks for the store's time, which may cost requests. `None` if there is no trustworthy one,
-    /// and always for a cloud store, whose time comes in [`Read::now`].
+    /// Fetches the store's time, which may take requests. Returns `None` if there's no trustworthy
+    /// time, and always for cloud stores, whose time arrives in [`Read::now`].
     pub(crate) async fn fetch_time(&self, timeout: Duration) -> Option<StoreTimeBounds> {
         self.store_clock.fetch(&self.transport, timeout).await
     }
 
-    /// Finds the store's time by writing a scratch object, reading its `Last-Modified` and deleting
-    /// it. This is the last resort for the first token of a new record, and works on any backend.
-    /// The result is not compared with earlier dates, so no lease may be ended by it. See
+    /// Determines the store's time by writing a scratch object, reading its `Last-Modified` and
+    /// deleting it. This works on any backend, and is the last resort for a new record's first
+    /// token.
+    ///
+    /// The result isn't validated against earlier dates, so it must not be used to end a lease. See
     /// [`store_clock::probe`].
     pub(crate) async fn probe_time(&self, timeout: Duration) -> Result<StoreTimeBounds> {
         store_clock::probe(&self.transport, timeout).await
     }
 
-    // Latencies and delays. `Transport` has the details.
+    // Latencies and delays. See `Transport`.
 
-    /// How long to wait for one response to a read that the caller retries: at most `timeout`. It
-    /// follows the store's latency, so that a lost packet does not use up all of the caller's time.
+    /// Returns the per-attempt timeout for a read that the caller retries, at most `timeout`. It
+    /// adapts to the store's latency, so that one lost packet doesn't use up all of the caller's
+    /// time.
     pub(crate) fn read_attempt_timeout(&self, timeout: Duration) -> Duration {
         self.transport.read_attempt_timeout(timeout)
     }
 
-    /// How long a read usually takes. Zero before the first.
+    /// Returns the typical read latency, or zero before the first read.
     pub(crate) fn round_trip(&self) -> Duration {
         self.transport.usual_read_time()
     }
 
-    /// Whether the store has answered any read of ours, which shows that its address is right.
+    /// Whether the store has responded to any of our reads, which shows that its address is
+    /// correct.
     pub(crate) fn has_responded(&self) -> bool {
         self.transport.has_responded()
     }
 
-    /// How long a write usually takes. Zero before the first.
+    /// Returns the typical write latency, or zero before the first write.
     pub(crate) fn write_time(&self) -> Duration {
         self.transport.usual_write_time()
     }
 
-    /// A new series of growing, random delays between the attempts of a request that failed. The
-    /// first may be longer on a slow store, which would only throttle a quick retry.
+    /// Returns a new exponential backoff with jitter, for retrying a failed request. The first
+    /// delay may be longer on a slow store, which would just throttle a quick retry.
     pub(crate) fn backoff(&self) -> Backoff {
         self.transport.backoff()
     }
 }
 
-/// Whether the owner of the ticket at `key` may try to continue it after its deadline. The ticket
-/// of an exclusive waiter is never continued, because its holder gets a lease of its own.
+/// Whether the owner of the ticket at `key` might try to renew it after its deadline. This never
+/// happens to an exclusive waiter's ticket, because that waiter gets its own lease as a holder.
 fn may_be_renewed_late(key: &Path) -> bool {
     key::ticket_at(key).is_none_or(|ticket| ticket.mode == Mode::Shared)
 }

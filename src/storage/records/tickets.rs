@@ -1,8 +1,8 @@
-//! Lists the tickets in the queue of a lock.
+//! Lists a lock's tickets, each of which is one waiter's place in the queue.
 //!
-//! A ticket is created, renewed and ended like any record. Only its name is
-//! special: that says who waits, so one listing shows the whole queue. A listing may be out of date
-//! in any way, and callers expect that (hazard H33).
+//! A ticket is created, renewed and ended like any other record. Only its name is special: it
+//! identifies the waiter, so a single listing shows the whole queue. Callers must expect a listing
+//! to be arbitrarily out of date (hazard H33).
 
 use std::pin::pin;
 use std::sync::LazyLock;
@@ -21,16 +21,18 @@ use crate::storage::key;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
 
-/// The size of a closed ticket in bytes. One with a holder is several times as large.
+/// The size in bytes of a closed ticket, one that was ended normally. A ticket with a holder is
+/// several times larger.
 static CLOSED_SIZE: LazyLock<Option<u64>> =
     LazyLock::new(|| Some(Record::closed_ticket().encode().ok()?.len() as u64));
 
-/// The tickets of the lock whose record is at `lock`, in any order, each with the store's time of
-/// its last write if the listing has that. Other objects and closed tickets are skipped, and
-/// tickets from before the time `from` may be.
+/// Lists the tickets of the lock record at `lock`, in no particular order. Each comes with the time
+/// of its last write by the store's clock, if the listing includes it.
+///
+/// Skips closed tickets and unrelated objects, and may skip tickets older than `from`.
 ///
 /// # Errors
-/// The listing failed.
+/// Fails if the listing fails or exceeds `timeout`.
 pub(super) async fn list(
     transport: &Transport,
     lock: &Path,
@@ -40,8 +42,9 @@ pub(super) async fn list(
     let folder = key::ticket_folder(transport.prefix(), lock);
     let offset = from.map(|from| folder.clone().join(Ticket::names_from(from)));
     let tickets = transport.list_after(&folder, offset.as_ref()).try_filter_map(|object| {
-        // While a store throttles deletions, closed tickets pile up. Once the history has forgotten
-        // their turns, each would be admitted again, and hold up the queue until somebody has read it.
+        // Closed tickets pile up while the store throttles deletes. Once their turns had dropped
+        // out of the lock's history, each would be admitted again and block the queue until some
+        // process read it.
         let is_closed = Some(object.size) == *CLOSED_SIZE;
         let ticket = if is_closed { None } else { key::ticket_at(&object.location) };
         std::future::ready(Ok(ticket.map(|ticket| (ticket, last_modified(&object)))))
@@ -59,7 +62,7 @@ pub(super) async fn list(
          versioning, the delete markers under this prefix can be the cause"
     );
 
-    // The transport only limits the wait for each page, so we limit the whole here.
+    // The transport's timeout applies per page, so enforce the overall timeout here.
     match clock::timeout(clock, timeout - usual, tickets).await {
         Ok(tickets) => tickets,
         Err(timed_out) => Err(RequestError::Indeterminate(timed_out.into()).into_error(&folder)),

@@ -1,15 +1,16 @@
-//! What a date from the store tells us about the store's clock, and whether to believe it.
+//! Derives bounds on the store's clock from the dates it reports, and decides whether to trust
+//! them.
 //!
 //! A contender may take over a lease without watching it for a whole TTL if the store's own clock
 //! shows that the last renewal is old enough. But a store consists of many hosts, whose dates are
-//! rounded and often lag. We call the time of the host that is furthest ahead *the store's time*,
-//! and assume that every date is less than [`DATE_MARGIN`] behind it. Three things follow:
+//! rounded and often lag. We define *the store's time* as that of the host that is furthest ahead,
+//! and assume that every date is less than [`DATE_MARGIN`] behind it. This has three consequences:
 //!
-//! - A date bounds the store's time from both sides: [`StoreTimeBounds`].
-//! - The difference of two dates overstates an age by less than the margin, so a contender waits
-//!   that much longer.
-//! - Dates that are further apart show that the assumption is wrong for this store, where a live
-//!   lease could then look expired. [`DateMonitor`] looks out for them.
+//! - Each date gives a lower and an upper bound on the store's time: [`StoreTimeBounds`].
+//! - The difference between two dates overstates an age by less than the margin, so a contender
+//!   waits that much longer.
+//! - Dates that disagree by more than the margin show that the assumption is wrong for this store,
+//!   so a live lease could look expired. [`DateMonitor`] detects this.
 
 use std::time::Duration;
 
@@ -21,34 +22,35 @@ use crate::runtime::clock::BootTime;
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
 
-/// The resolution of the headers `Date` and `Last-Modified`, which have whole seconds.
+/// The resolution of the `Date` and `Last-Modified` headers.
 pub(super) const RESOLUTION: Duration = Duration::from_secs(1);
-/// How far the clock that makes a date may be behind the store's time.
+/// How far the clock that produces a date may lag behind the store's time.
 ///
-/// The worst that we know is 2 s. S3 rounds the dates of successes up, which puts them a second ahead,
-/// and the dates of its errors are up to a second old (recordings of google/go-cloud, 2026). The third
-/// second is for what those few recordings have not shown.
+/// The worst case we know of is 2 s. S3 rounds the dates of successful responses up, which puts
+/// them a second ahead, while the dates of its errors are up to a second old (recordings from
+/// google/go-cloud, 2026). The third second allows for anything that those few recordings missed.
 ///
-/// A larger value delays each takeover by the store's clock, and a smaller one would turn that clock
-/// off on healthy stores.
+/// A larger value would delay every takeover based on the store's clock. A smaller one would make
+/// us distrust the clocks of healthy stores.
 const MAX_LAG: Duration = Duration::from_secs(3);
-/// How far a `Date` or `Last-Modified` of a bucket may be behind the store's time.
+/// How far a bucket's `Date` or `Last-Modified` may lag behind the store's time.
 pub(super) const DATE_MARGIN: Duration = RESOLUTION.saturating_add(MAX_LAG);
-/// How long we ignore the store's clock after its dates have contradicted each other. The value is
-/// a judgment call. A shorter time may end before we meet the wrong front end again, and a longer
-/// one keeps takeovers slow after a clock was set once.
+/// How long to ignore the store's clock after its dates contradict each other. This is a judgment
+/// call: a shorter period might end before we hit the faulty front end again, and a longer one
+/// keeps takeovers slow after a one-off clock adjustment.
 const DISTRUST_FOR: Duration = Duration::from_secs(60 * 60);
-/// Our clock and the store's may drift apart by one part in this many without raising suspicion.
-/// That is well above the drift of ordinary clocks. More would hide real disagreements, and less
-/// only risks a false alarm, which makes takeovers slower.
+/// Our clock and the store's may drift apart by one part in this many, which is well above the
+/// drift of ordinary clocks. Allowing more would hide real disagreements. Allowing less only risks
+/// a false alarm, which slows takeovers.
 const DRIFT_DIVISOR: u32 = 1000;
 
-/// Checks that all dates from one store are within their margin of a single clock (hazard H24).
+/// Checks that all of a store's dates are consistent with a single clock, within their margin
+/// (hazard H24).
 ///
-/// Each date confines the offset between the store's clock and our monotonic clock to a range. With
-/// a single clock, all these ranges overlap, apart from a slow drift. If a new one does not, then
-/// the store's hosts disagree too much or its clock was set, and we ignore its time for an hour.
-/// Takeovers still work then, but contenders have to watch a lease for its whole TTL.
+/// Each date implies a range for the offset between the store's clock and our monotonic clock. With
+/// a single clock, all these ranges overlap, allowing for slow drift. If a new range doesn't, the
+/// store's hosts disagree too much or its clock was adjusted, and we ignore its time for an hour.
+/// Takeovers still work during that hour, but contenders must watch a lease for its whole TTL.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct DateMonitor {
     state: Mutex<MonitorState>,
@@ -56,23 +58,23 @@ pub(in crate::storage) struct DateMonitor {
 
 #[derive(Debug, Default)]
 struct MonitorState {
-    /// The offsets that agree with all dates since the last disagreement.
+    /// The offsets that are consistent with every date since the last disagreement.
     offset: Option<OffsetRange>,
     last_disagreement: Option<BootTime>,
 }
 
-/// Bounds of the store's time minus our monotonic clock, in microseconds.
+/// Bounds on the store's time minus our monotonic clock, in microseconds.
 #[derive(Clone, Copy, Debug)]
 struct OffsetRange {
     low: i64,
     high: i64,
-    /// When these bounds held.
+    /// The instant at which these bounds applied.
     at: BootTime,
 }
 
 impl DateMonitor {
-    /// Takes in the `Date` of a response to a request that was `sent` and `received` at these
-    /// times. Returns the store's time, or `None` while we distrust its clock.
+    /// Records a response's `Date`, given when the request was `sent` and the response `received`.
+    /// Returns bounds on the store's time, or `None` while we distrust its clock.
     #[cfg(any(feature = "__http", feature = "__internals"))]
     pub(in crate::storage) fn on_response(
         &self,
@@ -84,20 +86,19 @@ impl DateMonitor {
         self.observe(now).then_some(now)
     }
 
-    /// Takes in the `bounds` that follow from one date, and returns whether we trust the store's
-    /// clock.
+    /// Records the `bounds` derived from one date. Returns whether we trust the store's clock.
     pub(super) fn observe(&self, bounds: StoreTimeBounds) -> bool {
         let now = bounds.at;
         let mut state = self.state.lock();
         let mut offset = OffsetRange::from_bounds(bounds);
         if let Some(earlier) = state.offset {
             let common = offset.intersect(earlier);
-            // If the ranges overlap, we keep only the overlap. Each date thus narrows the range,
-            // and a smaller disagreement shows.
+            // Keep only the overlap. Each date then narrows the range, so that we can detect
+            // smaller disagreements.
             if common.low <= common.high {
                 offset = common;
             } else {
-                // On a store that keeps contradicting itself, one warning has to do for all requests.
+                // Warn only when we stop trusting the clock, not on every contradictory response.
                 if state.is_trusted(now) {
                     tracing::warn!(
                         apart_us = common.low - common.high,
@@ -105,8 +106,8 @@ impl DateMonitor {
                          so takeovers are slower, no retention ends and nothing is pruned"
                     );
                 }
-                // We start again from the new date alone. If the clock was only set once, later
-                // dates will agree with that, and our trust returns.
+                // Start over from the new date. If this was a one-off clock adjustment, later dates
+                // will agree with it and we'll eventually trust the clock again.
                 state.last_disagreement = Some(now);
             }
         }
@@ -116,20 +117,22 @@ impl DateMonitor {
 }
 
 impl MonitorState {
-    /// A date that agrees does not restore our trust at once. It may just have come from the same
-    /// wrong host as the last, and could make a live lease look expired.
+    /// Whether `DISTRUST_FOR` has passed since the last disagreement, if any. One consistent date
+    /// isn't enough: it may come from the same faulty host, and could make a live lease look
+    /// expired.
     fn is_trusted(&self, now: BootTime) -> bool {
         self.last_disagreement.is_none_or(|at| now.since(at) > DISTRUST_FOR)
     }
 }
 
 impl OffsetRange {
-    /// The offsets between the store's clock and ours that one date allows. Unlike times, offsets
-    /// stay nearly constant, so those of dates from different moments can be compared.
+    /// Returns the offsets between the store's clock and ours that are consistent with one date.
+    /// Offsets stay nearly constant, so unlike times they can be compared across responses.
     fn from_bounds(bounds: StoreTimeBounds) -> Self {
         let our_time = micros(bounds.at.since_origin());
-        // All these times were truncated to microseconds. Without one to spare on each side, that
-        // would look like a disagreement on a store whose dates are as fine as that.
+        // Widen by a microsecond on each side, since all these times were truncated to
+        // microseconds. Otherwise truncation would look like a disagreement on a store whose dates
+        // are that precise.
         Self {
             low: bounds.at_least.micros().saturating_sub(our_time) - 1,
             high: bounds.at_most.micros().saturating_sub(our_time) + 1,
@@ -137,10 +140,10 @@ impl OffsetRange {
         }
     }
 
-    /// The offsets that agree with both ranges. If there are none, `low` is above `high`.
+    /// Returns the offsets in both ranges. If there are none, `low` is greater than `high`.
     fn intersect(self, earlier: Self) -> Self {
-        // No two clocks run at the same rate. If the earlier range did not widen with its age,
-        // every long-running process would see a disagreement in the end.
+        // Widen the earlier range according to its age. No two clocks run at the same rate, so
+        // every long-running process would otherwise see a disagreement eventually.
         let drift = micros(self.at.since(earlier.at) / DRIFT_DIVISOR);
         Self {
             low: self.low.max(earlier.low - drift),
@@ -162,7 +165,7 @@ mod tests {
         WallTime::from_micros(seconds * 1_000_000)
     }
 
-    /// The bounds from a response that took 10 ms, and has a date of `seconds`.
+    /// Returns the bounds for a response dated `seconds` that took 10 ms.
     fn response(seconds: i64, sent_millis: u64) -> StoreTimeBounds {
         let (sent, received) = (boot(sent_millis), boot(sent_millis + 10));
         StoreTimeBounds::from_date(date(seconds), DATE_MARGIN, sent, received)
@@ -176,7 +179,7 @@ mod tests {
         assert_eq!(now.at, boot(510));
     }
 
-    /// How many of 1,000 responses are believed, if every second one lags by `lag_millis`.
+    /// Returns how many of 1,000 responses are trusted if every other one lags by `lag_millis`.
     fn believed_with_lag(lag_millis: i64) -> usize {
         let monitor = DateMonitor::default();
         let mut believed = 0;
@@ -203,8 +206,8 @@ mod tests {
     fn truncation_is_no_disagreement() {
         for ahead in (0..1_000).step_by(100) {
             let monitor = DateMonitor::default();
-            // A clock with microseconds, less than one of them ahead of ours, which is read
-            // between two of our timestamps.
+            // The store's clock has microsecond resolution, is less than a microsecond ahead of
+            // ours, and is read between two of our timestamps.
             for read in (1_000..50_000).step_by(370) {
                 let (sent, received) = (read - read % 7 * 60, read + read % 11 * 30);
                 let date = WallTime::from_micros((read + ahead) as i64 / 1_000);

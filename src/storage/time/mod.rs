@@ -1,6 +1,8 @@
-//! The store's clock, by which a contender can tell that a lease is old. The host's clocks are in `runtime`.
+//! The store's clock, which lets a contender tell how old a lease is. The host's clocks are in
+//! `runtime`.
 //!
-//! Begin with [`store_clock`], which gets the time from each kind of store. [`date_monitor`] decides whether to believe it.
+//! Start with [`store_clock`], which gets the time from each kind of store. [`date_monitor`]
+//! decides whether to trust it.
 
 pub(super) mod date_monitor;
 pub(super) mod store_clock;

@@ -1,17 +1,19 @@
-//! Tells the time by the store's clock.
+//! Reads the store's clock.
 //!
-//! We need it for two things. A contender compares it with a record's `Last-Modified` time, to take
-//! over an abandoned lease without first watching it for a whole TTL. And the fencing tokens of a
-//! new record start from it, so that they keep rising after a deletion. The clock of this host can
-//! do neither, because hosts disagree with each other.
+//! We need the store's time for two things, and can't use the local clock for either because hosts
+//! disagree with each other:
 //!
-//! Where the time comes from depends on the backend:
+//! - A contender compares it with a record's `Last-Modified`, so that it can take over an abandoned
+//!   lease without first watching it for a whole TTL.
+//! - A new record's fencing tokens start from it, so that tokens keep rising after a deletion.
+//!
+//! The source of the time depends on the backend:
 //!
 //! | backend | source | cost |
 //! | --- | --- | --- |
 //! | cloud | the `Date` header, which our connector attaches to each result | none |
-//! | memory | our own wall clock, which also dates the objects | none |
-//! | directory | the time that the file system gives to a file | no request for an object |
+//! | memory | our wall clock, which also timestamps the objects | none |
+//! | directory | the file system's timestamp on a temporary file | no object request |
 //! | custom | a *probe*: we write a scratch object and read its `Last-Modified` | three requests |
 
 use std::time::Duration;
@@ -30,44 +32,46 @@ use crate::storage::transport::{Transport, uncached};
 
 /// The resolution of our own wall clock.
 const WALL_TICK: Duration = Duration::from_micros(1);
-/// The largest body in bytes that we download when we read a probe back. Only its date matters, so
-/// any small limit would do.
+/// Maximum body size to download when reading a probe back, in bytes. Only the date matters, so any
+/// small limit would do.
 const MAX_PROBE_BYTES: usize = 1024;
 
 /// The clock of a store whose responses carry no dates. For a cloud store, the connector reads and
 /// monitors the dates instead.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct StoreClock {
-    /// Withholds the time for an hour once the store's dates have contradicted each other.
+    /// Suppresses the time for an hour after the store's dates contradict each other.
     monitor: DateMonitor,
     /// The last probe, if it showed that our wall clock is ahead of the store's.
     ///
     /// Contenders ask for the store's time when a lease looks expired by their wall clock. If that
-    /// clock is ahead, live leases look expired too, and without this cache every poll would cost
-    /// a probe. Otherwise probes are rare, and a fresh one is more exact than an extrapolation.
+    /// clock is fast, live leases look expired too, and without this cache every poll would cost a
+    /// probe. With an accurate clock probes are rare, and a fresh one is more precise than
+    /// extrapolating.
     cached_probe: Mutex<Option<StoreTimeBounds>>,
 }
 
 impl StoreClock {
-    /// As [`fetch`](Self::fetch), but returns `None` where that would need a probe.
+    /// Like [`fetch`](Self::fetch), but returns `None` instead of probing.
     pub(in crate::storage) async fn fetch_without_request(
         &self,
         transport: &Transport,
         timeout: Duration,
     ) -> Option<StoreTimeBounds> {
         match transport.backend() {
-            // A probe writes an object. A caller that only reads may have no right to do that.
+            // A probe writes an object, which a read-only caller may not be permitted to do.
             Backend::Custom => None,
-            // Memory reads our clock, and a cloud gives `None`. A directory makes a temporary file,
-            // which is no object, and gives `None` if that is not allowed.
+            // Memory reads our clock, and clouds return `None`. A directory creates a temporary
+            // file rather than an object, and returns `None` if that isn't permitted.
             _ => self.fetch(transport, timeout).await,
         }
     }
 
-    /// Asks for the store's time.
+    /// Fetches the store's time.
     ///
-    /// Returns `None` if that fails, if we distrust the store's clock, or if the time comes with
-    /// the store's responses instead. Contenders then go by their own timers, which is only slower.
+    /// Returns `None` if that fails, if we distrust the store's clock, or if this store reports its
+    /// time in responses instead. Contenders then fall back on their own timers, which is slower
+    /// but still safe.
     pub(in crate::storage) async fn fetch(
         &self,
         transport: &Transport,
@@ -75,34 +79,36 @@ impl StoreClock {
     ) -> Option<StoreTimeBounds> {
         let asked = transport.clock().now();
         let (date, max_lag) = match transport.backend() {
-            // The caller has the date from its own response, if there is a trustworthy one.
+            // The caller already has the date from its own response, if it was trustworthy.
             Backend::Cloud { .. } => return None,
             Backend::Custom => return self.fetch_by_probe(transport, asked, timeout).await,
             Backend::Memory => (asked.wall, WALL_TICK),
             Backend::Directory(directory) => {
-                // We ask for the lag afterwards, because only a date shows whether this file system
-                // keeps fractions of a second.
+                // Get the lag after the date, because only a date reveals whether this file system
+                // has sub-second timestamps.
                 let date = directory_time(transport, directory, timeout).await?;
                 (date, directory.max_lag())
             }
         };
 
-        // We need a second timestamp even for memory. The thread may have been descheduled between
-        // reading its two clocks, and the monitor would take that gap for a jump of the store's.
+        // Take a second timestamp even for memory. The thread may have been descheduled between
+        // reading its two clocks, and the monitor would mistake that gap for a jump in the store's
+        // clock.
         let now = StoreTimeBounds::from_date(date, max_lag, asked.boot, transport.now());
         self.monitor.observe(now).then_some(now)
     }
 
-    /// The time of the caller's own store, which shows it only in the `Last-Modified` of objects.
-    /// `None` if the probe fails, for example without the right to write, or while we distrust the
-    /// store's dates. A contender then has to watch the lease for its whole TTL.
+    /// Fetches the time of a user-supplied store, which exposes it only through `Last-Modified`.
+    ///
+    /// Returns `None` if the probe fails, for example without write permission, or while we
+    /// distrust the store's dates. A contender must then watch the lease for its whole TTL.
     async fn fetch_by_probe(
         &self,
         transport: &Transport,
         asked: ClockReading,
         timeout: Duration,
     ) -> Option<StoreTimeBounds> {
-        // A cached probe answers without a request, until it is too old to extrapolate.
+        // Use the cached probe until it's too old to extrapolate from.
         let cached = *self.cached_probe.lock();
         if let Some(now) = cached.and_then(|cached| cached.extrapolate_to(asked.boot)) {
             return Some(now);
@@ -111,39 +117,40 @@ impl StoreClock {
         let probed = Box::pin(probe(transport, timeout)).await.ok()?;
         let now = self.monitor.observe(probed).then_some(probed);
 
-        // We cache only if our wall clock is beyond even the upper bound. An extrapolated time
-        // lags, so on a host with a good clock it would only delay takeovers.
+        // Cache only if our wall clock is ahead of even the upper bound. An extrapolated time lags,
+        // so on a host with an accurate clock it would only delay takeovers.
         let our_clock_is_ahead = probed.at_most < asked.wall;
         *self.cached_probe.lock() = if our_clock_is_ahead { now } else { None };
         now
     }
 }
 
-/// By how much an age that was measured by the store's clock may be too large.
+/// Returns how much the store's clock may overstate an age.
 ///
-/// A `Last-Modified` time is rounded down, and may come from a clock that has stalled, or from another
-/// of the store's hosts than the current time does. A contender waits this much longer, or it could
-/// end a lease early.
+/// `Last-Modified` is rounded down. It may also come from a stalled clock, or from a different
+/// store host than the current time does. A contender must wait this much longer, or it could end a
+/// lease early.
 pub(in crate::storage) fn margin(backend: &Backend) -> Duration {
     match backend {
-        // Dates have whole seconds, and may come from several hosts. We assume the same of a store
-        // that we do not know.
+        // Dates have one-second resolution and may come from several hosts. Assume the same for an
+        // unknown store.
         Backend::Cloud { .. } | Backend::Custom => DATE_MARGIN,
         Backend::Directory(directory) => directory.max_lag(),
         Backend::Memory => Duration::ZERO,
     }
 }
 
-/// The time that the file system gives to a new temporary file. On a share, that is the clock that
-/// dates the records too, and not ours. `None` if the file cannot be made in time, as in a
-/// read-only directory.
+/// Returns the file system's timestamp for a new temporary file. On a network share, this comes
+/// from the clock that timestamps the records, rather than ours.
+///
+/// Returns `None` if the file can't be created in time, for example in a read-only directory.
 async fn directory_time(
     transport: &Transport,
     directory: &DirectoryStore,
     timeout: Duration,
 ) -> Option<WallTime> {
-    // A network file system may hang for good (hazard H32). Failures are not passed on, because
-    // callers can do without this time.
+    // Use a timeout, since a network file system can hang forever (hazard H32). Errors aren't
+    // propagated, because callers can manage without the store's time.
     match clock::timeout(&**transport.clock(), timeout, directory.store_time()).await {
         Ok(Ok(time)) => Some(WallTime::from_micros(time.timestamp_micros())),
         Ok(Err(error)) => {
@@ -156,14 +163,15 @@ async fn directory_time(
 
 /// Writes a scratch object, and derives the store's time from its `Last-Modified`.
 ///
-/// The object has a random name, so that no cache can answer with an old one. `timeout` applies to
-/// each of the three requests.
+/// The object has a random name, so no cache can return an older one. `timeout` applies to each of
+/// the three requests.
 ///
-/// The result has not been through the [`DateMonitor`]. [`StoreClock`] sees to that before it can
-/// end a lease. The first token of a record uses it as it is, for lack of any other source.
+/// The result hasn't been validated by the [`DateMonitor`]. [`StoreClock`] does that before the
+/// time can be used to end a lease. A record's first token uses it unvalidated, since there is no
+/// other source.
 ///
 /// # Errors
-/// The object cannot be written or read, or has no `Last-Modified`.
+/// Fails if the object can't be written or read, or has no `Last-Modified`.
 pub(in crate::storage) async fn probe(
     transport: &Transport,
     timeout: Duration,
@@ -171,8 +179,8 @@ pub(in crate::storage) async fn probe(
     let key = transport.scratch_folder().join(format!("time-{:032x}", transport.rng().bits()));
     let body = "what time is it?\n".into();
 
-    // We read even if the write reports an error, because it may have been applied all the same
-    // (hazard H1). Nobody else writes this object, so whatever we find is ours.
+    // Read even if the write reports an error, since it may have been applied anyway (hazard H1).
+    // No other process writes this key, so whatever we find is ours.
     let sent = transport.now();
     let written = transport.put(&key, body, PutMode::Create, uncached("text/plain"), timeout).await;
     let read = transport.get_hedged(&key, None, MAX_PROBE_BYTES, timeout).await;
@@ -181,16 +189,16 @@ pub(in crate::storage) async fn probe(
 
     let object = match (written, read) {
         (_, Ok(object)) => object,
-        // If both have failed, the write's error is the reason, and the read merely found nothing.
+        // If both failed, report the write's error. The read just found nothing as a result.
         (Err(error), Err(_)) | (Ok(_), Err(error)) => return Err(error.into_error(&key)),
     };
     let written_at = last_modified(&object.meta).ok_or_else(|| {
         Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
     })?;
 
-    // The store in memory has a margin of zero, but it also rounds its dates down, so the upper
-    // bound could lie before its true time. A second covers that, and only makes a lock's first
-    // token larger.
+    // The in-memory store has a zero margin but still rounds its dates down, so the upper bound
+    // could fall before its true time. One second covers that, and only makes a lock's first token
+    // larger.
     let margin = margin(transport.backend()).max(RESOLUTION);
     Ok(StoreTimeBounds::from_date(written_at, margin, sent, received))
 }
@@ -207,8 +215,8 @@ mod tests {
         assert_eq!(margin(&Backend::Memory), Duration::ZERO);
     }
 
-    /// Under Linux 7.3 in a busy virtual machine, two dates disagreed by 19 ms. If that counts as a
-    /// contradiction, no retention ends and nothing is pruned for an hour.
+    /// On Linux 7.3 in a busy virtual machine, two dates disagreed by 19 ms. Treating that as a
+    /// contradiction would stop retention expiry and pruning for an hour.
     #[cfg(unix)]
     #[tokio::test]
     async fn directory_stays_trusted_when_the_clock_of_its_files_stalls() {
@@ -217,7 +225,7 @@ mod tests {
         let directory = DirectoryStore::open(root.path()).unwrap();
         let transport = Transport::in_memory(Backend::Directory(directory.clone()));
         let clock = StoreClock::default();
-        // This makes a real file, for which a busy host may need longer than `TIMEOUT`.
+        // This creates a real file, which can take longer than `TIMEOUT` on a busy host.
         let now = clock.fetch(&transport, Duration::from_secs(600)).await.unwrap();
 
         let late_date = now.at_least.minus(LONGEST_STALL);

@@ -1,6 +1,6 @@
-//! One attempt at a conditional write, of a record or of a user's object.
+//! A single attempt at a conditional write of a record or a user object.
 //!
-//! `read_back.rs` takes over if the attempt is not acknowledged.
+//! If the attempt isn't acknowledged, `read_back.rs` determines the outcome.
 
 use bytes::Bytes;
 use object_store::Attributes;
@@ -15,29 +15,30 @@ use crate::storage::transport::transfers::Transfers;
 
 /// A write that may safely be sent any number of times.
 ///
-/// The store applies it at most once, because applying it changes the version, after which the
-/// condition no longer holds.
+/// The store applies it at most once: applying it changes the version, so the condition no longer
+/// holds.
 pub(in crate::storage) struct ConditionalWrite<'a> {
     pub(in crate::storage) key: &'a Path,
-    /// The version that the object must have, or `None` if there must be no object.
+    /// The version that the object must have, or `None` if it must not exist.
     pub(in crate::storage) expected: Option<&'a Version>,
     pub(in crate::storage) body: Bytes,
     pub(in crate::storage) attributes: Attributes,
-    /// `None` for a record, whose lease limits its time whatever its size.
+    /// Extends timeouts for large objects. `None` for records, where the lease limits the time
+    /// regardless of size.
     pub(in crate::storage) transfers: Option<&'a Transfers>,
 }
 
 impl ConditionalWrite<'_> {
-    /// What follows if the read-back of this write finds nothing. A creation is sent again, but the
-    /// writer of an update concludes that its object was deleted.
+    /// Returns how a missing object is treated when this write is read back. A create is simply
+    /// resent, whereas an update concludes that its object was deleted.
     pub(in crate::storage) fn on_absence(&self) -> OnAbsence {
         if self.expected.is_some() { OnAbsence::Act } else { OnAbsence::Create }
     }
 
-    /// Sends the write once, and returns the version that it has created.
+    /// Sends the write once, and returns the new version.
     ///
-    /// If the store has lately throttled writes of this object, we first wait until the pacer
-    /// expects it to accept another.
+    /// If the store has recently throttled writes to this object, first waits until the pacer
+    /// expects another write to be accepted.
     pub(in crate::storage) async fn send(
         &self,
         transport: &Transport,
@@ -47,22 +48,22 @@ impl ConditionalWrite<'_> {
         let pacer = transport.pacer();
         let mut sent = transport.now();
 
-        // `None` for an object that the store has not throttled, which is the usual case.
+        // Usually `None`, meaning that the store hasn't throttled this object.
         let earliest = pacer.earliest_write(self.key, sent);
         if let Some(earliest) = earliest {
-            // Pacing only saves requests. It gets a quarter of the remaining time at most, or a
-            // renewal could wait here until its lease has expired.
+            // Pacing only saves requests, so spend at most a quarter of the remaining time on it.
+            // Otherwise a renewal could wait here until its lease expired.
             let latest = sent.plus(policy.until.since(sent) / 4);
             let resume = earliest.min(latest);
-            // Otherwise the gap has passed already, or the caller has no time to spare. After a
-            // pause we take the time again, because the pacer learns from the real gaps.
+            // Skip the pause if the interval has already passed or there's no time to spare. After
+            // pausing, read the clock again, because the pacer learns from the actual intervals.
             if resume > sent {
                 transport.pause_until(resume).await;
                 sent = transport.now();
             }
         }
 
-        // `If-Match` with the ETag in the form that this store wants, or else `If-None-Match: *`.
+        // `If-Match` with the ETag in this store's format, or `If-None-Match: *` for a create.
         let mode = verifier.dialect().condition(self.expected.map(to_condition));
         let attributes = self.attributes.clone();
         let result = transport
@@ -73,9 +74,9 @@ impl ConditionalWrite<'_> {
             verifier.on_recent_write(transport, version);
         }
         match &result {
-            // Most objects are not paced, and their writes need not take the pacer's lock again.
+            // Most objects aren't paced, so their writes skip locking the pacer again.
             Ok(_) if earliest.is_some() => pacer.on_accepted(self.key, sent),
-            // 429 or 503: begin to pace this object, or lengthen its interval.
+            // 429 or 503: start pacing this object, or lengthen its interval.
             Err(error) if error.is_throttled() => pacer.on_throttled(self.key, sent),
             // An unpaced success, or a failure that says nothing about the store's rate limit.
             _ => {}

@@ -1,7 +1,7 @@
-//! A conditional write with a definite outcome, for records and for the users' own objects.
+//! Sends a conditional write of a record or a user object, and determines its outcome.
 //!
-//! Begin with [`attempt`], which sends the write once. If the store does not acknowledge it, [`read_back`] finds out
-//! whether it was applied, and sends it again if need be.
+//! Start with [`attempt`], which sends the write once. If the store doesn't acknowledge it,
+//! [`read_back`] finds out whether it was applied, and resends it if necessary.
 
 pub(super) mod attempt;
 pub(super) mod read_back;

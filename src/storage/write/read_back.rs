@@ -1,19 +1,19 @@
-//! Finds out what became of a conditional write that was not acknowledged.
+//! Determines the outcome of a conditional write that wasn't acknowledged.
 //!
-//! Most errors do not prove that a write has failed. After a timeout, the store may have applied
-//! it, or may still do so. Even "precondition failed" proves nothing: a client, a proxy or a load
-//! balancer may have sent the request twice, and report the fate of the duplicate, which ran into
-//! the original (hazards H1, H4, H5). So unless the error proves that the write had no effect, as
-//! when there was no connection, we *read the object back* and go by what we find:
+//! Most errors don't prove that a write failed. After a timeout, the store may have applied it, or
+//! may still do so. Even "precondition failed" proves nothing: a client, proxy or load balancer may
+//! have sent the request twice, and returned the response to the duplicate, which conflicted with
+//! the original (hazards H1, H4, H5). So unless the error proves that the write had no effect, such
+//! as a failure to connect, we *read the object back*:
 //!
-//! | the store holds | which means | so |
+//! | the store holds | so our write | result |
 //! | --- | --- | --- |
-//! | our write | it was applied | [`WriteOutcome::Applied`] |
-//! | what the write expects | it may still be in flight | send the same bytes again |
-//! | anything else | it can no longer be applied | [`WriteOutcome::Conflict`] |
+//! | our write | was applied | [`WriteOutcome::Applied`] |
+//! | what the write expects | may still be in flight | resend the same bytes |
+//! | anything else | can no longer be applied | [`WriteOutcome::Conflict`] |
 //!
-//! Sending it again is safe, because all attempts have the same condition, and so the store applies
-//! at most one. If time runs out before we know, the outcome is [`WriteOutcome::Unknown`].
+//! Resending is safe because all attempts have the same condition, so the store applies at most
+//! one. If time runs out first, the outcome is [`WriteOutcome::Unknown`].
 
 use std::time::Duration;
 
@@ -29,21 +29,21 @@ use crate::storage::transport::error::RequestError;
 use crate::storage::transport::transfers::Transfers;
 use crate::storage::write::attempt::ConditionalWrite;
 
-/// What a read-back has found in the store.
+/// What a read-back found in the store.
 pub(in crate::storage) enum Found<'a> {
     Nothing,
-    /// The very write whose outcome we want to know.
+    /// The write whose outcome we're determining.
     OurWrite(&'a Version),
-    /// Any other write, which may be the one that ours is meant to replace.
+    /// Any other write, possibly the one that ours is meant to replace.
     OtherWrite(&'a Version),
 }
 
 impl<'a> Found<'a> {
-    /// What an unconditional `read` of a record shows, to the writer of `nonce`.
+    /// Classifies an unconditional `read` of a record, where `nonce` identifies our write.
     pub(in crate::storage) fn in_read(read: &'a Read, nonce: Nonce) -> Self {
         let is_ours = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
-        // Only an absent object has no version. A corrupt one has a version but no record, and
-        // counts as somebody else's write.
+        // Only a missing object has no version. A corrupt one has a version but no record, and
+        // counts as another process's write.
         match &read.version {
             None => Self::Nothing,
             Some(version) if is_ours => Self::OurWrite(version),
@@ -51,8 +51,8 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// Whether the store still holds what `write` expects: the expected version, or nothing if it is
-    /// a creation.
+    /// Whether the precondition of `write` still holds: the store has the expected version, or has
+    /// nothing if `write` is a create.
     pub(in crate::storage) fn is_expected_by(&self, write: &ConditionalWrite<'_>) -> bool {
         match self {
             Self::Nothing => write.expected.is_none(),
@@ -62,13 +62,13 @@ impl<'a> Found<'a> {
     }
 }
 
-/// The attempts of one read or write, which share one backoff and one policy.
+/// Retry state for one read or write. All attempts share the same backoff and policy.
 pub(in crate::storage) struct Retries<'a> {
     transport: &'a Transport,
     backoff: Backoff,
     policy: RetryPolicy,
     transfers: Option<&'a Transfers>,
-    /// When the first attempt had failed.
+    /// When the first attempt failed.
     failing_since: Option<BootTime>,
     /// See [`Self::were_all_rejected`].
     all_rejected: bool,
@@ -86,12 +86,12 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Lets the time of these `transfers` extend that of the policy.
+    /// Extends the policy's deadline by the time spent on `transfers`.
     pub(in crate::storage) fn with_transfers(self, transfers: &'a Transfers) -> Self {
         Self { transfers: Some(transfers), ..self }
     }
 
-    /// After this time, no further attempt begins.
+    /// Returns the deadline after which no new attempt starts.
     fn until(&self) -> BootTime {
         match self.transfers {
             Some(transfers) => transfers.extended(self.policy.until),
@@ -99,16 +99,16 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Whether each attempt of the write was answered with "precondition failed", or certainly had
-    /// no effect. Where requests cannot be duplicated, this proves that it was never applied.
+    /// Whether every attempt at the write either got "precondition failed" or definitely had no
+    /// effect. If requests can't be duplicated, this proves that the write was never applied.
     pub(in crate::storage) fn were_all_rejected(&self) -> bool {
         self.all_rejected
     }
 
-    /// Finds the outcome of a `write` whose first attempt ended in `error`.
+    /// Determines the outcome of a `write` whose first attempt ended in `error`.
     ///
-    /// `read` reads the object within the timeout that it is given, and `recognise` says whose
-    /// write it has returned.
+    /// `read` reads the object within the given timeout, and `recognise` identifies whose write it
+    /// returned.
     pub(in crate::storage) async fn resolve<T, F: Future<Output = Result<T>>>(
         &mut self,
         verifier: &Verifier,
@@ -119,26 +119,26 @@ impl<'a> Retries<'a> {
     ) -> WriteOutcome<T> {
         let key = write.key;
 
-        // Once set, this stays set. A later attempt that clearly fails says nothing about an
-        // earlier one, which may still be in flight.
+        // Never reset this. A later attempt that definitely fails says nothing about an earlier
+        // one, which may still be in flight.
         let mut may_be_applied = false;
 
         for attempt in 1.. {
             tracing::debug!(%key, attempt, failure = ?error, "a write was not acknowledged");
             if error.may_have_been_applied() {
                 may_be_applied = true;
-                // After a timeout or the like, this attempt itself may have been applied. The
-                // caller must then not conclude from a conflict that it never was.
+                // After a timeout or similar error, this attempt may itself have been applied. The
+                // caller then can't conclude from a conflict that the write never took effect.
                 if !error.is_precondition_failure() {
                     self.all_rejected = false;
                 }
             }
 
             if may_be_applied || error.met_immutable_object() {
-                // Without this read the outcome stays unknown, so we retry even if access is
-                // denied, since expired credentials may be replaced. An unreadable object, such as
-                // one with corrupt fence metadata, would only fail in the same way again, and so
-                // would a store that sends no versions.
+                // The outcome stays unknown without this read, so retry even if access is denied:
+                // expired credentials may be refreshed. Don't retry if the object is unreadable
+                // (say, corrupt fence metadata) or the store sends no versions, since those errors
+                // would just repeat.
                 let can_retry = |error: &Error| {
                     !matches!(error.kind(), ErrorKind::UnreadableRecord | ErrorKind::UnfitStore)
                 };
@@ -153,31 +153,30 @@ impl<'a> Retries<'a> {
                     verifier.on_write_read_back(self.transport, version);
                     return WriteOutcome::Applied(version.clone());
                 }
-                // Once the precondition fails, no attempt can be applied any more, and to send it
-                // again is useless. While it holds, we cannot report a conflict or a failure: the
-                // write could be applied right after the caller has heard of it (hazard H6).
+                // Once the precondition no longer holds, no attempt can be applied, so resending is
+                // pointless. While it does hold, we can't report a conflict or a failure, because
+                // the write could be applied right after we did (hazard H6).
                 if !found.is_expected_by(write) {
-                    // An ordinary lost race is not worth counting as ambiguous.
+                    // Don't count an ordinary conflict as ambiguous.
                     if matches!(error, RequestError::Indeterminate(_)) {
                         count_ambiguous_write("lost");
                     }
-                    // Somebody else has written, so our next write of this object need not keep a
-                    // gap from our last.
+                    // Another process has written since our last write, so our next one needn't be
+                    // paced.
                     self.transport.pacer().on_foreign_write(key);
                     return WriteOutcome::Conflict(current);
                 }
             }
 
-            // Here either no attempt can have been applied, so that there was nothing to read back,
-            // or the precondition still holds. A permanent error ends the attempts, unless an
-            // earlier one may still be applied. Then only a change of the object can settle the
-            // matter, so we keep trying.
+            // At this point, either no attempt can have been applied or the precondition still
+            // holds. Stop on a permanent error, unless an earlier attempt may still be applied. In
+            // that case keep trying, because only a change to the object can settle the outcome.
             let is_permanent = !error.is_transient() || error.met_full_store();
             if is_permanent && !may_be_applied {
                 break;
             }
-            // A server that has run out of space may have applied a part of the write. But it has
-            // answered, so nothing is in flight that further attempts would have to settle.
+            // A server that ran out of space may have applied part of the write. But it did
+            // respond, so nothing is in flight for further attempts to settle.
             if attempt == 1 && error.met_full_store() {
                 break;
             }
@@ -190,15 +189,16 @@ impl<'a> Retries<'a> {
             };
         }
 
-        // A failed condition gets here only if the read-back has shown that the condition holds.
+        // A precondition failure reaches here only if the read-back showed that the condition still
+        // holds.
         let error = error.into_error_of_unopposed_write(key);
-        // `Failed` promises that the write never takes effect. If an attempt may still be in
-        // flight, a caller who believed that would leave an entry behind that nobody removes.
+        // `Failed` guarantees that the write never takes effect. If we returned it with an attempt
+        // possibly in flight, the caller could leave behind an entry that is never removed.
         if may_be_applied { unknown(error) } else { WriteOutcome::Failed(error) }
     }
 
-    /// Calls `read` until it succeeds, `can_retry` rejects its error, or the policy allows no
-    /// further attempt. `read` is given its timeout.
+    /// Calls `read` with a timeout until it succeeds, `can_retry` rejects its error, or the policy
+    /// allows no more attempts.
     pub(in crate::storage) async fn read<T, F: Future<Output = Result<T>>>(
         &mut self,
         read: impl Fn(Duration) -> F,
@@ -208,16 +208,15 @@ impl<'a> Retries<'a> {
         loop {
             attempt += 1;
 
-            // A write that timed out may have used up all the time. Its read-back still gets a
-            // useful timeout, or it would fail at once and leave the outcome unknown.
+            // A write that timed out may have used up all the time. Still give its read-back a
+            // usable timeout, or it would fail immediately and leave the outcome unknown.
             let time_left = self.until().since(self.transport.now()).max(USUAL_REQUEST);
             let error = match read(self.policy.request.min(time_left)).await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
 
-            // The caller expects this kind of error to repeat, so a retry would only delay the
-            // report.
+            // The caller expects this error to repeat, so retrying would only delay reporting it.
             if !can_retry(&error) {
                 return Err(error);
             }
@@ -227,7 +226,7 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Sleeps before the next attempt, unless the policy allows none after `attempts_made`.
+    /// Sleeps before the next attempt, unless the policy allows no more after `attempts_made`.
     async fn back_off(&mut self, attempts_made: u32, was_throttled: bool) -> NextAttempt {
         let now = self.transport.now();
         let resume = now.plus(self.backoff.next_delay());
@@ -236,17 +235,17 @@ impl<'a> Retries<'a> {
             was_throttled && resume.since(failing_since) < self.policy.throttling_retry_timeout;
         let has_attempts_left = attempts_made < self.policy.attempts || is_patient;
 
-        // If the sleep would end after `until`, no attempt could follow it, so we give up now.
-        // Callers whose clock cannot sleep allow one attempt and have no patience, and so never reach
-        // the sleep, which would not end.
+        // Give up now if the sleep would end after `until`, since no attempt could follow it.
+        // Callers whose clock can't sleep allow one attempt and a zero `throttling_retry_timeout`,
+        // so they also return here instead of sleeping forever.
         if !has_attempts_left || resume >= self.until() {
             return NextAttempt::Forbidden;
         }
 
         self.transport.clock().sleep_until(resume).await;
 
-        // The process may have been frozen during the sleep. Without a second look at the clock, it
-        // could send a write long after the time for which the caller meant it (hazard H7).
+        // Check the clock again: if the process was frozen during the sleep, it could otherwise
+        // send a write long after the caller's deadline (hazard H7).
         if self.transport.now() < self.until() {
             NextAttempt::Allowed
         } else {
@@ -261,15 +260,15 @@ enum NextAttempt {
     Forbidden,
 }
 
-/// Gives up on learning the outcome of a write. It is counted in the metric of ambiguous writes,
-/// and the caller has to assume that it may still be applied.
+/// Gives up on determining a write's outcome, and counts it in the ambiguous-writes metric. The
+/// caller must assume that the write may still be applied.
 fn unknown<T>(error: Error) -> WriteOutcome<T> {
     count_ambiguous_write("unknown");
     WriteOutcome::Unknown(error)
 }
 
-/// Counts an unacknowledged write by what became of it: "won" if a read-back found it, "lost" if
-/// the object has changed otherwise, and "unknown" if we gave up. Only the metric depends on it.
+/// Counts an unacknowledged write by its resolution: "won" if a read-back found it, "lost" if the
+/// object changed some other way, and "unknown" if we gave up. This only affects the metric.
 fn count_ambiguous_write(resolution: &'static str) {
     metrics::counter!("leaselock_ambiguous_writes_total", "resolved" => resolution).increment(1);
 }
