@@ -15,7 +15,7 @@ use crate::machine::{
     AcquireRequest, Action, Context, Event, Grant, OpId, Query, QueryResult, RecordMachine, Reply,
     Response, TicketLiveness, TicketState, Update, Wait, Write,
 };
-use crate::protocol::admission::queue::ListedTicket;
+use crate::protocol::admission::queue::{ListedTicket, note_crowd};
 use crate::protocol::expiry::{takeover_delay, ticket};
 use crate::protocol::late_creation::MAX_DELAY;
 use crate::protocol::testing::{admitted, listed, without_first_holder};
@@ -1544,6 +1544,39 @@ fn attempt_beside_unlisted_permits(state: TicketState) -> (Conversation, OpId, T
 #[test]
 fn permits_of_a_crowd_that_has_left_do_not_make_a_single_attempt_busy() {
     let (mut talk, op, _) = attempt_beside_unlisted_permits(TicketState::Closed);
+    talk.expect_write_and_apply();
+    talk.expect_grant(op);
+}
+
+/// A single attempt at one of six permits, after a crowd has shrunk to three holders. An earlier
+/// waiter needs three. Returns before the listing, with the holders' tickets and the waiter's.
+fn attempt_beside_the_rest_of_a_crowd() -> (Conversation, OpId, Vec<Ticket>, Ticket) {
+    let mut record = admitted(&Record::free(Kind::Semaphore, 6, token(7)), &crowd());
+    note_crowd(&mut record);
+    record.holders.truncate(3);
+    let since = START.wall.minus(SECOND);
+    record.wanted_since = Some(since);
+    let waiter = Ticket::new(since, id(200), TTL, Mode::Shared, 3, &Owner::default());
+
+    let mut talk = Conversation::new();
+    let op = talk.begin(permit(1, 6, Wait::Try));
+    talk.expect_read_and_return(&record);
+    (talk, op, crowd()[..3].to_vec(), waiter)
+}
+
+#[test]
+fn last_entries_of_a_crowd_that_has_left_do_not_make_a_single_attempt_busy() {
+    let (mut talk, op, holders, waiter) = attempt_beside_the_rest_of_a_crowd();
+    talk.expect_listing_and_return(&[waiter]);
+    talk.expect_ticket_reads(&holders, TicketState::Closed);
+    talk.expect_write_and_apply();
+    talk.expect_grant(op);
+}
+
+#[test]
+fn last_holders_of_a_crowd_cost_no_reads_while_they_are_listed() {
+    let (mut talk, op, holders, _) = attempt_beside_the_rest_of_a_crowd();
+    talk.expect_listing_and_return(&holders);
     talk.expect_write_and_apply();
     talk.expect_grant(op);
 }

@@ -98,6 +98,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace(TURN, "without_entries_under(record, «&unlisted»)", "&unlisted[..0]")],
     },
     Mutant {
+        name: "departed-rest-of-crowd-counts",
+        mistake: "the entries of a crowd's last few holders make a single attempt yield",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::last_entries_of_a_crowd_that_has_left_do_not_make_a_single_attempt_busy",
+        ),
+        edits: &[replace(TURN, "entry.was_in_crowd", "false")],
+    },
+    Mutant {
         name: "departed-crowd-read-first",
         mistake: "a reader behind a waiting writer reads the ticket of every departed holder",
         caught_by: Unit(

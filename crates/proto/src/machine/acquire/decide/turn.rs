@@ -388,21 +388,28 @@ impl Decider<'_> {
         None
     }
 
-    /// Returns the holders' tickets that neither the current listing nor a read has accounted for.
-    /// Returns none unless `record` is crowded and there is a current listing.
+    /// Returns the tickets of a crowd's holders that neither the current listing nor a read has
+    /// accounted for. Returns none without a current listing.
     fn unlisted_crowd_tickets(
         &self,
         record: &Record,
         is_last_attempt: bool,
         cx: &Context<'_>,
     ) -> Vec<Ticket> {
-        if !is_crowded(record) || self.queue.current_listing().is_none() {
-            return Vec::new();
-        }
+        let Some((listing, _)) = self.queue.current_listing() else { return Vec::new() };
         let statuses = self.ticket_statuses(is_last_attempt, cx);
-        let tickets = record.holders.iter().filter_map(|entry| entry.ticket.as_ref());
-        let mut unlisted: Vec<_> =
-            tickets.filter(|ticket| !statuses.contains_key(&ticket.id)).cloned().collect();
+        let is_listed = |id| listing.all().any(|listed| listed.ticket.id == id);
+
+        let mut unlisted = Vec::new();
+        for entry in &record.holders {
+            let Some(ticket) = &entry.ticket else { continue };
+            // The last few holders of a crowd leave their entries behind too. By then the record is
+            // no longer crowded, so `statuses` doesn't include the listing.
+            let may_have_left = is_crowded(record) || (entry.was_in_crowd && !is_listed(ticket.id));
+            if may_have_left && !statuses.contains_key(&ticket.id) {
+                unlisted.push(ticket.clone());
+            }
+        }
         unlisted.dedup();
         unlisted
     }
