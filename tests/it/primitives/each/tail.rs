@@ -35,6 +35,21 @@ impl Fleet {
         requests.lock().expect("is not poisoned").iter().filter(|&&verb| verb == Verb::List).count()
     }
 
+    /// Runs one worker on each of the `lists`, and returns how often each has listed. The workers
+    /// first run an item of their own that has no record yet.
+    async fn listings_with_new_items(&self, lists: &[&[String]]) -> Vec<usize> {
+        let call = async |(number, list): (usize, &&[String])| {
+            let list = [&[format!("f-new-{number}")], *list].concat();
+            let (process, requests) = self.logged_process().await;
+            let each = process.store.each("job");
+            let report = self.worker(&process, each, &list, |_| End::Succeeds).await;
+            assert_eq!(report.expect("survives").ran_here, 1);
+            let requests = requests.lock().expect("is not poisoned");
+            requests.iter().filter(|&&verb| verb == Verb::List).count()
+        };
+        self.run(join_all(lists.iter().enumerate().map(call))).await
+    }
+
     /// Runs a worker on `items` while the batch's record is held and has no summaries, as during a
     /// first survey. Once the worker has listed and is waiting, awaits `meanwhile`, and then ends
     /// that survey with the summaries that the record had before. Checks that the worker lists
@@ -157,6 +172,29 @@ async fn rerun_lists_once_per_worker_although_the_survey_is_interrupted() {
     let (listings, ()) = fleet.run(futures::future::join(reruns, interrupt)).await;
 
     assert_eq!(listings, [1; 8]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_with_a_new_item_does_not_list_while_it_waits_for_a_killed_surveyor() {
+    let items = files(200);
+    let fleet = Fleet::with_unsurveyed_history(&items).await;
+    let surveyor = fleet.process().await;
+    let _guard = fleet.run(surveyor.store.lock("job/=batch").acquire()).await.expect("is free");
+    surveyor.connection.set_line(Line::Down);
+
+    let start = fleet.world.clock.now();
+    let listings = fleet.listings_with_new_items(&[&items]).await;
+
+    assert!(fleet.world.clock.now().since(start) >= 30 * SECOND, "nobody waited for the survey");
+    assert_eq!(listings, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shards_with_new_items_do_not_list_again_after_each_other_survey() {
+    let items = files(400);
+    let fleet = Fleet::with_unsurveyed_history(&items).await;
+    let shards: Vec<_> = items.chunks(50).collect();
+    assert_eq!(fleet.listings_with_new_items(&shards).await, [1; 8]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,6 +91,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "survey-lists-beside-dead-surveyor",
+        mistake: "a worker lists again at every poll while a dead surveyor's lease runs out",
+        caught_by: Rust(
+            "it",
+            "primitives::each::tail::worker_with_a_new_item_does_not_list_while_it_waits_for_a_killed_surveyor",
+        ),
+        edits: &[replace("src/recipes/each/survey.rs", "&& «info.holders.is_empty()»", "true")],
+    },
+    Mutant {
+        name: "survey-lists-in-every-shard",
+        mistake: "shards with new items list again after each other shard's survey",
+        caught_by: Rust(
+            "it",
+            "primitives::each::tail::shards_with_new_items_do_not_list_again_after_each_other_survey",
+        ),
+        edits: &[replace(
+            "src/recipes/each/survey.rs",
+            "foreign_names <= self.items.len()",
+            "true",
+        )],
+    },
+    Mutant {
         name: "survey-settles-busy-items",
         mistake: "after a survey, a worker takes the items that others were running for done",
         caught_by: SimulationOfEach,
