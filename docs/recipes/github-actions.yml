@@ -5,7 +5,7 @@ on:
     branches: [main]
 jobs:
   deploy:
-    # Do not use `container:`. A cancelled run does not stop processes in containers.
+    # Don't use `container:`. Cancelling a run doesn't stop processes in containers.
     runs-on: ubuntu-24.04
     permissions:
       contents: read
