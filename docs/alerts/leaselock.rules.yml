@@ -1,7 +1,7 @@
-# Alerts on the metrics of the library and the CLI, for Prometheus. Runbook: docs/operate/monitoring.md.
+# Prometheus alerts on the library's and the CLI's metrics. Runbook: docs/operate/monitoring.md.
 #
-# A counter that a process exports for the first time starts at 1, and `increase` sees no increase in
-# that: `… unless … offset` finds those, and has to come first.
+# A newly exported counter starts at 1, which `increase` doesn't count as an increase. The `… unless … offset` clauses
+# catch these new series, and must come before the `or`.
 groups:
   - name: leaselock
     rules:
@@ -98,7 +98,8 @@ groups:
   - name: leaselock-status
     rules:
       - alert: LeaselockJobLate
-        # With time(), a job that runs more often than its check would look late between two checks.
+        # Use the check's timestamp. With time(), a job that runs more often than the check would look late between
+        # checks.
         expr: >
           leaselock_check_timestamp_seconds
           - ignoring (lock) group_right leaselock_check_last_success_timestamp_seconds

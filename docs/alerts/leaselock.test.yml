@@ -4,7 +4,7 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
-      # Appears at 1 after half an hour, and stays.
+      # This series first appears after half an hour, with the value 1, and stays at 1.
       - series: leaselock_lost_total{job="etl", reason="record_deleted"}
         values: "_x30 1x60"
       - series: leaselock_lost_total{job="etl", reason="unreachable"}
@@ -95,7 +95,7 @@ tests:
 
   - interval: 1m
     input_series:
-      # A job of every minute is checked every five minutes, until that check stops.
+      # The job runs every minute. The status check runs every five minutes, and eventually stops.
       - series: leaselock_check_timestamp_seconds
         values: "0x4 300x4 600x4 900x45"
       - series: leaselock_check_succeeded_within_seconds{lock="punctual"}
@@ -104,7 +104,7 @@ tests:
         values: "-58x4 242x4 542x4 842x45"
       - series: leaselock_check_timestamp_seconds{names="stopped"}
         values: "0+60x60"
-      # The job in this second file succeeds after 10 minutes, and never again.
+      # A second metrics file, whose job succeeds at minute 10 and never again.
       - series: leaselock_check_succeeded_within_seconds{lock="stopped", names="stopped"}
         values: "1800x60"
       - series: leaselock_check_last_success_timestamp_seconds{lock="stopped", names="stopped"}
@@ -121,7 +121,7 @@ tests:
               summary: stopped has not succeeded in time
               description: At its last check it was failing, hanging, not started or unreadable.
 
-  # The file appears after 10 minutes without a job, gets one after 20, and is last written after 30.
+  # The metrics file appears at minute 10 with no jobs, gains one at minute 20, and is last written at minute 30.
   - interval: 1m
     input_series:
       - series: leaselock_check_jobs{store="s3://locks"}
