@@ -68,8 +68,7 @@ pub(super) fn unreadable(name: &str, error: &Error) -> JobStatus {
 /// (hazard H75).
 pub(super) fn refuse_future_write(info: &LockInfo, now: SystemTime) -> Result<()> {
     if info.last_modified.is_some_and(|written| between(now, written) > MAX_LEAD) {
-        let message = "its record was written in the future; correct the clocks, and `forget` the \
-                       key only if this remains";
+        let message = "its record was written in the future; correct the clocks";
         return Err(Error::new(ErrorKind::UnreadableRecord, message));
     }
     Ok(())
