@@ -1,16 +1,16 @@
-//! The library in programs without `async`.
+//! Support for programs that don't use `async`.
 //!
-//! There is no blocking copy of the API. The library's futures work on any executor, because their
-//! requests and timers run in the library's own runtime. So it is enough to park the thread until
-//! they are woken.
+//! There is no separate blocking API. Requests and timers run on the library's own runtime, so its
+//! futures work on any executor, including one that just parks the thread until the future is
+//! woken.
 
 /// Blocks the current thread until one of the library's futures completes.
 ///
-/// A program that only blocks still keeps its leases, because requests and renewals run on the
-/// library's own thread. Code within the future may call `block_on` again.
+/// Leases are still renewed in a program that only blocks, because requests and renewals run on the
+/// library's own thread. Calls to `block_on` may be nested.
 ///
-/// In async code, use `.await` instead: `block_on` would block the executor. It does not work with
-/// a store that was opened with [`TaskRuntime::Current`](crate::TaskRuntime::Current).
+/// In async code, use `.await` instead, because `block_on` would block the executor. This function
+/// doesn't work with a store opened with [`TaskRuntime::Current`](crate::TaskRuntime::Current).
 ///
 /// ```
 /// use leaselock::block_on;
@@ -27,7 +27,7 @@
 /// # }
 /// ```
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
-    // Unlike the executors of tokio and `futures`, pollster does not panic when calls are nested.
+    // Unlike the tokio and `futures` executors, pollster doesn't panic on nested calls.
     pollster::block_on(future)
 }
 

@@ -1,8 +1,8 @@
-//! Read-only views of the state of a lock, or of work that runs once.
+//! Read-only views of the state of a lock or a run-once key.
 //!
 //! [`Lock::inspect`](crate::Lock::inspect) and [`Store::listing`](crate::Store::listing) return a
-//! [`LockInfo`], and the error for a busy lock carries one. It is informational: it may be out of
-//! date as soon as it is returned, and no acquisition is decided by it.
+//! [`LockInfo`], and the error for a busy lock carries one. A `LockInfo` is purely informational:
+//! it may be out of date as soon as it's returned, and acquisitions never rely on it.
 
 use std::sync::OnceLock;
 use std::time::SystemTime;
@@ -16,17 +16,19 @@ use serde::Serialize;
 use crate::platform;
 use crate::storage::ListedRecord;
 
-/// What a [listing of names](crate::Listing::names) shows of a record without reading it.
+/// An item in a [listing of names](crate::Listing::names), obtained without reading the record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ListedName {
-    /// The lock's name, or the work's key.
+    /// The lock name or run-once key.
     pub name: String,
-    /// The time of the last write, by the store's clock, if the store's listings report it.
+    /// When the record was last written, by the store's clock, if the store's listings report it.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub last_modified: Option<SystemTime>,
-    /// The ETag of the last write, if the store's listings report it. It differs after each write, so
-    /// two listings show which records have changed, even within the second of a `last_modified`.
+    /// The record's ETag, if the store's listings report it.
+    ///
+    /// Every write changes the ETag, so comparing two listings shows which records have changed,
+    /// even if both have the same second in `last_modified`.
     #[serde(skip)]
     pub etag: Option<String>,
 }
@@ -38,21 +40,23 @@ impl ListedName {
     }
 }
 
-/// The [`host`](Owner::host) that this process writes into records: the name that `hostname` printed
-/// when it was first needed. It is empty if the system does not tell.
+/// Returns the [`host`](Owner::host) that this process writes into records.
+///
+/// This is the name that `hostname` would print, cached on first use. It's empty if the system
+/// doesn't provide one.
 #[doc(hidden)]
 pub fn this_host() -> &'static str {
     static HOST: OnceLock<String> = OnceLock::new();
     HOST.get_or_init(platform::host_name)
 }
 
-/// Describes this process on this host.
+/// Returns an [`Owner`] that identifies this process and its host.
 pub(crate) fn this_process(label: String, note: Option<String>) -> Owner {
     let mut owner = Owner::default();
     owner.label = label;
     owner.note = note;
     owner.host = this_host().to_owned();
-    // We look up the host once, but the pid every time, because a forked child has another.
+    // Unlike the host name, the pid can't be cached, because it changes in a forked child.
     owner.pid = Some(std::process::id());
     owner
 }

@@ -1,7 +1,7 @@
-//! Parts of `storage`, for the project's own tests and verifiers.
+//! Exposes parts of `storage` to the project's own tests and verifiers.
 //!
-//! They turn on the feature `__internals` to send raw requests, or to imitate a cloud. Nothing in this
-//! module is part of the public API, and any release may change it.
+//! These enable the `__internals` feature to send raw requests or to simulate a cloud. Nothing in
+//! this module is part of the public API, and it may change in any release.
 
 use std::sync::Arc;
 
@@ -18,21 +18,22 @@ pub use crate::storage::internals::response_watch::ResponseWatch;
 pub use crate::storage::internals::simulated_connector::SimulatedConnector;
 use crate::storage::open;
 
-/// The client that the library builds for `url` and the environment of this process, and the prefix
-/// that the URL names.
+/// Returns the client that the library would build from `url` and this process's environment, along
+/// with the URL's prefix.
 ///
-/// Tests use it to send raw requests to a real bucket, because `object_store` alone lacks some
-/// logins and forms of URLs. The client has no timeouts, and repeats no request that was answered.
+/// Tests use this to send raw requests to a real bucket, because plain `object_store` lacks some
+/// authentication methods and URL forms. The client has no timeouts, and never retries a request
+/// that got a response.
 ///
 /// # Errors
-/// The URL or one of its options is invalid.
+/// Fails if the URL or one of its options is invalid.
 pub fn raw_client(url: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
     let options = open::OpenOptions { variables: Variables::of_process(), ..Default::default() };
     let (store, _) = open::url(url, options)?;
     Ok((store.raw_client(), store.prefix.clone()))
 }
 
-/// The keys under which records and tickets are stored.
+/// Object keys for records and tickets.
 pub mod key {
     pub use crate::storage::key::*;
 }

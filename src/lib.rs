@@ -19,10 +19,12 @@
 //! # }
 //! ```
 //!
-//! A distributed lock is a lease in one small record, changed only by conditional writes
-//! (compare-and-swap). It suits serverless functions, batch jobs and data pipelines, and also works
-//! on S3-compatible stores, a directory, or any [`object_store::ObjectStore`] with conditional
-//! writes. The library renews leases in the background.
+//! Each lock is a lease stored in one small object, its *record*, which is changed only by
+//! conditional writes (compare-and-swap). The library renews leases in the background.
+//!
+//! These locks suit serverless functions, batch jobs and data pipelines. They also work on
+//! S3-compatible stores, in a directory, or on any [`object_store::ObjectStore`] that supports
+//! conditional writes.
 //!
 //! # Guarantees
 //!
@@ -48,10 +50,10 @@
 //!
 //! # Work and its errors
 //!
-//! Work is an async closure that returns `Result<T, E>`, where `E: From<leaselock::Error>`. If the work
-//! returns an `Err`, the library records a failure, and the call returns that `Err`. The library's own errors
-//! are converted to `E`, and are returned in the same way. So `Ok` means that the work was done, and you need
-//! only one `?`, even if you put one call inside another:
+//! You pass your work as an async closure that returns `Result<T, E>`, where
+//! `E: From<leaselock::Error>`. If the work returns an `Err`, the library records a failure and the
+//! call returns that `Err`. The library's own errors are converted to `E` and returned the same
+//! way. `Ok` therefore means that the work was done, and one `?` is enough even for nested calls:
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -65,77 +67,87 @@
 //! # }
 //! ```
 //!
-//! Write the work as `async |guard| { … }`. The compiler refuses the older form `|guard| async { … }`, often
-//! with the message "implementation of `AsyncFnOnce` is not general enough".
+//! Write the closure as `async |guard| { … }`. The compiler rejects the older form
+//! `|guard| async { … }`, often with the message "implementation of `AsyncFnOnce` is not general
+//! enough".
 //!
-//! `E` can be [`Error`], [`std::io::Error`], `anyhow::Error`, a `Box<dyn Error>` or a type of your own. If
-//! the compiler cannot infer it, end the work with `Ok::<_, leaselock::Error>(value)`. The work of a
-//! [batch](each::Each::run) is the exception: its error only needs `Display`, and goes into the report.
+//! `E` can be [`Error`], [`std::io::Error`], `anyhow::Error`, a `Box<dyn Error>` or your own type.
+//! If the compiler can't infer it, end the closure with `Ok::<_, leaselock::Error>(value)`. A
+//! [batch](each::Each::run) is the exception: its work's error type only needs to implement
+//! `Display`, and the errors go into the batch's report.
 //!
-//! If many nested primitives and traced functions make the compiler report an overflow, put
+//! If the compiler reports an overflow because of many nested primitives and traced functions, add
 //! `#![recursion_limit = "256"]` at the top of your crate.
 //!
 //! # Work that outlives its call
 //!
-//! When a timeout expires, it drops the future of your call. A web server such as axum does the same when its
-//! client disconnects. Your work then stops half-way, and the lock is released. But a task or thread that the
-//! work started, as with `spawn_blocking`, keeps running while the next holder has the lock. So pass the whole
-//! call to `tokio::spawn`, and put the timeout around that task, as [Keep your work inside its lock] shows.
+//! Dropping a call's future stops your work part-way and releases the lock. This happens when a
+//! timeout expires, or when a client disconnects from a web server such as axum. But any task or
+//! thread that the work started, for example with `spawn_blocking`, keeps running while the next
+//! holder has the lock.
+//!
+//! To avoid this, pass the whole call to `tokio::spawn` and apply the timeout to that task. See
+//! [Keep your work inside its lock] for an example.
 //!
 //! [Keep your work inside its lock]: https://github.com/OWNER/leaselock/blob/main/docs/concepts/work.md
 //!
 //! # More than a lock
 //!
-//! - [`Store::once`]: work that is not repeated after it has succeeded. All callers get its result.
-//! - [`Store::each`]: workers share a list of items, so that each succeeds once.
+//! - [`Store::once`]: work that isn't repeated once it has succeeded. All callers get its result.
+//! - [`Store::each`]: a list of items shared among workers, so that each item succeeds once.
 //! - [`Lock::fair`]: a fair lock, which serves its waiters in order.
 //! - [`Store::rwlock`]: a read-write lock, for several readers or one writer.
-//! - [`Store::semaphore`]: a limited number of permits.
-//! - [`Store::lock_all`]: several locks together, all of them or none.
-//! - [`quorum`]: a lock over several independent stores, which survives the failure of a minority.
-//! - [`LockGuard::detach`]: a lease that passes from one process to the next.
-//! - [`Store::election`]: leader election, with a leader that every process can see.
+//! - [`Store::semaphore`]: a semaphore with a limited number of permits.
+//! - [`Store::lock_all`]: all-or-nothing acquisition of several locks.
+//! - [`quorum`]: a lock across several independent stores, which survives if a minority of them
+//!   fail.
+//! - [`LockGuard::detach`]: a lease that can be passed from one process to the next.
+//! - [`Store::election`]: leader election, where every process can see who leads.
 //!   [`lead_until`](election::Election::lead_until) runs a service that can shut down gracefully.
-//! - [`Store::status`], [`Listing::history`] and [`Store::waiters`]: which jobs need attention,
-//!   what ran last night, and who waits.
-//! - [`Store::prune`]: deletes the records of names that are no longer used.
-//! - [`block_on`]: all of this in programs without async.
-//! - [`testing`]: a store on which your tests can make a lock busy, lose a lease or cause an
-//!   outage.
+//! - [`Store::status`], [`Listing::history`] and [`Store::waiters`]: reports of which jobs need
+//!   attention, what has run, and who is waiting.
+//! - [`Store::prune`]: deletion of the records of names that are no longer used.
+//! - [`block_on`]: access to all of these from synchronous code.
+//! - [`testing`]: a test store that lets you make a lock busy, lose a lease or cause an outage.
 //!
 //! # Results as data
 //!
-//! Results such as [`inspect::LockInfo`] implement serde's `Serialize`, in the format that the CLI
-//! prints with `--json`: times are RFC 3339 strings, and durations are milliseconds, in fields whose
-//! names end in `_ms`.
+//! Results such as [`inspect::LockInfo`] implement serde's `Serialize`, using the same format as
+//! the CLI's `--json` output. Times are RFC 3339 strings. Durations are in milliseconds, and their
+//! field names end in `_ms`.
 //!
 //! # Runtimes
 //!
-//! The library's futures work on any executor. Its requests and renewals run on a thread of its own
-//! ([`TaskRuntime::Dedicated`]), so a program that blocks its whole runtime still keeps its leases.
+//! The library's futures work on any executor. Requests and renewals run on a dedicated thread
+//! ([`TaskRuntime::Dedicated`]), so a program keeps its leases even if it blocks its whole runtime.
 //!
-//! If you drop a future while one of its writes is in flight, the library completes or undoes that write in
-//! the background.
+//! If you drop a future while one of its writes is in flight, the library completes or undoes that
+//! write in the background.
 //!
 //! # Platforms
 //!
-//! The library works on Unix and on Windows. Windows has no directory store: a `file://` URL fails
-//! with [`ErrorKind::InvalidUrl`] there.
+//! The library works on Unix and Windows. The directory store isn't available on Windows, where a
+//! `file://` URL fails with [`ErrorKind::InvalidUrl`].
 //!
 //! # Features
 //!
-//! `aws`, `azure` and `gcp` add the cloud stores, and `schedule` adds work that runs once in each
-//! period, with cron expressions and time zones. None is on by default. The library always emits
-//! `tracing` events and `metrics` counters, whose names begin with `leaselock`.
+//! None of these features is enabled by default:
 //!
-//! TLS uses rustls, with the crypto provider that the process has installed, or else with
-//! aws-lc-rs.
+//! - `aws`, `azure` and `gcp` add the cloud stores.
+//! - `schedule` adds work that runs once per period, with cron expressions and time zones.
 //!
-//! For faster builds and startup, use ring instead: choose `aws-base`, `azure-base` or `gcp-base`,
-//! and add `ring`. Do this only in a program, not in a library, because opening the first cloud
-//! store then installs ring for the whole process, unless a provider is already installed.
+//! The library always emits `tracing` events and `metrics` counters, whose names begin with
+//! `leaselock`.
+//!
+//! TLS uses rustls with the process's installed crypto provider, or with aws-lc-rs if none is
+//! installed.
+//!
+//! For faster builds and startup, use ring instead: enable `aws-base`, `azure-base` or `gcp-base`
+//! together with `ring`. Do this only in an application, not in a library, because opening the
+//! first cloud store then installs ring for the whole process, unless a provider is already
+//! installed.
 
-// Some of the library serves only the directory store.
+// Some code is used only by the directory store, which Windows doesn't have.
 #![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
 
 #[cfg(not(any(unix, windows)))]
@@ -149,7 +161,7 @@ compile_error!(
     "leaselock: the features `aws-base`, `azure-base` and `gcp-base` also need the feature `ring`"
 );
 
-// The recipes name the library as its users do.
+// Lets the recipes refer to this crate as `leaselock`, just as user code does.
 extern crate self as leaselock;
 
 mod admin;
@@ -168,7 +180,7 @@ mod recipes;
 mod runtime;
 #[cfg(feature = "schedule")]
 pub mod schedule;
-// Some of its items are `pub` only so that `internals` can export them.
+// Some items in `storage` are `pub` only so that `internals` can re-export them.
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod storage;
 mod store;
@@ -211,7 +223,7 @@ pub use storage::config::redact;
 pub use storage::key::escape::escape;
 pub use store::{Store, StoreBuilder, open};
 
-/// Compiles the examples in the documents, so that they stay correct.
+/// Compiles the examples in the Markdown docs as doctests, so that they stay correct.
 #[cfg(doctest)]
 mod pages {
     #[doc = include_str!("../README.md")]

@@ -1,12 +1,12 @@
-//! Leases that outlive their process: detached, and then resumed or released by id.
+//! Detached leases, which outlive their process and can be resumed or released by id.
 //!
-//! To *detach* is to end a guard and leave its entry in the record. Whoever knows the entry's id
-//! can later *resume* the lease, which gives a new guard with the same token.
+//! *Detaching* ends a guard but leaves its entry in the record. Anyone who knows the entry's id can
+//! later *resume* the lease, and gets a new guard with the same token.
 //!
-//! Finding the entry in the record does not prove that the lease is valid, because a contender may
-//! be about to take it over. Resuming therefore renews the entry: the renewal changes the version,
-//! so that such a takeover fails. Until the renewal is acknowledged there is no guard, so a failed
-//! or cancelled attempt releases nothing, and the owner of the id can try again (hazard H38).
+//! Finding the entry in the record isn't enough to resume safely, because a contender may be about
+//! to take it over. Resuming therefore renews the entry, which changes the record's version and
+//! makes that takeover fail. The guard is created only after the renewal is acknowledged, so a
+//! failed or cancelled attempt releases nothing and can be retried (hazard H38).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -29,39 +29,42 @@ use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::state::BeginRelease;
 
-/// A lease without a process: any process can [resume](crate::Lock::resume) or
+/// A lease that isn't tied to a process. Any process can [resume](crate::Lock::resume) or
 /// [release](crate::Lock::release_detached) it.
 ///
-/// Nothing renews it. It is held until [`deadline`](Self::deadline), and blocks others a little
-/// longer. Keep the holder's id secret: it is the only key.
+/// Nothing renews a detached lease. It's held until [`deadline`](Self::deadline), and blocks
+/// contenders for slightly longer. Keep the holder id secret, because it's the only credential for
+/// the lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct DetachedLease {
     /// The lock's name.
     pub name: String,
-    /// The id of the acquisition.
+    /// The id of the acquisition, used to resume or release the lease.
     pub holder: HolderId,
     /// The fencing token. It stays the same when the lease is resumed.
     pub token: FencingToken,
-    /// How long the lease lasts from each renewal on.
+    /// How long the lease lasts after each renewal.
     #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
-    /// The end of the lease, by this host's wall clock. If that clock is set back, this time is
-    /// late, but the lease in the record still ends in time.
+    /// When the lease ends, by this host's wall clock. If that clock is set back, this value is too
+    /// late, but the lease in the record still ends on time.
     #[serde(rename = "expires_at", serialize_with = "rfc3339_or_null")]
     pub deadline: SystemTime,
 }
 
 /// # Passing the lease to another process
 impl LockGuard {
-    /// Leaves the lease in the record for another process, such as the next step of a pipeline. It
-    /// waits for a write that has begun. It only sends a request of its own if the lease came from
-    /// the lock's queue and has not been renewed since.
+    /// Ends this guard but leaves its lease in the record for another process, such as the next
+    /// step of a pipeline.
     ///
-    /// It must be the lease of a plain lock, and not shared with other holders. Acquire it with
-    /// [`auto_renew(false)`](crate::Lock::auto_renew) or with
+    /// This waits for any write in flight. It sends a request of its own only if the lease was
+    /// granted through the lock's queue and hasn't been renewed since.
+    ///
+    /// The lease must belong to a plain lock, and must not be shared with other holders. Acquire it
+    /// with [`auto_renew(false)`](crate::Lock::auto_renew) or
     /// [`local_handoff(false)`](crate::Lock::local_handoff). Limits such as
-    /// [`max_hold`](crate::Lock::max_hold) end with this guard.
+    /// [`max_hold`](crate::Lock::max_hold) stop applying when this guard ends.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -79,13 +82,13 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// - [`Lost`](ErrorKind::Lost): the lease has ended. [`ShutDown`](ErrorKind::ShutDown): a
-    ///   shutdown came meanwhile.
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the lease is shared in this process, or
-    ///   under a ticket. The lock is released.
+    /// - [`Lost`](ErrorKind::Lost): the lease has ended.
+    /// - [`ShutDown`](ErrorKind::ShutDown): the store was shut down in the meantime.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the lease is shared within this process, or
+    ///   is under a ticket. The lock is released.
     ///
     /// # Cancel safety
-    /// Dropping the future before it is done releases the lock.
+    /// Dropping the future before it completes releases the lock.
     pub async fn detach(self) -> Result<DetachedLease> {
         self.boxed_leave_lease().await
     }
@@ -95,20 +98,20 @@ impl LockGuard {
     }
 
     async fn leave_lease(self) -> Result<DetachedLease> {
-        // An entry that tasks hand to each other, or that lives by our ticket, still depends on
-        // this process.
+        // An entry still depends on this process if it's handed off between our tasks, or is kept
+        // alive by our ticket.
         if !self.backend.can_detach() {
             let message = "only a plain lock whose lease is not shared can be detached: acquire it \
                            with store.lock(name).auto_renew(false)";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
 
-        // Wait until none of our renewals is in flight. One that was applied later would look to
-        // the next process like the renewal of a clone, and end its guard (hazard H12).
+        // Wait until we have no renewal in flight. If one were applied later, the next process
+        // would mistake it for a clone's renewal and end its guard (hazard H12).
         self.execute(LeaseOp::StopRenewals).await?;
 
-        // This ends the guard without submitting a release, so dropping `self` writes nothing. If
-        // the guard has been released already, that was a shutdown, which also removes the entry.
+        // End the guard without submitting a release, so that dropping `self` writes nothing.
+        // `AlreadyReleased` means that a shutdown got there first, and will also remove the entry.
         let status = self.state.status();
         match self.state.begin_release() {
             BeginRelease::Started => {}
@@ -126,20 +129,20 @@ impl LockGuard {
     }
 }
 
-/// Renews the detached entry `holder`, and returns a guard for it: see
+/// Renews the detached entry `holder` and returns a guard for it. See
 /// [`Lock::resume`](crate::Lock::resume).
 pub(super) async fn resume(
     target: &LockTarget,
     options: &LockOptions,
     holder: HolderId,
 ) -> Result<LockGuard> {
-    // Invalid options should fail before the first request.
+    // Reject invalid options before sending any request.
     target.primitive.ensure_supports(options)?;
     options.check()?;
     let client = &target.client;
 
-    // The driver carries on with an update after its future is dropped. `caller` is dropped with
-    // this future, which is how the update finds out.
+    // The driver keeps running an update even after its future is dropped. `caller` is dropped with
+    // this future, so the update can use it to detect cancellation.
     let caller = Arc::new(());
     let renew = {
         let caller = Arc::downgrade(&caller);
@@ -147,13 +150,13 @@ pub(super) async fn resume(
         let options = options.clone();
         let rng = Arc::clone(&client.store.rng);
         move |snapshot: &Snapshot, now| {
-            // Our caller has gone, and may have resumed the lease by another attempt since. That
-            // attempt's guard would take our renewal for a clone's, and end.
+            // Don't renew if the call was cancelled. A retry may have resumed the lease since, and
+            // its guard would mistake our renewal for a clone's and end.
             if caller.strong_count() == 0 {
                 return Ok(None);
             }
 
-            // Without the entry there is no config, and `renew` reports why the entry is gone.
+            // If the entry is missing, `config` is `None` and `renew` reports why it's gone.
             let current = record_of_detached(&target, snapshot, holder)?;
             let entry = current.entry(holder);
             let config = entry.map(|entry| config_for(&options, entry)).transpose()?;
@@ -163,8 +166,8 @@ pub(super) async fn resume(
             let own = OwnEntry::from_record(current, holder);
             let mut renewed = lock::renew(current, own, renewal, now).map_err(entry_lost_error)?;
 
-            // If the entry still named the former process, a waiter that finds that process dead
-            // would end our lease (hazard H54).
+            // Make this process the entry's owner. Otherwise a waiter that found the previous
+            // process dead would end our lease (hazard H54).
             if let Some(config) = &config {
                 renewed.set_holder(holder, &config.owner);
             }
@@ -177,15 +180,16 @@ pub(super) async fn resume(
     let entry = record.entry(holder).expect("a renewal keeps its entry");
     metrics::counter!("leaselock_renewals_total").increment(1);
 
-    // If the bucket has begun to ignore conditions, our renewal may have overwritten a takeover.
+    // If the bucket has started ignoring preconditions, our renewal may have overwritten a
+    // takeover.
     client.store.ensure_unchanged().await?;
 
     let config = config_for(options, entry)?;
-    // A shutdown that has begun would miss the new guard.
+    // A shutdown already in progress would miss the new guard.
     client.ensure_open()?;
 
-    // The lease is measured from before the write, because contenders may have been timing it since
-    // the store applied it. After a slow response, nothing may be left of it.
+    // Measure the lease from before the write was sent, because contenders may have been timing it
+    // since the store applied it. After a slow response, it may already have run out.
     if remaining(config.ttl, sent, client.store.clock.now()).is_zero() {
         let message = "the store confirmed the renewal too late: the lease had expired again";
         return Err(Error::new(ErrorKind::Unavailable, message));
@@ -193,7 +197,7 @@ pub(super) async fn resume(
     target.resume(config, entry, sent).await
 }
 
-/// Removes the detached entry `holder`: see
+/// Removes the detached entry `holder`. See
 /// [`Lock::release_detached`](crate::Lock::release_detached).
 pub(super) async fn release(
     target: &LockTarget,
@@ -207,7 +211,7 @@ pub(super) async fn release(
             let explanation = explanation.as_ref();
             match lock::release(current, OwnEntry::from_record(current, holder), explanation, now) {
                 Ok(released) => Ok(Some(released)),
-                // Releasing twice is no error, so that a caller can retry after a lost response.
+                // Releasing is idempotent, so that a caller can retry after a lost response.
                 Err(EntryLost::Released) => Ok(None),
                 Err(reason) => Err(entry_lost_error(reason)),
             }
@@ -217,8 +221,8 @@ pub(super) async fn release(
     let updated = handle.update(Update::DEFAULT, remove_entry).await?;
     let Some((record, _)) = updated.written() else { return Ok(()) };
 
-    // The release of a broken entry succeeds, and lets the next holder in. The owner had no guard
-    // that could have told it of the break, so it learns of it here.
+    // Releasing a broken entry succeeds and lets the next holder in. Report the break anyway,
+    // because the owner had no guard to learn of it from.
     if let reason @ EntryLost::Broken { .. } = why_entry_is_lost(&record, holder) {
         return Err(entry_lost_error(reason));
     }
@@ -226,13 +230,13 @@ pub(super) async fn release(
     Ok(())
 }
 
-/// The record in `snapshot`, unless it cannot contain a detached lease of `holder`.
+/// Returns the record in `snapshot`, or an error if it can't contain a detached lease for `holder`.
 fn record_of_detached<'a>(
     target: &LockTarget,
     snapshot: &'a Snapshot,
     holder: HolderId,
 ) -> Result<&'a Record> {
-    // The entry of any other primitive belongs to a guard that would go on working.
+    // With any other primitive, the entry belongs to a guard whose holder would keep working.
     if target.primitive != Primitive::Lock {
         return Err(Error::new(ErrorKind::InvalidOptions, "only a plain lock can be detached"));
     }
@@ -243,13 +247,13 @@ fn record_of_detached<'a>(
         return Err(wrong_kind(&target.name, target.kind, record.kind));
     }
 
-    // Such an entry cannot have been detached. Its process does not watch the lock's record, and
-    // would go on working if we took the entry away.
+    // An entry under a ticket can't have been detached. Its process doesn't watch the lock's
+    // record, and would keep working if we took the entry away.
     if record.entry(holder).is_some_and(|entry| entry.ticket.is_some()) {
         let message = format!("{holder} is under a ticket, which its own process renews");
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
-    // Nor can a run, whose process would go on working in the same way.
+    // A run can't have been detached either, and its process would likewise keep working.
     if record.run().is_some_and(|run| run.id == holder) {
         let message = format!("{holder} is running the work of a key, which cannot be detached");
         return Err(Error::new(ErrorKind::InvalidOptions, message));
@@ -257,8 +261,10 @@ fn record_of_detached<'a>(
     Ok(record)
 }
 
-/// Checks `options` with the TTL of `entry`. Contenders check the lease for expiry by that TTL, so
-/// a guard with a longer one would outlast a takeover.
+/// Validates `options` and builds a config with the TTL of `entry`.
+///
+/// Contenders use the entry's TTL to decide when the lease has expired, so a guard with a longer
+/// TTL would outlast a takeover.
 fn config_for(options: &LockOptions, entry: &HolderEntry) -> Result<LeaseConfig> {
     if let Some(ttl) = options.rounded_ttl()
         && ttl != entry.ttl
@@ -269,8 +275,8 @@ fn config_for(options: &LockOptions, entry: &HolderEntry) -> Result<LeaseConfig>
     LockOptions { ttl: Some(entry.ttl), ..options.clone() }.check()
 }
 
-/// The [`Lost`](ErrorKind::Lost) error for an entry that is gone. A release is no loss, so that
-/// error has no [`LossReason`].
+/// Builds the [`Lost`](ErrorKind::Lost) error for an entry that is gone. A release doesn't count as
+/// a loss, so in that case the error has no [`LossReason`].
 pub(crate) fn entry_lost_error(reason: EntryLost) -> Error {
     match reason {
         EntryLost::Released => Error::new(ErrorKind::Lost, "the lease has been released"),

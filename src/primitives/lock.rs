@@ -1,7 +1,8 @@
 //! [`Lock`]: a plain lock, one side of a read-write lock, or permits of a semaphore.
 //!
-//! This file is the public face of a lock. It collects options, and passes each acquisition to the
-//! driver. The longer operations are in [`detached`], [`observe`], [`break_lease`] and [`expire`].
+//! This is the lock's public API. It collects options and passes each acquisition to the driver.
+//! The longer operations are implemented in [`detached`], [`observe`], [`break_lease`] and
+//! [`expire`].
 
 use std::fmt;
 use std::time::Duration;
@@ -25,12 +26,13 @@ use crate::lease::setters::{further_setters, option_methods};
 use crate::primitives::methods::flush_method;
 use crate::primitives::{detached, observe};
 
-/// A named distributed lock on a store. Cheap to clone. Nothing is sent before the first
-/// acquisition.
+/// A named distributed lock on a store.
 ///
-/// [`Store::lock`](crate::Store::lock) gives a *plain* lock, which has one holder at a time. The
-/// readers and the writer of a [`RwLock`](crate::RwLock), and the permits of a
-/// [`Semaphore`](crate::Semaphore), are this type too. [`LockOptions`] says which options they have.
+/// [`Store::lock`](crate::Store::lock) returns a *plain* lock, which has one holder at a time. This
+/// type also represents the read and write sides of a [`RwLock`](crate::RwLock), and the permits of
+/// a [`Semaphore`](crate::Semaphore). See [`LockOptions`] for the options that each supports.
+///
+/// A `Lock` is cheap to clone, and sends no requests until the first acquisition.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -65,8 +67,9 @@ impl Lock {
     option_methods!(r#"let lock = store.lock("etl/nightly")"#);
     further_setters!(r#"let lock = store.lock("etl/nightly")"#);
 
-    /// Acquires the lock. Waits while somebody else holds it, and polls with conditional reads: see
-    /// [`PollPolicy`](crate::PollPolicy).
+    /// Acquires the lock, waiting until it's available.
+    ///
+    /// While waiting, this polls with conditional reads. See [`PollPolicy`](crate::PollPolicy).
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -81,43 +84,49 @@ impl Lock {
     ///
     /// # Errors
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions) or [`InvalidName`](ErrorKind::InvalidName):
-    ///   nothing was sent.
-    /// - [`UnfitStore`](ErrorKind::UnfitStore), [`PermissionDenied`](ErrorKind::PermissionDenied).
-    /// - [`Unavailable`](ErrorKind::Unavailable): the store has not responded for 30 s.
-    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), or [`WrongKind`](ErrorKind::WrongKind)
-    ///   if the name belongs to another primitive.
+    ///   the options or the name are invalid. No request was sent.
+    /// - [`UnfitStore`](ErrorKind::UnfitStore): the store is unsuitable for locking.
+    /// - [`PermissionDenied`](ErrorKind::PermissionDenied): access was denied.
+    /// - [`Unavailable`](ErrorKind::Unavailable): the store hasn't responded for 30 s.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the lock's record can't be interpreted.
+    /// - [`WrongKind`](ErrorKind::WrongKind): the name belongs to another kind of primitive.
     /// - [`LimitMismatch`](ErrorKind::LimitMismatch): the semaphore in the record has a different
     ///   number of permits.
-    /// - [`Deadlock`](ErrorKind::Deadlock): the call is awaited within a [`with`](Self::with) or a
-    ///   `run` that holds this name, even if both only read. For a semaphore, the permits of both
-    ///   must exceed the limit. A call with a timeout waits until that expires, and then fails with
-    ///   `Busy`. These waits are not detected: one made while holding a bare guard, one in a
-    ///   spawned task, and one for permits that fit but never come, because their holders wait too
-    ///   or an earlier waiter needs yours.
+    /// - [`Deadlock`](ErrorKind::Deadlock): the call is awaited inside a [`with`](Self::with) or a
+    ///   `run` that already holds this name, even if both are readers. For a semaphore, this
+    ///   applies only if the held and requested permits together exceed the limit. A call with a
+    ///   timeout instead waits until the timeout expires, then fails with `Busy`.
+    ///
+    /// Deadlocks are not detected in these cases:
+    /// - The caller holds a bare guard, outside `with` or `run`.
+    /// - The call is made in a spawned task.
+    /// - The requested permits fit within the limit but never become available, because their
+    ///   holders are also waiting or an earlier waiter needs the permits that you hold.
     ///
     /// # Cancel safety
-    /// Cancel safe. If the future is dropped during a write, the write is completed in the
-    /// background and the lock released. A future that was polled once, and is then neither polled
-    /// nor dropped, may receive the lock from another task of this process, and keeps it.
+    /// Cancel safe. If the future is dropped during a write, the write completes in the background
+    /// and the lock is released. However, a future that has been polled and is then neither polled
+    /// again nor dropped may be handed the lock by another task in this process, and will keep it.
     ///
-    /// A dropped wait also leaves the lock's queue in the background. If the process is frozen
-    /// first, as a serverless function is when it returns, the wait can keep others from a free lock
-    /// for about a TTL. In such a function, use [`acquire_timeout`](Self::acquire_timeout) instead.
+    /// A cancelled waiter also leaves the lock's queue in the background. If the process is frozen
+    /// first, as a serverless function is when it returns, that waiter can block others from a free
+    /// lock for about a TTL. In such functions, use [`acquire_timeout`](Self::acquire_timeout)
+    /// instead.
     pub async fn acquire(&self) -> Result<LockGuard> {
         self.target.guard(&self.options, Wait::Forever).await
     }
 
     /// Acquires the lock if it is free, without waiting.
     ///
-    /// A busy lock is an error, as with tokio's `try_lock`, so `?` never lets your code go on
+    /// As with tokio's `try_lock`, a busy lock is an error, so `?` never lets your code continue
     /// without the lock. The lock also counts as busy if another process takes it during this call.
     ///
-    /// When several processes are busy with one read-write lock or semaphore, a reader or permit can
-    /// be refused despite free capacity, because the call gives up after losing eight races.
+    /// When several processes contend for a read-write lock or semaphore, a request to read or for
+    /// a permit can fail despite free capacity, because the call gives up after losing eight races.
     ///
-    /// It takes over from a crashed holder if it can prove that the lease has expired. Usually the
-    /// store's clock shows that. Otherwise it takes two calls on one store handle, which find the
-    /// lease unchanged a little more than its TTL apart.
+    /// The call takes over from a crashed holder if it can prove that the lease has expired. The
+    /// store's clock is usually enough for that. Otherwise it takes two calls through the same
+    /// store handle, a little more than the lease's TTL apart, that find the lease unchanged.
     ///
     /// ```
     /// use leaselock::ErrorKind;
@@ -133,19 +142,20 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if somebody else holds the lock; the error names the
-    /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), except that
-    /// `Unavailable` is returned after four consecutive failed requests.
+    /// Returns [`Busy`](ErrorKind::Busy) if someone else holds the lock. The error names the
+    /// [holder](crate::Error::holder). Other errors are the same as for [`acquire`](Self::acquire),
+    /// except that `Unavailable` is returned after four consecutive failed requests.
     ///
     /// # Cancel safety
-    /// As [`acquire`](Self::acquire).
+    /// Same as [`acquire`](Self::acquire).
     pub async fn try_acquire(&self) -> Result<LockGuard> {
         self.target.guard(&self.options, Wait::Try).await
     }
 
-    /// Acquires the lock, waiting for at most `limit`. A limit of zero does not wait; `None` waits
-    /// forever. A waiter that gives up leaves the lock's queue before this returns, which adds a
-    /// request, but at most 2 s.
+    /// Acquires the lock, waiting for at most `limit`.
+    ///
+    /// A `limit` of zero doesn't wait, and `None` waits forever. If the call gives up, it leaves
+    /// the lock's queue before returning. That takes one more request, and adds at most 2 s.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -161,25 +171,29 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if somebody else still holds the lock at the limit; the error
-    /// names the [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but a
-    /// store that does not respond is retried until the limit.
+    /// Returns [`Busy`](ErrorKind::Busy) if someone else still holds the lock when the timeout
+    /// expires. The error names the [holder](crate::Error::holder). Other errors are the same as
+    /// for [`acquire`](Self::acquire), except that an unresponsive store is retried until the
+    /// timeout.
     ///
     /// # Cancel safety
-    /// As [`acquire`](Self::acquire).
+    /// Same as [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LockGuard> {
         let now = self.target.client.store.clock.now().boot;
         self.target.guard(&self.options, Wait::from_timeout(limit.into(), now)).await
     }
 
-    /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease immediately drops
-    /// the work.
+    /// Acquires the lock, runs `work`, and releases the lock.
     ///
-    /// The history says `failed` if the work panics, and `interrupted` if it is dropped. An `Err`
-    /// counts as failed too. The store gets only its type, because its message may contain secrets.
+    /// If the lease is lost, the work is dropped immediately.
     ///
-    /// Errors of the work and of the lock both come back as `E`, so `Ok` means that the work was done.
-    /// `E` can be [`Error`], [`std::io::Error`], `anyhow::Error`, or any type that implements `From<Error>`.
+    /// The lock's history shows `failed` if the work panics or returns `Err`, and `interrupted` if
+    /// it's dropped. For an `Err`, only the type is stored, because the message may contain
+    /// secrets.
+    ///
+    /// Errors from both the work and the lock are returned as `E`, so `Ok` means that the work was
+    /// done. `E` can be [`Error`], [`std::io::Error`], `anyhow::Error`, or any type that implements
+    /// `From<Error>`.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -194,31 +208,34 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire), and then as [`LockGuard::with`].
+    /// Any error from [`acquire`](Self::acquire) or, once the lock is held, from
+    /// [`LockGuard::with`].
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work, and releases the lock in the background.
-    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
+    /// Dropping the future drops the work and releases the lock in the background.
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
     ) -> impl Future<Output = Result<T, E>> {
-        // The box keeps the caller's future small, whatever the closure has captured.
+        // Boxing keeps the caller's future small, however much the closure captures.
         Box::pin(async move { self.acquire().await?.with(work).await })
     }
 
-    /// Continues a [detached](LockGuard::detach) lease, with one read and one write that renews it.
-    /// It works after the deadline too, unless another holder has taken over.
+    /// Resumes a [detached](LockGuard::detach) lease and returns a guard for it.
     ///
-    /// The lease keeps its TTL. All other options are those of this lock. So the record then shows
-    /// this process, with this lock's [`owner`](Self::owner) and [`note`](Self::note), or without
-    /// them if they are not set. Otherwise the former process's exit could be mistaken for the end
-    /// of the lease.
+    /// This renews the lease, with one read and one write. It works even after the deadline, unless
+    /// another holder has taken over.
     ///
-    /// Resume a lease in one process only: a second one also gets a guard. The first reports its
-    /// [loss](crate::LossReason::Cloned) at its next renewal, and until then both hold the lock.
-    /// Also, do not resume an id that you have only read from the record: its own process may still remove
-    /// that lease.
+    /// The lease keeps its TTL, but all other options come from this `Lock`. The record then names
+    /// this process, with this lock's [`owner`](Self::owner) and [`note`](Self::note), which are
+    /// cleared if unset. If it still named the previous process, that process's exit could be
+    /// mistaken for the end of the lease.
+    ///
+    /// Resume a lease in only one process. A second process would also get a guard, and both would
+    /// hold the lock until the first reports the [loss](crate::LossReason::Cloned) at its next
+    /// renewal. Don't resume an id that you merely read from the record, because the process that
+    /// owns that lease may still remove it.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -234,21 +251,22 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire); also
+    /// Any error from [`acquire`](Self::acquire), or:
     /// - [`Lost`](ErrorKind::Lost): the lease is no longer in the record.
-    /// - [`Unavailable`](ErrorKind::Unavailable): the store did not confirm the renewal. The lease
-    ///   stays in the record, so you can try again.
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock has a different TTL or is not a
-    ///   plain lock, or the lease is under a ticket.
+    /// - [`Unavailable`](ErrorKind::Unavailable): the store didn't confirm the renewal. The lease
+    ///   stays in the record, so you can retry.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock's TTL differs from the lease's,
+    ///   this isn't a plain lock, or the lease is under a ticket.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a renewal that has begun, and does not release the lock.
+    /// Dropping the future doesn't stop a renewal that has started, and doesn't release the lock.
     pub async fn resume(&self, holder: HolderId) -> Result<LockGuard> {
         self.boxed_resume(holder).await
     }
 
-    /// Releases a [detached](LockGuard::detach) lease immediately, with one read and one write. A
-    /// lease that has expired or was released before is not an error.
+    /// Releases a [detached](LockGuard::detach) lease immediately, with one read and one write.
+    ///
+    /// It isn't an error if the lease has expired or was already released.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -263,17 +281,17 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire), and the lock is free when the lease expires.
-    /// [`Lost`](ErrorKind::Lost) means that another holder took over, or that the lease was
-    /// released by force.
+    /// Returns [`Lost`](ErrorKind::Lost) if another holder took over, or the lease was released by
+    /// force. Other errors are the same as for [`acquire`](Self::acquire), and in those cases the
+    /// lock becomes free when the lease expires.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the release.
+    /// Dropping the future doesn't stop the release.
     pub async fn release_detached(&self, holder: HolderId) -> Result<()> {
         self.boxed_release(holder, None).await
     }
 
-    /// As [`release_detached`](Self::release_detached), after work that has failed: see
+    /// Like [`release_detached`](Self::release_detached), but records the work as failed. See
     /// [`LockGuard::mark_failed`].
     ///
     /// ```
@@ -289,10 +307,10 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// As [`release_detached`](Self::release_detached).
+    /// Same as [`release_detached`](Self::release_detached).
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the release.
+    /// Dropping the future doesn't stop the release.
     #[doc(hidden)]
     pub async fn release_detached_as_failed(
         &self,
@@ -302,7 +320,7 @@ impl Lock {
         self.boxed_release(holder, Some(Explanation::failed(reason))).await
     }
 
-    /// As [`release_detached`](Self::release_detached), after work that was stopped: see
+    /// Like [`release_detached`](Self::release_detached), but records the work as interrupted. See
     /// [`LockGuard::mark_interrupted`].
     ///
     /// ```
@@ -318,10 +336,10 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// As [`release_detached`](Self::release_detached).
+    /// Same as [`release_detached`](Self::release_detached).
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the release.
+    /// Dropping the future doesn't stop the release.
     #[doc(hidden)]
     pub async fn release_detached_as_interrupted(
         &self,
@@ -331,17 +349,20 @@ impl Lock {
         self.boxed_release(holder, Some(Explanation::interrupted(reason))).await
     }
 
-    /// Ends the holder's lease. The next holder acquires the lock once this one has stopped: see
-    /// [`Break`].
+    /// Ends the current holder's lease.
     ///
-    /// It works on every lock, read-write lock and semaphore with this name. The token counter
-    /// stays, and the history shows the operator, the time and the reason.
+    /// The next holder acquires the lock once the current one has stopped. See [`Break`] for
+    /// details.
     ///
-    /// Break a busy lock from another process, such as the CLI. If other tasks of this process keep
-    /// acquiring it, their writes can make the break fail with `Unavailable`.
+    /// This works on any lock, read-write lock or semaphore with this name. The token counter is
+    /// preserved, and the history records the operator, the time and the reason.
     ///
-    /// A new record in place of a corrupt one continues from the largest known token: the one that
-    /// is parseable there, the one that this process knows, or the store's time.
+    /// To break a busy lock, use another process, such as the CLI. If other tasks in this process
+    /// keep acquiring the lock, their writes can make the break fail with `Unavailable`.
+    ///
+    /// If the break replaces a corrupt record, tokens continue from the largest of three values:
+    /// the token that can be parsed from the corrupt record, the token known to this process, and
+    /// the store's time.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -360,32 +381,35 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder, nor a waiter for a forced break.
-    /// - [`Unavailable`](ErrorKind::Unavailable): the store kept failing for several seconds. If
-    ///   holders may have been stopped already, the message says so.
-    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another holder has the lock. Or it may have
-    ///   it by a hand-off, and the break is for [`now`](Break::now).
-    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt, and the break
-    ///   does not replace it. Or its token is above
-    ///   [`FencingToken::LAST`](crate::FencingToken::LAST), and has no successor.
+    /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder and, for a forced break, no waiter.
+    /// - [`Unavailable`](ErrorKind::Unavailable): the store kept failing for several seconds. The
+    ///   message says if holders may already have been stopped.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): a different holder has the lock. A break with
+    ///   [`now`](Break::now) also fails this way if the lock may have been handed off to a
+    ///   different holder.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt and this break
+    ///   doesn't replace it, or the record's token is above
+    ///   [`FencingToken::LAST`](crate::FencingToken::LAST) and so has no successor.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a break that has begun.
+    /// Dropping the future doesn't stop a break that has started.
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
         break_lease::run(&self.target, order, &self.options).await
     }
 
-    /// Ends the lease of a process that is known to be dead, so that waiters need not wait for its
-    /// TTL. This is for supervisors that watch the holder from the outside.
+    /// Ends the lease of a process that is known to be dead, so that waiters don't have to wait out
+    /// its TTL.
     ///
-    /// `holders` is what [`LeaseWatch::holders`](crate::LeaseWatch::holders) returned in that
-    /// process. Its entry in the lock, key, read-write lock or semaphore of this name goes to the
-    /// history as `expired`. If the entry was under a ticket, that is deleted too. One
-    /// call removes one entry, with those that share its ticket,
-    /// and it is no error if there is none.
+    /// This is for supervisors that watch the holder from outside. `holders` must be the ids that
+    /// [`LeaseWatch::holders`](crate::LeaseWatch::holders) returned in the dead process. Its entry
+    /// in the lock, key, read-write lock or semaphore with this name moves to the history as
+    /// `expired`. If the entry was under a ticket, the ticket is deleted too.
     ///
-    /// For a process that was still waiting, pass what [`Store::tickets`](crate::Store::tickets)
-    /// returned in it. Its ticket is then removed from the queue.
+    /// Each call removes one entry, plus any that share its ticket. It isn't an error if no entry
+    /// matches.
+    ///
+    /// If the process was still waiting, pass the ids that it got from
+    /// [`Store::tickets`](crate::Store::tickets) to remove its ticket from the queue.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -403,23 +427,25 @@ impl Lock {
     /// ```
     ///
     /// # Warning
-    /// Nothing checks that the holder is dead, and the lock is free at once. **You vouch that the
-    /// process and all work that it has started have stopped.** Otherwise two holders work at the
-    /// same time. If in doubt, use [`break_lease`](Self::break_lease), which waits for the holder.
-    /// The work of a key runs again if its process had only begun to record a success.
+    /// Nothing checks that the holder is dead, and the lock is freed immediately. **You must be
+    /// sure that the process and all the work it started have stopped.** Otherwise two holders will
+    /// work at the same time. If in doubt, use [`break_lease`](Self::break_lease), which waits for
+    /// the holder.
+    ///
+    /// If the process had only begun to record a key's success, that key's work runs again.
     ///
     /// # Errors
-    /// The name is invalid, or the store refuses the write or still does not answer after twelve
-    /// attempts. The lease then expires by itself.
+    /// Fails if the name is invalid, or if the store rejects the write or still isn't responding
+    /// after twelve attempts. The lease then expires on its own.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the writes.
+    /// Dropping the future doesn't stop the writes.
     #[doc(hidden)]
     pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
         self.boxed_expire(holders).await
     }
 
-    /// The name.
+    /// Returns the lock's name.
     ///
     /// ```
     /// # fn example(store: leaselock::Store) {
@@ -431,8 +457,10 @@ impl Lock {
         &self.target.name
     }
 
-    /// Reads the record once: holders, past holders and payload. If the record shows that
-    /// somebody waits, this also lists the queue.
+    /// Returns the lock's holders, past holders and payload.
+    ///
+    /// This reads the record once, and also lists the queue if the record shows that someone is
+    /// waiting.
     ///
     /// ```
     /// # async fn example(store: leaselock::Store) -> leaselock::Result<()> {
@@ -445,8 +473,9 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// The name is invalid, or the store has failed for 30 s. A corrupt record is not an error, but
-    /// the state [`Unreadable`](crate::inspect::LockState::Unreadable).
+    /// Fails if the name is invalid, or the store has been failing for 30 s. A corrupt record isn't
+    /// an error, and is reported as the [`Unreadable`](crate::inspect::LockState::Unreadable)
+    /// state.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -454,10 +483,10 @@ impl Lock {
         self.target.client.inspect(self.target.kind, self.name()).await
     }
 
-    /// As [`inspect`](Self::inspect), without retries. It suits a caller that polls.
+    /// Like [`inspect`](Self::inspect), but without retries. Intended for callers that poll.
     ///
     /// # Errors
-    /// As `inspect`, but at the first failure.
+    /// Same as `inspect`, except that the first failure is returned.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -466,19 +495,23 @@ impl Lock {
         self.target.client.try_inspect(self.target.kind, self.name()).await
     }
 
-    /// Streams the record as it is now, and then whenever its holders or their payload change. A
-    /// renewal does not count as a change.
+    /// Returns a stream that yields the lock's current state, and then the new state whenever the
+    /// holders or their payload change.
     ///
-    /// It polls with conditional reads, up to 100 ms apart after a change and later up to 3 s, and
-    /// can miss a shorter hold. It does not poll while two items are buffered. Dropping the stream
-    /// ends it. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that
-    /// runtime.
+    /// Renewals don't count as changes. The stream polls with conditional reads, at intervals of up
+    /// to 100 ms after a change, growing to at most 3 s. It can miss a hold that is shorter than
+    /// the interval. Polling pauses while two items are buffered, and stops when you drop the
+    /// stream. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call this from within
+    /// that runtime.
     ///
-    /// **A crashed holder** stays visible until it has a successor, or until the state is
-    /// [`Expired`](crate::inspect::LockState::Expired) by the store's clock. On your own
-    /// [`ObjectStore`](crate::Store::from_object_store), only a successor replaces it. Unlike
-    /// [`inspect`](Self::inspect), this never lists the queue. So it shows no waiters, and a holder
-    /// that is [under a ticket](crate::inspect::HolderInfo::ticket) stays until a write removes it.
+    /// **A crashed holder** stays visible until another holder takes over, or until the store's
+    /// clock shows the lease to be [`Expired`](crate::inspect::LockState::Expired). If you supplied
+    /// your own [`ObjectStore`](crate::Store::from_object_store), it stays visible until the
+    /// takeover.
+    ///
+    /// Unlike [`inspect`](Self::inspect), the stream never lists the queue. It therefore shows no
+    /// waiters, and a holder [under a ticket](crate::inspect::HolderInfo::ticket) stays visible
+    /// until a write removes it.
     ///
     /// ```
     /// use futures::TryStreamExt;
@@ -493,10 +526,10 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// The stream yields errors as items, each reported once: the holders are unknown then. That
-    /// includes an [unreadable record](ErrorKind::UnreadableRecord). A store that does not respond is
-    /// reported after 30 s. The stream continues, and ends only after an invalid name or a store
-    /// shutdown.
+    /// Errors, including an [unreadable record](ErrorKind::UnreadableRecord), are yielded as items
+    /// and mean that the holders are unknown. Each error is reported once, and an unresponsive
+    /// store is reported after 30 s. The stream continues after an error, unless the name is
+    /// invalid or the store has been shut down.
     pub fn observe(&self) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
         // A larger buffer would deliver outdated holders.
         self.target.client.stream(1, |sender| observe::send_changes(self.target.clone(), sender))

@@ -1,18 +1,18 @@
-//! [`MultiLock`]: several locks at once, all of them or none.
+//! [`MultiLock`]: all-or-nothing acquisition of several locks.
 //!
-//! Each lock is an ordinary one with a lease of its own. Waiters cannot form a cycle, because of one
-//! rule: nobody *waits* for a lock while holding one with a later name.
+//! Each lock is an ordinary lock with its own lease. One ordering rule prevents deadlock: never
+//! *wait* for a lock while holding one whose name sorts later.
 //!
-//! So we wait for the first name, and then try a *window* of the next ones at once, without
-//! waiting. It grows while all are free. If one is busy, we give back those after it, wait for it,
-//! and begin again with a small window. Trying all names at once would be faster still, but callers
-//! with equal names would then each win a part.
+//! We wait for the first name, then try a *window* of the following names concurrently, without
+//! waiting. The window grows as long as all its locks are free. If one is busy, we release the
+//! locks after it, wait for it, and continue with a small window. Trying all names at once would be
+//! even faster, but callers that want the same names would then each win only some of them.
 //!
-//! An *attempt* is one pass over the names. If a lock is lost while we wait for a later one, we
-//! cannot simply acquire it again, since that would break the order. We release all of them and
-//! begin another attempt.
+//! An *attempt* is one pass over the names. If we lose a lock while waiting for a later one,
+//! reacquiring it would violate the ordering rule. Instead we release all the locks and start a new
+//! attempt.
 //!
-//! Everything runs in the caller's future. If that is dropped, the locks that it has collected are
+//! Everything runs in the caller's future. If that future is dropped, the locks acquired so far are
 //! released as unused.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,23 +39,24 @@ use crate::lease::state::LeaseWatch;
 use crate::runtime::clock::{BootTime, Clock, timeout};
 use crate::storage::key;
 
-/// How many names are tried at once after a wait, and the factor by which that number grows.
+/// The window's size after a wait, and the factor by which it then grows.
 const FIRST_WINDOW: usize = 4;
 const WINDOW_GROWTH: usize = 4;
 
-/// The most names that are tried at once. This bounds the writes that one busy name can waste.
+/// The maximum window size. This bounds the number of writes that one busy name can waste.
 const MAX_WINDOW: usize = 64;
 
-/// Several locks of one store that are acquired together: all of them or none. Cheap to clone.
-/// Nothing is sent before the first acquisition.
+/// A set of locks on one store that are acquired together: all of them or none.
 ///
-/// The order of the names does not matter, and duplicates count once. The library never waits for a
-/// lock while it holds one with a later name, so callers cannot deadlock. If you acquire another
-/// lock while you hold some, follow that name order yourself.
+/// The order of the names doesn't matter, and duplicates are ignored. Callers can't deadlock,
+/// because the library never waits for a lock while holding one whose name sorts later. If you
+/// acquire another lock while already holding some, follow the same order yourself.
 ///
-/// The locks do not change hands atomically: the first ones are held during the wait for the last
-/// one. Up to 64 locks are tried concurrently, so those after a busy one may be held for a moment
-/// too. Their histories then show a hold that was [abandoned](crate::inspect::EndReason::Abandoned).
+/// Acquisition isn't atomic: earlier locks are held while the call waits for later ones. Up to 64
+/// locks are tried concurrently, so locks that sort after a busy one may also be held briefly.
+/// Their histories then show an [abandoned](crate::inspect::EndReason::Abandoned) hold.
+///
+/// A `MultiLock` is cheap to clone, and sends no requests until the first acquisition.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -70,9 +71,9 @@ const MAX_WINDOW: usize = 64;
 /// ```
 #[derive(Clone)]
 pub struct MultiLock {
-    /// What all the locks have in common. Its name is replaced for each of them.
+    /// The template for each lock's target. Only the name differs between them.
     target: LockTarget,
-    /// Sorted, which is what prevents deadlocks.
+    /// Kept sorted to prevent deadlocks.
     names: BTreeSet<String>,
     options: LockOptions,
 }
@@ -92,7 +93,7 @@ impl MultiLock {
         Self { target, names, options: LockOptions::default() }
     }
 
-    /// The names, sorted.
+    /// Returns the lock names in sorted order.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(String::as_str)
     }
@@ -100,34 +101,38 @@ impl MultiLock {
     option_methods!(r#"let accounts = store.lock_all(["accounts/4", "accounts/17"])"#);
 
     waiting_methods! {
-        /// Acquires all locks. Waits while somebody else holds one of them.
+        /// Acquires all the locks, waiting for any that someone else holds.
         ///
-        /// If a lock is still busy at the limit, the locks that were acquired before are released.
-        /// If one is lost during the wait for another, the call starts again within the same limit.
+        /// If a lock is still busy when a timeout expires, the locks already acquired are released.
+        /// If one lock is lost while waiting for another, the call starts over, with the same
+        /// deadline.
         ///
         /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire); also
-        /// [`InvalidOptions`](ErrorKind::InvalidOptions) for no names. No lock is held then.
+        /// Any error from [`Lock::acquire`](crate::Lock::acquire), or
+        /// [`InvalidOptions`](ErrorKind::InvalidOptions) if there are no names. After an error, no
+        /// lock is held.
         ///
         /// # Cancel safety
-        /// Cancel safe. Locks that were acquired are released in the background, and a write that
-        /// has begun is completed there.
+        /// Cancel safe. Any write in flight completes in the background, and the locks already
+        /// acquired are released in the background too.
         acquire, try_acquire, acquire_timeout() -> MultiLockGuard, by contend
     }
 
-    /// Acquires all locks, runs `work`, and releases them, as [`Lock::with`](crate::Lock::with) does for one.
+    /// Acquires all the locks, runs `work`, and releases them, like
+    /// [`Lock::with`](crate::Lock::with).
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire), and then as [`MultiLockGuard::with`].
+    /// Any error from [`acquire`](Self::acquire) or, once the locks are held, from
+    /// [`MultiLockGuard::with`].
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work, and releases the locks in the background.
-    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
+    /// Dropping the future drops the work and releases the locks in the background.
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&MultiLockGuard) -> Result<T, E>,
     ) -> impl Future<Output = Result<T, E>> {
-        // The box keeps the caller's future small, whatever the closure has captured.
+        // Boxing keeps the caller's future small, however much the closure captures.
         Box::pin(async move { self.acquire().await?.with(work).await })
     }
 
@@ -156,8 +161,8 @@ impl MultiLock {
         })
     }
 
-    /// Checks all names and options, so that an invalid last name does not fail only after we have
-    /// waited for the others.
+    /// Validates all names and options up front, so that we don't wait for the earlier locks only
+    /// to fail on an invalid name.
     fn check(&self) -> Result<LeaseConfig> {
         if self.names.is_empty() {
             let message = "no lock names were given";
@@ -169,8 +174,8 @@ impl MultiLock {
         self.options.check()
     }
 
-    /// Acquires all locks, and adds their guards to `held`. They stay there after a failure too, for
-    /// the caller to release.
+    /// Makes one attempt to acquire all the locks, adding their guards to `held`. On failure, the
+    /// guards stay in `held` for the caller to release.
     async fn attempt(
         &self,
         wait: Wait,
@@ -178,11 +183,11 @@ impl MultiLock {
         allowance: Duration,
         held: &mut Unused,
     ) -> Result<Attempt> {
-        // Each lock gets an entry and a lease of its own: it is not handed over by another task.
+        // Disable hand-offs from other tasks, so that each lock gets its own entry and lease.
         let options = LockOptions { local_handoff: false, ..self.options.clone() };
         let target = |name: &String| LockTarget { name: name.clone(), ..self.target.clone() };
         let targets: Vec<_> = self.names.iter().map(target).collect();
-        // We must not collect the earlier names first, and perhaps wait for them in vain.
+        // Check every name for self-deadlock now, before we acquire or wait for the earlier ones.
         targets.iter().try_for_each(|target| target.refuse_endless_wait(wait))?;
 
         let mut losses = FuturesUnordered::new();
@@ -192,23 +197,23 @@ impl MultiLock {
             let window = start..targets.len().min(start + width);
             let wait = self.target.wait_without_check(wait, called);
 
-            // For a single name we may wait, because we hold only earlier ones. Several get a
-            // deadline that has passed. Unlike a `Try`, that does not retry in an outage, which
-            // could outlast the caller's timeout.
+            // We may wait for a single name, because we hold only earlier ones. A wider window gets
+            // a deadline that has already passed. `Try` would retry during an outage, and could
+            // overrun the caller's timeout.
             let may_wait = window.len() == 1;
             let began = self.clock().now().boot;
             let own_wait = if may_wait || wait == Wait::Try { wait } else { Wait::Until(began) };
             let acquisitions = acquire_each(&targets, window.clone(), &options, own_wait, held);
             let acquisitions = Box::pin(acquisitions);
-            // After a loss this attempt cannot succeed, and waiting on would block others for
-            // nothing.
+            // Stop as soon as a lock is lost. This attempt can no longer succeed, so waiting any
+            // longer would needlessly block other callers.
             let mut failures = tokio::select! {
                 biased;
                 Some(_) = losses.next() => return Ok(Attempt::OneLost),
                 failures = acquisitions => failures,
             };
 
-            // Waiting would not help with such an error, and only put off its report.
+            // Report a permanent error right away, since waiting wouldn't fix it.
             let is_permanent =
                 |error: &Error| error.kind() != ErrorKind::Busy && !error.is_transient();
             if let Some(index) = failures.iter().position(|(_, error)| is_permanent(error)) {
@@ -219,7 +224,7 @@ impl MultiLock {
                 None if width == 1 => width = FIRST_WINDOW,
                 None => width = MAX_WINDOW.min(width * WINDOW_GROWTH),
                 Some((missing, error)) => {
-                    // "Busy" only counts if we have looked at the deadline or later.
+                    // `Busy` is final only if we started the try at or after the deadline.
                     let failed_at = if error.kind() == ErrorKind::Busy {
                         began
                     } else {
@@ -228,7 +233,7 @@ impl MultiLock {
                     if may_wait || wait.is_over(failed_at) {
                         return Err(error);
                     }
-                    // We are about to wait for this lock, so we must not hold a later one.
+                    // We're about to wait for this lock, so release any later ones first.
                     self.abandon(held.split_off(missing), allowance).await;
                     width = 1;
                 }
@@ -236,23 +241,23 @@ impl MultiLock {
             losses.extend(held.guards.range(window).map(|(_, guard)| guard.lost()));
         }
 
-        // A lease may have ended without `losses` having reported it yet.
+        // A lease may have ended even though `losses` hasn't reported it yet.
         if !held.guards.values().all(LockGuard::is_held) {
             return Ok(Attempt::OneLost);
         }
 
-        // The work begins now, and so does `max_hold` for every lock.
+        // The work starts now, so start the `max_hold` timer of every lock.
         for guard in held.guards.values() {
             guard.state.delay_max_hold(guard.state.held_for());
         }
         Ok(Attempt::AllHeld)
     }
 
-    /// Releases locks that an attempt cannot keep.
+    /// Releases locks that an attempt can't keep.
     ///
-    /// We wait for the releases so that the caller's next attempt does not find its own entries. We
-    /// wait only for `allowance`, so that a slow store cannot delay the result for long. Late
-    /// releases complete in the background.
+    /// Waits for the releases, so that the caller's next attempt doesn't run into its own entries.
+    /// The wait is capped at `allowance`, so that a slow store can't delay the result for long. Any
+    /// remaining releases complete in the background.
     async fn abandon(&self, unused: Unused, allowance: Duration) {
         let guards = unused.into_guards();
         if guards.is_empty() {
@@ -261,14 +266,14 @@ impl MultiLock {
         let clock = Arc::clone(self.clock());
         let releases = join_all(guards.into_iter().map(LockGuard::abandon));
 
-        // The timer runs in a task of the library, because the caller may have no runtime.
+        // Run the timer in one of the library's tasks, because the caller may have no runtime.
         let wait_for_releases = async move { Ok(timeout(&*clock, allowance, releases).await) };
         let _ = self.target.client.call(wait_for_releases).await;
     }
 }
 
-/// Acquires the `window` of `targets` at once, and adds their guards to `held`. Returns the index and
-/// the error of each that has failed.
+/// Concurrently acquires the `targets` in `window`, adding their guards to `held`. Returns the
+/// index and error of each one that failed.
 async fn acquire_each(
     targets: &[LockTarget],
     window: Range<usize>,
@@ -285,8 +290,8 @@ async fn acquire_each(
     while let Some((index, acquired)) = acquisitions.next().await {
         match acquired {
             Ok(guard) => {
-                // Suspend `max_hold`. It limits the caller's work, and a long wait for the other
-                // locks would use it up before that work begins.
+                // Suspend `max_hold`. It's meant to limit the caller's work, and a long wait for
+                // the other locks would use it up before the work starts.
                 guard.state.delay_max_hold(Duration::MAX);
                 held.guards.insert(index, guard);
             }
@@ -296,74 +301,77 @@ async fn acquire_each(
     failures
 }
 
-/// The guards that an attempt has collected. No work has run under them.
+/// The guards that an attempt has acquired so far. No work has run under them.
 #[derive(Default)]
 struct Unused {
-    /// By the index of their names.
+    /// Keyed by the lock's index in the sorted names.
     guards: BTreeMap<usize, LockGuard>,
 }
 
 impl Unused {
-    /// Takes out the guards from `index` on.
+    /// Removes and returns the guards at `index` and above.
     fn split_off(&mut self, index: usize) -> Self {
         Self { guards: self.guards.split_off(&index) }
     }
 
-    /// The guards in the order of their names.
+    /// Returns the guards in name order.
     fn into_guards(mut self) -> Vec<LockGuard> {
         std::mem::take(&mut self.guards).into_values().collect()
     }
 }
 
 impl Drop for Unused {
-    /// Dropping the guards would release the locks too, but their histories would then show ordinary
-    /// holds. That would hide from the next holder how the last real hold has ended.
+    /// Abandons the guards. Just dropping them would also release the locks, but would record
+    /// ordinary holds in their histories, hiding from the next holder how the last real hold ended.
     fn drop(&mut self) {
         for guard in std::mem::take(&mut self.guards).into_values() {
-            // The call starts the release. Its future would only report the outcome.
+            // The call itself starts the release. The future only reports the outcome.
             let outcome = guard.abandon();
             drop(outcome);
         }
     }
 }
 
-/// How one pass over the names has ended.
+/// The outcome of one pass over the names.
 enum Attempt {
     AllHeld,
     /// A lock was lost before the last one was acquired.
     OneLost,
 }
 
-/// The guards of several locks. The loss of one is the loss of all.
+/// A guard for several locks. If any one of them is lost, the whole guard counts as lost.
 ///
-/// After a loss, the other locks stay locked until you drop this value. Everything else is as for
-/// [`LockGuard`].
+/// After a loss, the other locks stay locked until you drop the guard. In all other respects it
+/// behaves like a [`LockGuard`].
 #[derive(Debug)]
 #[must_use = "the locks are released when the guard is dropped"]
 pub struct MultiLockGuard {
-    /// In the order of their names. Never empty.
+    /// In name order. Never empty.
     guards: Vec<LockGuard>,
 }
 
 impl MultiLockGuard {
-    /// The guard of each lock, in the order of their names. If you release one of them, the whole is
-    /// no longer held.
+    /// Returns each lock's guard, in name order.
+    ///
+    /// If you release any of them, this guard no longer counts as held.
     pub fn guards(&self) -> &[LockGuard] {
         &self.guards
     }
 
-    /// The fencing token of each lock, by its name. Tokens of different locks are not comparable.
+    /// Returns each lock's fencing token, keyed by name. Tokens of different locks aren't
+    /// comparable.
     pub fn tokens(&self) -> BTreeMap<&str, FencingToken> {
         self.guards.iter().map(|guard| (guard.name(), guard.token())).collect()
     }
 
-    /// The fencing token of one lock; `None` if the lock is not among them.
+    /// Returns the fencing token of the lock `name`, or `None` if it isn't one of these locks.
     pub fn token(&self, name: &str) -> Option<FencingToken> {
         self.guards.iter().find(|guard| guard.name() == name).map(LockGuard::token)
     }
 
-    /// Whether all locks are held now, by this process's clocks. Once false, it stays false. Does
-    /// not allocate.
+    /// Returns whether all the locks are currently held, according to this process's clocks.
+    ///
+    /// Once this returns false, it always will. It doesn't allocate.
     pub fn is_held(&self) -> bool {
         self.guards.iter().all(LockGuard::is_held)
     }
@@ -371,17 +379,19 @@ impl MultiLockGuard {
     /// Returns an error unless all locks are [held](Self::is_held), for use with `?` in loops.
     ///
     /// # Errors
-    /// As [`LockGuard::check`].
+    /// Same as [`LockGuard::check`].
     pub fn check(&self) -> Result<()> {
         self.guards.iter().try_for_each(LockGuard::check)
     }
 
-    /// The time for which all locks are certainly held without a renewal. Zero once one is lost.
+    /// Returns how long all the locks are certain to stay held without a renewal, or zero if one
+    /// has been lost.
     pub fn remaining(&self) -> Duration {
         self.guards.iter().map(LockGuard::remaining).min().unwrap_or_default()
     }
 
-    /// Completes with the reason when a lock is lost. Never completes if they are released first.
+    /// Waits until any of the locks is lost, and returns the reason. Never completes if the locks
+    /// are released first.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -389,7 +399,7 @@ impl MultiLockGuard {
         self.watch().lost()
     }
 
-    /// Completes when a lock is at risk or lost: see [`LockGuard::at_risk`].
+    /// Waits until any of the locks is at risk or lost. See [`LockGuard::at_risk`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -397,16 +407,17 @@ impl MultiLockGuard {
         self.watch().at_risk()
     }
 
-    /// Watches all leases. Its status has the worst phase and the earliest deadline.
+    /// Returns a watch over all the leases, whose status reports the worst phase and the earliest
+    /// deadline.
     pub fn watch(&self) -> LeaseWatch {
         LeaseWatch::first_to_end(self.guards.iter().map(LockGuard::watch))
     }
 
-    /// Proves with a conditional read of each lock that all are in the record: see
+    /// Confirms that every lease is still in its record, with one conditional read per lock. See
     /// [`LockGuard::confirm`].
     ///
     /// # Errors
-    /// As [`LockGuard::confirm`].
+    /// Same as [`LockGuard::confirm`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -418,15 +429,15 @@ impl MultiLockGuard {
         try_join_all(self.guards.iter().map(LockGuard::confirm)).boxed()
     }
 
-    /// The previous hold of a lock whose work may be half done, if there is one: see
-    /// [`LockGuard::previous`].
+    /// Returns the previous hold of one of the locks, preferring a hold whose work may be half
+    /// done. See [`LockGuard::previous`].
     pub fn previous(&self) -> Option<PastHolder> {
         // `true` sorts last, so a hold that may have left unfinished work behind wins.
         let all = self.guards.iter().filter_map(LockGuard::previous);
         all.max_by_key(|past| past.ended.may_be_half_done())
     }
 
-    /// Marks the work as failed on each lock: see [`LockGuard::mark_failed`].
+    /// Marks the work as failed on every lock. See [`LockGuard::mark_failed`].
     pub fn mark_failed(&self, reason: impl Into<String>) {
         let reason = reason.into();
         for guard in &self.guards {
@@ -434,7 +445,7 @@ impl MultiLockGuard {
         }
     }
 
-    /// Marks the work as interrupted on each lock: see [`LockGuard::mark_interrupted`].
+    /// Marks the work as interrupted on every lock. See [`LockGuard::mark_interrupted`].
     pub fn mark_interrupted(&self, reason: impl Into<String>) {
         let reason = reason.into();
         for guard in &self.guards {
@@ -442,12 +453,13 @@ impl MultiLockGuard {
         }
     }
 
-    /// When another process began waiting for one of the locks: see [`LockGuard::wanted_since`].
+    /// Returns when another process began waiting for any of the locks. See
+    /// [`LockGuard::wanted_since`].
     pub fn wanted_since(&self) -> Option<SystemTime> {
         self.guards.iter().filter_map(LockGuard::wanted_since).min()
     }
 
-    /// Completes when another process waits for one of the locks: see [`LockGuard::wanted`].
+    /// Completes when another process is waiting for any of the locks. See [`LockGuard::wanted`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -456,35 +468,38 @@ impl MultiLockGuard {
         first.map(|(since, ..)| since).boxed()
     }
 
-    /// Writes objects with the token of one lock: see [`LockGuard::fence`]. After the loss of any
-    /// lock it claims no more objects. `None` if the lock is not among them.
+    /// Returns a fence that writes objects with the token of the lock `name`, or `None` if it isn't
+    /// one of these locks.
+    ///
+    /// Once any of the locks is lost, the fence claims no more objects. See [`LockGuard::fence`].
     pub fn fence(&self, name: &str, objects: &Objects) -> Option<Fence> {
         Some(Fence::new(objects.clone(), self.token(name)?, Some(self.watch())))
     }
 
-    /// Runs `work` while all locks are held. A loss immediately drops the work.
+    /// Runs `work` while all the locks are held. If one is lost, the work is dropped immediately.
     ///
     /// # Errors
-    /// As [`LockGuard::run`].
+    /// Same as [`LockGuard::run`].
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work; the guard stays. [Tasks that the work spawned keep
-    /// running](crate#work-that-outlives-its-call).
+    /// Dropping the future drops the work, but not the guard.
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
     pub fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T>> {
-        // `LockGuard::run` gives the reason for the box.
+        // See `LockGuard::run` for why the work is boxed.
         let work = Box::pin(work);
         async move { self.watch().run(observe(&self.guards, work)).await }
     }
 
-    /// Runs `work` while all locks are held, and then releases them. An `Err` counts as a failure in the
-    /// history of each.
+    /// Runs `work` while all the locks are held, then releases them.
+    ///
+    /// An `Err` is recorded as a failure in every lock's history.
     ///
     /// # Errors
-    /// As [`LockGuard::with`].
+    /// Same as [`LockGuard::with`].
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work, and releases the locks in the background.
-    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
+    /// Dropping the future drops the work and releases the locks in the background.
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         self,
         work: impl AsyncFnOnce(&Self) -> Result<T, E>,
@@ -498,41 +513,46 @@ impl MultiLockGuard {
         })
     }
 
-    /// Releases all locks, with one write each. The guard is invalidated immediately.
-    /// [`Released`](ReleaseOutcome::Released) means that the store confirmed every release.
+    /// Releases all the locks, with one write each.
+    ///
+    /// The guard is invalidated immediately. [`Released`](ReleaseOutcome::Released) means that the
+    /// store confirmed every release.
     ///
     /// # Errors
-    /// As [`LockGuard::release`], for any of the locks. The others are still released.
+    /// Fails if [`LockGuard::release`] fails for any of the locks. The other locks are still
+    /// released.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the release.
+    /// Dropping the future doesn't stop the release.
     pub async fn release(self) -> Result<ReleaseOutcome> {
         self.release_shared().await
     }
 }
 
-/// For the command and the packages for other languages.
+/// Methods for the CLI and the language bindings.
 #[doc(hidden)]
 impl MultiLockGuard {
-    /// Releases all locks through a guard that tasks share: see [`LockGuard::release_shared`].
+    /// Releases all the locks through a guard that is shared between tasks. See
+    /// [`LockGuard::release_shared`].
     ///
     /// # Errors
-    /// As [`release`](Self::release).
+    /// Same as [`release`](Self::release).
     ///
     /// # Cancel safety
-    /// The release begins with this call, and dropping the future does not stop it.
+    /// The release starts with this call, and dropping the future doesn't stop it.
     pub fn release_shared(&self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         let outcomes = self.guards.iter().map(LockGuard::release_shared).collect();
         combine_releases(outcomes, self.guards.len()).boxed()
     }
 
-    /// Releases locks under which no work has begun: see [`LockGuard::release_unused`].
+    /// Releases the locks before any work has started under them. See
+    /// [`LockGuard::release_unused`].
     ///
     /// # Errors
-    /// As [`release`](Self::release).
+    /// Same as [`release`](Self::release).
     ///
     /// # Cancel safety
-    /// The release begins with this call, and dropping the future does not stop it.
+    /// The release starts with this call, and dropping the future doesn't stop it.
     pub fn release_unused(&self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         let outcomes = self.guards.iter().map(LockGuard::release_unused).collect();
         combine_releases(outcomes, self.guards.len()).boxed()
@@ -545,16 +565,16 @@ pub(crate) async fn release_all(
     needed: usize,
     kind: ReleaseKind,
 ) -> Result<ReleaseOutcome> {
-    // `release_as` starts the write at once, and dropping its future does not stop it.
+    // `release_as` starts the write immediately, and dropping its future doesn't stop it.
     let outcomes = guards.into_iter().map(|guard| guard.release_as(kind.clone())).collect();
     combine_releases(outcomes, needed).await
 }
 
-/// Combines the outcomes of releases, for a lock that is held while `needed` of their guards are:
-/// all for a [`MultiLock`], a majority for a quorum.
+/// Combines the outcomes of several releases into one.
 ///
-/// It returns as soon as `needed` releases are confirmed, so that a slow store does not delay a
-/// quorum. The other releases continue in the background.
+/// `needed` is how many guards must be held for the combined lock to be held: all of them for a
+/// [`MultiLock`], or a majority for a quorum. Returns as soon as that many releases are confirmed,
+/// so that one slow store doesn't delay a quorum. The other releases continue in the background.
 async fn combine_releases(
     mut outcomes: FuturesUnordered<impl Future<Output = Result<ReleaseOutcome>>>,
     needed: usize,
@@ -577,8 +597,8 @@ async fn combine_releases(
         }
     }
 
-    // The loss of a minority is not the loss of a quorum. We report one only if too few guards
-    // remain for the whole to have been held.
+    // A quorum survives losing a minority, so report a loss only if too few guards remain for the
+    // combined lock to have been held.
     if let Some(loss) = first_loss
         && not_lost < needed
     {

@@ -1,20 +1,20 @@
-//! A method that locks and keys share, written and documented once.
+//! A macro that defines and documents a method shared by locks and keys.
 //!
-//! The macro expects a field `target: LockTarget`. For the example it takes a statement that makes
-//! the primitive, a call that waits for it, and the name of its variable.
+//! The type must have a `target: LockTarget` field. The arguments fill in the doc example: a
+//! statement that creates the primitive, a call that waits for it, and the name of its variable.
 
-/// Defines `flush` for a primitive with one record.
+/// Defines `flush` for a primitive backed by a single record.
 macro_rules! flush_method {
     ($make:literal, $wait:literal, $this:literal) => {
-        /// Waits for the cleanup that goes on in the background for this name: a wait whose future
-        /// was dropped leaves the queue, and a dropped guard is released.
+        /// Waits for this name's background cleanup, in which cancelled waiters leave the queue and
+        /// dropped guards are released.
         ///
-        /// Call it before the process is frozen, as a serverless function is when it returns. A
-        /// frozen waiter whose ticket is still in the queue can keep others from a free lock until
-        /// that ticket expires, after about a TTL.
+        /// Call this before the process is frozen, as a serverless function is when it returns. If
+        /// a frozen waiter's ticket is still in the queue, it can block others from a free lock
+        /// until the ticket expires, after about a TTL.
         ///
-        /// It returns at once if there is nothing to clean up. During an outage of the store it can
-        /// take about a TTL, so give it a timeout.
+        /// Returns immediately if there is nothing to clean up. During a store outage it can take
+        /// about a TTL, so wrap it in a timeout.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -28,10 +28,10 @@ macro_rules! flush_method {
         /// ```
         ///
         /// # Cancel safety
-        /// Dropping the future does not stop the cleanup.
+        /// Dropping the future doesn't stop the cleanup.
         #[doc(hidden)]
         pub async fn flush(&self) {
-            // Nothing can have been written under an invalid name.
+            // An invalid name can't have been written to, so there is nothing to flush.
             if let Ok(record) = self.target.record() {
                 record.flush().await;
             }

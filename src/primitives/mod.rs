@@ -1,14 +1,14 @@
-//! Locks, and the tools that need their inside.
+//! Locks, and the other primitives that need access to lock internals.
 //!
-//! A primitive is a cheap handle with a name and options. It turns each method into an acquisition
-//! or an update of a record, and leaves the requests, retries and renewals to the driver.
+//! A primitive is a cheap handle that holds a name and options. Its methods translate into
+//! acquisitions or record updates, and the driver handles the requests, retries and renewals.
 //!
-//! - [`lock`], [`rwlock`] and [`semaphore`] differ only in the access that they ask for.
+//! - [`lock`], [`rwlock`] and [`semaphore`] differ only in the access that they request.
 //! - [`lock_all`] acquires several locks together.
-//! - [`quorum`] is one lock over several stores.
-//! - [`once`] is a lock whose last holder leaves a result.
+//! - [`quorum`] is a single lock across several stores.
+//! - [`once`] is a lock whose last holder stores a result.
 //! - [`detached`] passes a lease to another process.
-//! - [`observe`] follows who holds a lock.
+//! - [`observe`] tracks who holds a lock.
 
 pub(crate) mod detached;
 pub(crate) mod lock;

@@ -1,4 +1,4 @@
-//! Follows who holds a lock by reading its record, without taking part: see
+//! Tracks who holds a lock by polling its record, without contending for it. See
 //! [`Lock::observe`](crate::Lock::observe).
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::driver::LockTarget;
 use crate::inspect::{LockInfo, LockState};
 use crate::primitives::outage::{AfterFailure, StoreOutage};
 
-/// The part of a poll's outcome whose change is reported. A renewal changes none of it.
+/// The part of a poll's result that is compared to detect changes. Renewals don't affect it.
 #[derive(PartialEq)]
 enum Observation {
     NotHeld,
@@ -23,12 +23,14 @@ enum Observation {
         holders: Vec<(HolderId, Owner)>,
         payload: Option<Payload>,
     },
-    /// Errors are compared by their kind, so that a lasting one is reported only once.
+    /// Only the kind is compared, so that a persistent error is reported only once.
     Failed(ErrorKind),
 }
 
-/// Polls the record, and sends each change of its holders and each new kind of error. It never
-/// returns by itself, except for an invalid name: the client drops it when the stream is dropped.
+/// Polls the record, sending an item whenever the holders change or a new kind of error occurs.
+///
+/// Returns only if the name is invalid. Otherwise the client drops this future when the stream is
+/// dropped.
 pub(super) async fn send_changes(target: LockTarget, sender: mpsc::Sender<Result<LockInfo>>) {
     let record = match target.record() {
         Ok(record) => record,
@@ -50,7 +52,7 @@ pub(super) async fn send_changes(target: LockTarget, sender: mpsc::Sender<Result
             Err(error) => Err(error),
         };
 
-        // We keep a short outage to ourselves, since an error tells the reader that the holders are
+        // Don't report a short outage, because an error tells the consumer that the holders are
         // unknown.
         let should_report = match &info {
             Ok(_) => true,
@@ -65,7 +67,7 @@ pub(super) async fn send_changes(target: LockTarget, sender: mpsc::Sender<Result
             if seen != last_sent {
                 last_sent = seen;
                 let _ = sender.send(info).await;
-                // Changes come in groups: a release is usually followed by an acquisition.
+                // Changes come in bursts: a release is usually followed by an acquisition.
                 backoff.reset();
             }
         }
@@ -73,14 +75,15 @@ pub(super) async fn send_changes(target: LockTarget, sender: mpsc::Sender<Result
     }
 }
 
-/// What `snapshot` shows, with the leases that the store's clock proves to have expired.
+/// Converts `snapshot` to a [`LockInfo`], marking leases as expired if the store's clock proves
+/// that they are.
 async fn describe(target: &LockTarget, snapshot: &Snapshot) -> Result<LockInfo> {
     let store = &target.client.store;
     let Some(record) = snapshot.readable(&target.name)? else {
         return Ok(LockInfo::absent(&target.name));
     };
 
-    // The entry of a crashed holder stays in the record until it has a successor.
+    // Check for expiry, because a crashed holder's entry stays in the record until a takeover.
     let store_time =
         store.time_without_request(snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await;
     Ok(LockInfo::with_expiry_checked(

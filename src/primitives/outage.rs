@@ -1,8 +1,8 @@
-//! Decides how long a wait keeps retrying while the store fails.
+//! Decides how long a wait keeps retrying while the store is failing.
 //!
-//! An *outage* is an unbroken series of transient errors. A wait with a deadline rides it out until
-//! that deadline. A wait without one would hang silently for as long as the store is down, so it
-//! gives up after [`MAX_OUTAGE`].
+//! An *outage* is an unbroken series of transient errors. A wait with a deadline retries until that
+//! deadline. A wait without one gives up after [`MAX_OUTAGE`], rather than hang silently for as
+//! long as the store is down.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use proto::types::error::Error;
 
 use crate::runtime::clock::BootTime;
 
-/// The length of an outage after which a wait without a deadline reports it.
+/// How long an outage must last before a wait without a deadline reports it.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
-/// The current outage of one wait, if there is one.
+/// Tracks the current outage, if any, for one wait.
 #[derive(Debug, Default)]
 pub(crate) struct StoreOutage {
-    /// When the first error of the series was seen. Only waits without a deadline need it.
+    /// When the outage's first error was seen. Only used by waits without a deadline.
     since: Option<BootTime>,
 }
 
@@ -29,9 +29,9 @@ pub(crate) enum AfterFailure {
 }
 
 impl StoreOutage {
-    /// Takes note of a failed request, and decides whether `wait` should go on.
+    /// Records a failed request, and decides whether `wait` should continue.
     pub(crate) fn on_failure(&mut self, error: &Error, now: BootTime, wait: Wait) -> AfterFailure {
-        // Other errors, such as a denied permission, would only come again.
+        // A permanent error, such as a denied permission, would just recur.
         if !error.is_transient() {
             return AfterFailure::GiveUp;
         }
@@ -46,7 +46,7 @@ impl StoreOutage {
         if is_over { AfterFailure::GiveUp } else { AfterFailure::Retry }
     }
 
-    /// Ends the outage, so that unrelated errors during a long wait do not add up to one.
+    /// Ends the outage, so that unrelated errors during a long wait don't count as a single outage.
     pub(crate) fn reset(&mut self) {
         self.since = None;
     }

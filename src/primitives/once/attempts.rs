@@ -1,10 +1,14 @@
-//! Limits on repeating work that has gone wrong: how often, and how soon.
+//! Limits on how often, and how soon, unsuccessful work is retried.
 //!
-//! The record only counts the failed attempts. The limits are the caller's, who checks them twice.
-//! It *looks* at the record before it acquires the key, so that a refusal costs no write. And it
-//! checks its guard afterwards, because an attempt may have failed while it waited, or its own
-//! takeover may have put a crash on record. If that check fails, it abandons the hold, which neither
-//! counts nor hides the failure from the next run, and looks again.
+//! The record stores only the number of failed attempts. The limits belong to the caller, which
+//! checks them twice:
+//!
+//! 1. Before acquiring the key, it reads the record, so that a refusal costs no write.
+//! 2. After acquiring the key, it checks its guard. Another attempt may have failed while it
+//!    waited, or its own takeover may have recorded a crash.
+//!
+//! If the second check fails, the caller abandons the hold and reads the record again. An abandoned
+//! hold doesn't count as an attempt, and doesn't hide the failure from the next run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +23,15 @@ use crate::lease::options::LockOptions;
 use crate::primitives::outage::{AfterFailure, StoreOutage};
 use crate::runtime::clock::ClockReading;
 
-/// The longest sleep between two looks while it is too early for the next attempt. Meanwhile an
+/// The maximum interval between reads while waiting out `retry_after`. We keep reading because an
 /// operator may reset the key, or a caller without that limit may succeed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// After this many failures of the store, a caller that does not wait gives up, as its acquisition
-/// would.
+/// How many store failures make a caller with `Wait::Try` give up. This matches the limit for its
+/// acquisition.
 const FAILURES_OF_A_TRY: u32 = 4;
 
-/// A caller's limits. The default has none.
+/// A caller's limits on attempts. The default is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct AttemptLimits {
     pub(super) max_attempts: Option<u32>,
@@ -35,7 +39,7 @@ pub(super) struct AttemptLimits {
 }
 
 impl AttemptLimits {
-    /// Refuses a limit under which the work could never run.
+    /// Rejects a limit that would never let the work run.
     pub(super) fn check(self) -> Result<()> {
         if self.max_attempts == Some(0) {
             let message = "the limit on attempts must be at least 1, not 0";
@@ -45,12 +49,14 @@ impl AttemptLimits {
         Ok(())
     }
 
-    /// Waits until the record allows another attempt, and returns the snapshot that shows it. If the
-    /// caller has just `seen` the record, that saves the first read. Without limits, this reads
-    /// nothing and returns `seen`.
+    /// Waits until the record allows another attempt, and returns the snapshot that showed it.
+    ///
+    /// Pass a fresh snapshot as `seen` to skip the first read. If no limits are set, this returns
+    /// `seen` without reading.
     ///
     /// # Errors
-    /// The key is given up, it is still too early when `wait` is over, or a read has failed.
+    /// Fails if the attempts are used up, if `wait` ends before the retry delay does, or if a read
+    /// fails.
     pub(super) async fn wait_until_allowed(
         self,
         target: &LockTarget,
@@ -75,7 +81,7 @@ impl AttemptLimits {
                 return Ok(Some(snapshot));
             }
 
-            // A directory does not tell its time with a read.
+            // A directory store's reads don't include its time, so fetch that separately.
             let (store_of_task, known) = (Arc::clone(store), snapshot.store_time());
             let time = async move {
                 Ok(store_of_task.time_without_request(known, DEFAULT_REQUEST_TIMEOUT).await)
@@ -98,8 +104,8 @@ impl AttemptLimits {
         }
     }
 
-    /// Whether work may begin under `guard`. `seen` is what
-    /// [`wait_until_allowed`](Self::wait_until_allowed) has returned before the acquisition.
+    /// Whether the work may start under `guard`. `seen` is the snapshot that
+    /// [`wait_until_allowed`](Self::wait_until_allowed) returned before the acquisition.
     pub(super) fn allow(self, guard: &LockGuard, seen: Option<&Snapshot>) -> bool {
         let failed = guard.attempt() - 1;
         if self.is_used_up(failed) {
@@ -108,7 +114,7 @@ impl AttemptLimits {
         if failed == 0 || self.retry_after.is_zero() {
             return true;
         }
-        // Only the age of the failure that we have seen is known to be enough.
+        // Only the failure in `seen` is known to be old enough, so it must still be the latest.
         let previous_then =
             seen.and_then(Snapshot::record).and_then(|record| record.previous_run());
         previous_then.map(|hold| hold.id) == guard.state.previous().map(|hold| hold.id)
@@ -119,11 +125,11 @@ impl AttemptLimits {
     }
 }
 
-/// Reads the record through its machine, so that [`LockTarget::acquire_after_read`] needs no read
-/// of its own. It tolerates failures of the store as an acquisition with this `wait` does.
+/// Reads the record through its state machine, so that [`LockTarget::acquire_after_read`] can skip
+/// its own read. Retries store failures just as an acquisition with this `wait` would.
 ///
 /// # Errors
-/// The options are invalid, the store fails or was shut down, or the record is corrupt.
+/// Fails if the options are invalid, the store fails or was shut down, or the record is corrupt.
 pub(super) async fn look(
     target: &LockTarget,
     options: &LockOptions,
@@ -131,7 +137,7 @@ pub(super) async fn look(
 ) -> Result<Snapshot> {
     let request_timeout = target.lease_config(options)?.request_timeout;
     let handle = target.record()?;
-    // If there is no record, our caller creates it.
+    // A bare 404 can be trusted here, because our caller creates the record if it's missing.
     let update = Update { request_timeout, doubts_bare_404: false, ..Update::DEFAULT };
     let read = || handle.read(update);
     let snapshot = retrying(target, wait, read).await?;
@@ -139,7 +145,7 @@ pub(super) async fn look(
     Ok(snapshot)
 }
 
-/// Repeats `request` for as long as an acquisition with this `wait` would tolerate failures of the store.
+/// Retries `request` for as long as an acquisition with this `wait` would tolerate store failures.
 pub(super) async fn retrying<T, F: Future<Output = Result<T>>>(
     target: &LockTarget,
     wait: Wait,
@@ -169,11 +175,11 @@ pub(super) async fn retrying<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// How long ago the last attempt went wrong. `None` if the history does not say.
+/// Returns how long ago the last attempt failed, or `None` if the history doesn't say.
 ///
-/// The history has that time by the clock of another host. So we correct the age by what does not
-/// depend on that clock: the store's times, which may be off by `margin`, and our own watching. With
-/// a `margin` of `None`, the store's times are not used.
+/// The failure was timestamped by another host's clock, so we correct the age using two independent
+/// sources: the store's timestamps, which may be off by `margin`, and how long we've been observing
+/// the record. If `margin` is `None`, the store's timestamps aren't used.
 fn age_of_failure(
     snapshot: &Snapshot,
     now: ClockReading,

@@ -1,12 +1,12 @@
-//! Binary results. Serde would write a `Vec<u8>` as a list of numbers, which takes up to four bytes
-//! of JSON for each byte.
+//! Compact encoding for binary results. Serde would write a `Vec<u8>` as an array of numbers, using
+//! up to four bytes of JSON per byte.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Binary data as a result: a base64 string in the record, so up to 48 KiB.
+/// A binary result of up to 48 KiB, stored in the record as a base64 string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Bytes(pub Vec<u8>);
 

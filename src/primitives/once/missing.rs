@@ -1,25 +1,27 @@
-//! Refuses keys that were made from a missing value.
+//! Rejects keys that were built from a missing value.
 //!
-//! Most languages turn a missing value into a word without complaint, as in `pay/undefined`. All
-//! requests that lack the value then share one key, so the second customer gets the receipt of the
-//! first and is never charged. The word often comes from another program, such as a browser or
-//! `jq`, so every language looks for the words of all.
+//! Most languages silently format a missing value as a word, giving a key like `pay/undefined`. All
+//! requests that lack the value then share that key, so the second customer gets the first one's
+//! receipt and is never charged. The word often comes from another program, such as a browser or
+//! `jq`, so we check for every language's words regardless of the caller's language.
 
 use proto::types::error::{Error, ErrorKind, Result};
 
-/// What Python and Rust, JavaScript, JSON, Java and Go print. `[object` begins the text of any
-/// JavaScript object that has none of its own.
+/// How Python, Rust, JavaScript, JSON, Java and Go print a missing value. `[object` is the start of
+/// a JavaScript object's default string form.
 const MISSING_VALUES: [&str; 6] = ["None", "undefined", "null", "NaN", "[object", "<nil>"];
 
-/// Refuses a key that looks as if it was made from a missing value, such as `pay/undefined`.
+/// Rejects a key that appears to be built from a missing value, such as `pay/undefined`.
 ///
-/// [`Once`](crate::once::Once) does this by itself. The function is for a binding to another language,
-/// which passes that language's words for a missing value as `more_words`, beside `None`,
-/// `undefined`, `null`, `NaN`, `[object` and `<nil>`. Case matters, and a word does not count inside
-/// a longer run of ASCII letters and digits, as in `nullable`.
+/// [`Once`](crate::once::Once) does this automatically. This function is for language bindings,
+/// which pass their language's words for a missing value as `more_words`. Those are checked in
+/// addition to `None`, `undefined`, `null`, `NaN`, `[object` and `<nil>`.
+///
+/// Matching is case-sensitive, and ignores a word inside a longer run of ASCII letters and digits,
+/// as in `nullable`.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName): the key has one of the words.
+/// Returns [`InvalidName`](ErrorKind::InvalidName) if the key contains one of the words.
 #[doc(hidden)]
 pub fn check_key(key: &str, more_words: &[&str]) -> Result<()> {
     let Some(word) = MISSING_VALUES.iter().chain(more_words).find(|word| has_word(key, word))

@@ -1,11 +1,16 @@
-//! Work that runs once: the first caller runs it, and all others get its result.
+//! Work that runs once: the first caller runs it, and all other callers get its result.
 //!
-//! A key is a lock, and a *run* is one hold of it. A run that succeeds replaces its entry with the
-//! result, in the same write that releases the lock. From then on, callers get that result instead
-//! of the lock. A run that fails just releases the lock, so that the next caller runs the work.
-//! The record counts such failures, and `attempts` applies the caller's limits to them.
-//! A plain lock of the same name holds the same record. It excludes runs, but is not a run itself.
-//! With a schedule, all of this holds for each period, and `periods` moves from one to the next.
+//! A key is a lock, and a *run* is a hold of that lock under which the work is done. A successful
+//! run stores its result in place of its entry, in the same write that releases the lock. Later
+//! callers get that result instead of acquiring the lock.
+//!
+//! A failed run just releases the lock, so that the next caller runs the work. The record counts
+//! these failures, and the `attempts` module checks them against the caller's limits.
+//!
+//! A plain lock with the same name uses the same record. It excludes runs, but isn't a run itself.
+//!
+//! With a schedule, all of this applies per period, and the `periods` module advances the record
+//! from one period to the next.
 
 mod attempts;
 mod bytes;
@@ -52,33 +57,37 @@ use crate::runtime::clock::WallTime;
 #[cfg(feature = "schedule")]
 use crate::schedule::Schedule;
 
-/// The folder of the *markers*: `=jobs/KEY` says that `KEY` is a scheduled job.
+/// The folder for *markers*. The marker `=jobs/KEY` indicates that `KEY` is a scheduled job.
 ///
-/// Without them, it would take a read of every record in the store to find such jobs. A marker is a key
-/// of its own, and counts while it has a result. The folder is not in `.leaselock/`, where a lifecycle
-/// rule may delete old objects.
+/// Without markers, finding scheduled jobs would mean reading every record in the store. A marker
+/// is itself a key, and is in effect while it has a result. The folder is outside `.leaselock/`,
+/// because a lifecycle rule may delete old objects there.
 #[doc(hidden)]
 pub const JOBS_FOLDER: &str = "=jobs/";
 
-/// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
+/// A handle for work that runs once per key.
 ///
-/// The first caller runs the work under a lease, and then records that it is done, with its result.
-/// All other callers wait for that and get the same result. If the work fails, the next caller runs
-/// it again, within its [`max_attempts`](Self::max_attempts).
+/// The first caller runs the work under a lease, then records its success and result. All other
+/// callers wait for that run and get the same result. If the work fails, the next caller runs it
+/// again, subject to that caller's [`max_attempts`](Self::max_attempts).
 ///
-/// **A crash can repeat the work:** execution is at-least-once, as long as a caller retries. If the
-/// process dies, or is paused beyond its lease, between the work and the record, nobody knows that
-/// the work happened, and the next caller runs it again. No lock can close this gap. For a payment,
-/// close it at the provider: send the *key* as the idempotency key, so that the provider recognises
-/// the second attempt. The fencing token is of no use there, because every attempt gets a new one.
+/// The handle is cheap to clone, and sends no requests until the first run.
 ///
-/// **One name is one job.** A [lock](crate::Store::lock) with the name of the key waits for its work,
-/// and keeps it from starting. Such a *plain hold* is neither an attempt nor a success, and callers
-/// get a stored result without waiting for it.
+/// **A crash can repeat the work.** Execution is at-least-once, provided that a caller retries. If
+/// the process dies or is frozen past the end of its lease after doing the work but before
+/// recording it, nothing shows that the work happened, and the next caller runs it again. No lock
+/// can close this gap. For a payment, send the *key* to the provider as the idempotency key, so
+/// that the provider recognises the second attempt. The fencing token won't do, because every
+/// attempt gets a new one.
+///
+/// **Keys and locks share a namespace.** A [lock](crate::Store::lock) with the same name as the key
+/// waits for running work, and keeps the work from starting while it's held. Such a *plain hold*
+/// counts as neither an attempt nor a success, and doesn't delay callers if a result is already
+/// stored.
 ///
 /// **Commit inside the work.** The success is recorded as soon as the work returns. If the work
-/// wrote into a database transaction that is rolled back afterwards, its writes are gone, but the
-/// key stays done and every retry gets the old result.
+/// writes in a database transaction that is later rolled back, the writes are lost, but the key
+/// stays done and every retry gets the old result.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -118,26 +127,29 @@ impl fmt::Debug for Once {
     }
 }
 
-/// The result of [`Once::run`]. In each case the work is done, so most callers only need
+/// The result of [`Once::run`].
+///
+/// Every variant means that the work is done, so most callers only need
 /// [`into_value`](Self::into_value).
 #[derive(Clone, Debug)]
 pub enum Outcome<T> {
-    /// The work ran here. This is its result, now in the record.
+    /// This call ran the work and stored its result.
     Ran(T),
-    /// The work ran before. This is the result in the record.
+    /// An earlier call ran the work. Contains the stored result.
     AlreadyDone(T),
-    /// The work ran here and will not run again, but its result could not be stored. Only this
-    /// caller has it. Later callers get the error [`ResultMissing`](ErrorKind::ResultMissing).
+    /// This call ran the work, but the result couldn't be stored, so only this caller has it. The
+    /// work won't run again, and later callers get a [`ResultMissing`](ErrorKind::ResultMissing)
+    /// error.
     Unstored {
-        /// What the work returned.
+        /// The value that the work returned.
         value: T,
-        /// Why it could not be stored.
+        /// Why the value couldn't be stored.
         error: Error,
     },
 }
 
 impl<T> Outcome<T> {
-    /// What the work returned, in this call or an earlier one.
+    /// Returns the work's result, whether it ran in this call or an earlier one.
     pub fn into_value(self) -> T {
         match self {
             Self::Ran(value) | Self::AlreadyDone(value) | Self::Unstored { value, .. } => value,
@@ -145,7 +157,7 @@ impl<T> Outcome<T> {
     }
 }
 
-/// The reason why a result was not stored is not compared.
+/// Ignores the `error` field of `Unstored`.
 impl<T: PartialEq> PartialEq for Outcome<T> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
@@ -161,18 +173,18 @@ impl<T: PartialEq> PartialEq for Outcome<T> {
 #[derive(Debug)]
 #[must_use = "the work may be yours to run"]
 pub enum Start {
-    /// Run the work here.
+    /// The caller has acquired the key, and should run the work.
     Run(Run),
-    /// The work ran before.
+    /// The work has already succeeded.
     Done(Box<Completed>),
 }
 
-/// How one acquisition of a key has ended.
+/// The outcome of one acquisition of a key.
 enum Round {
-    /// The work may run under this guard, as far as the limits on attempts are concerned.
+    /// The key was acquired, and the attempt limits allow the work to run.
     Acquired(LockGuard),
     Done(Box<OnceResult>),
-    /// The caller has to look again.
+    /// The caller must check the record again.
     Again,
 }
 
@@ -194,13 +206,13 @@ impl Once {
         }
     }
 
-    /// Lets the work succeed once in each period of `schedule`.
+    /// Lets the work succeed once per period of `schedule`.
     #[cfg(feature = "schedule")]
     pub(crate) fn per(self, schedule: Schedule) -> Self {
         Self { schedule: Some(Arc::new(schedule)), ..self }
     }
 
-    /// The key.
+    /// Returns the key.
     ///
     /// # Examples
     /// ```
@@ -218,14 +230,16 @@ impl Once {
 
     option_methods!(r#"let once = store.once("payments/42")"#);
 
-    /// How long a result that this handle records stays valid, before the work may run again: 1 s
-    /// to 100 years, rounded to milliseconds. Default: forever. All callers use the retention in
-    /// the record.
+    /// Sets how long a result recorded through this handle stays valid. After that, the work may
+    /// run again.
     ///
-    /// The store's clock decides, with a margin of up to 4 s for its lag. The wall clock must
-    /// agree. If the store's time is unknown, results stay forever. An expired result stays in the
-    /// store until the next run replaces it, you [`forget`](Self::forget) it, or
-    /// [`Store::prune`](crate::Store::prune) deletes its record.
+    /// Defaults to forever. Must be between 1 s and 100 years, and is rounded to milliseconds. The
+    /// retention is stored in the record, and all callers use the stored value.
+    ///
+    /// Expiry is judged by the store's clock, with a margin of up to 4 s for its lag, and the local
+    /// wall clock must agree. If the store's time is unknown, results never expire. An expired
+    /// result stays in the store until the next run replaces it, you [`forget`](Self::forget) it,
+    /// or [`Store::prune`](crate::Store::prune) deletes its record.
     ///
     /// # Examples
     /// ```
@@ -247,12 +261,14 @@ impl Once {
         self
     }
 
-    /// Gives up on the key after this many unsuccessful attempts: at least 1. Default: no limit.
+    /// Sets how many unsuccessful attempts to allow before giving up on the key.
     ///
-    /// Failures count, and so do crashes, interruptions and breaks. A call then fails with
-    /// [`GaveUp`](ErrorKind::GaveUp) after one read, until somebody [`forget`](Self::forget)s the
-    /// key. Only the count is in the record, so a caller with a higher limit, or none, runs the work
-    /// again.
+    /// Defaults to no limit. Must be at least 1. Failures, crashes, interruptions and breaks all
+    /// count.
+    ///
+    /// Once the limit is reached, calls fail with [`GaveUp`](ErrorKind::GaveUp) after a single
+    /// read, until someone [`forget`](Self::forget)s the key. The record stores the count but not
+    /// the limit, so a caller with a higher limit, or none, still runs the work.
     ///
     /// # Examples
     /// ```
@@ -277,12 +293,14 @@ impl Once {
         self
     }
 
-    /// The minimum delay between the end of an unsuccessful attempt and the next one. Default: zero.
+    /// Sets the minimum delay between the end of an unsuccessful attempt and the next attempt.
     ///
-    /// Until then the key is like a busy one: a call waits, or fails with [`Busy`](ErrorKind::Busy)
-    /// and reports the [time left](LockInfo::retry_in). After a crash, the time counts from the
-    /// moment when another caller found the lease expired. The hosts' clocks are checked against the
-    /// store's, so a wrong one lengthens the wait by a few seconds at most.
+    /// Defaults to zero. During the delay, the key behaves as if it were busy: a call either waits,
+    /// or fails with [`Busy`](ErrorKind::Busy) and reports the [time left](LockInfo::retry_in).
+    ///
+    /// After a crash, the delay starts when another caller finds that the lease has expired. Host
+    /// clocks are checked against the store's clock, so a wrong host clock adds at most a few
+    /// seconds to the wait.
     ///
     /// # Examples
     /// ```
@@ -306,12 +324,15 @@ impl Once {
         self
     }
 
-    /// How long to retry recording a success if the store fails or refuses the write, or if somebody
-    /// else has taken the key over: one TTL from the end of the work, and then this long. Default: 5
-    /// minutes.
+    /// Sets how long to keep trying to record a success.
     ///
-    /// After that, the call fails with [`Unconfirmed`](ErrorKind::Unconfirmed). To stop waiting
-    /// sooner, drop the call instead of lowering this: the retries then continue in the background.
+    /// Defaults to 5 minutes. Recording is retried if the store fails or rejects the write, or if
+    /// someone else has taken over the key. The retries last for one TTL plus this timeout,
+    /// measured from the end of the work. After that, the call fails with
+    /// [`Unconfirmed`](ErrorKind::Unconfirmed).
+    ///
+    /// To stop waiting sooner, drop the call's future rather than lowering this timeout. The
+    /// retries then continue in the background.
     ///
     /// # Examples
     /// ```
@@ -335,15 +356,14 @@ impl Once {
 
     /// Ties the key to one request, as Stripe does with its idempotency keys.
     ///
-    /// `request` is any string or bytes that describe what was asked for, such as the customer and
-    /// the amount. Its SHA-256 digest is recorded with the result. A later caller with the same key
-    /// and a different fingerprint gets [`FingerprintMismatch`](ErrorKind::FingerprintMismatch)
-    /// instead of a receipt for something else. If `request` is a JSON object or array, its
-    /// whitespace, the order of its members and the formatting of its numbers and strings do not
-    /// matter.
+    /// `request` is any string or bytes describing the request, such as the customer and the
+    /// amount. Its SHA-256 digest is stored with the result. A later caller with the same key but a
+    /// different fingerprint gets [`FingerprintMismatch`](ErrorKind::FingerprintMismatch) instead
+    /// of another request's result. If `request` is a JSON object or array, the comparison ignores
+    /// whitespace, the order of object members, and the formatting of numbers and strings.
     ///
-    /// Nothing is compared if only one of the two callers has a fingerprint. A run that fails
-    /// records none, so the key can then be used for a corrected request.
+    /// Fingerprints are compared only if both callers have one. A failed run doesn't store its
+    /// fingerprint, so the key can be reused for a corrected request.
     ///
     /// # Examples
     /// ```
@@ -369,14 +389,15 @@ impl Once {
     }
 
     /// Sets the [fingerprint](Self::fingerprint) from a serializable value, such as a struct.
-    /// Values that are equal as JSON have the same fingerprint, in every language.
     ///
-    /// The order of a sequence matters, so use a `BTreeSet` and not a `HashSet`. A field that you
-    /// add later changes the fingerprint of a retry, unless it is skipped while it has its default.
+    /// Values that are equal as JSON have the same fingerprint in every language. The order of a
+    /// sequence matters, so use a `BTreeSet` rather than a `HashSet`. Adding a field later changes
+    /// the fingerprint of a retried request, unless the field is skipped when it has its default
+    /// value.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions): the value cannot be serialized as JSON, for
-    /// example because it has a map whose keys are tuples.
+    /// Returns [`InvalidOptions`](ErrorKind::InvalidOptions) if the value can't be serialized as
+    /// JSON, for example because it contains a map with tuple keys.
     ///
     /// # Examples
     /// ```
@@ -404,9 +425,11 @@ impl Once {
         Ok(self)
     }
 
-    /// Accepts a key with a word such as `null` or `None`, as in `migrations/7-not-null`. By
-    /// default such a key is refused, because it was probably made from a missing
-    /// value, and unrelated requests would share its result.
+    /// Sets whether to accept a key that contains a word such as `null` or `None`, as in
+    /// `migrations/7-not-null`.
+    ///
+    /// By default such a key is rejected, because it was probably built from a missing value, and
+    /// unrelated requests would share its result.
     ///
     /// # Examples
     /// ```
@@ -427,11 +450,13 @@ impl Once {
         self
     }
 
-    /// Whether work with a schedule puts itself on the list of [`status`](crate::Store::status), which
-    /// is the default. That costs a read of its marker in each call whose period has no
-    /// success yet, and two writes at its first use. Turn it off if each of your customers has a key.
+    /// Sets whether scheduled work registers itself to appear in [`status`](crate::Store::status).
     ///
-    /// This method needs the feature `schedule`.
+    /// Defaults to true. Registering writes a marker for the job, which costs two writes on first
+    /// use, and one read in each call whose period has no success yet. Turn it off if you have one
+    /// key per customer.
+    ///
+    /// Requires the `schedule` feature.
     #[cfg(feature = "schedule")]
     #[must_use = "it returns the changed value"]
     pub fn listed(mut self, is_listed: bool) -> Self {
@@ -439,40 +464,46 @@ impl Once {
         self
     }
 
-    /// Runs `work` unless it has already succeeded. Waits while another process runs it. A loss of
-    /// the lease immediately drops the work.
+    /// Runs `work` unless it has already succeeded.
     ///
-    /// An `Err` of the work is recorded as a failure, with only its type, and comes back as the error of
-    /// this call. The next caller then runs the work again.
+    /// If another process is running the work, this waits for it. If the lease is lost, the work is
+    /// dropped immediately.
     ///
-    /// Work that returns `Ok` is done, whether or not its result can be stored. A result is stored
-    /// if it has at most 64 KiB as compact JSON, and if reading that JSON gives an equal value,
-    /// which is why `T` needs `PartialEq`. Otherwise the outcome is
-    /// [`Unstored`](Outcome::Unstored). Serde's attributes choose how richer types are encoded; see
-    /// [`Bytes`] for binary data. The members of a map are stored in the order in which it has them.
+    /// If the work returns `Err`, this call returns that error and records a failure, storing only
+    /// the error's type. The next caller then runs the work again.
     ///
-    /// The call costs one read if the work has succeeded, and one read and two writes otherwise.
+    /// If the work returns `Ok`, it counts as done even if the result can't be stored. To be
+    /// stored, a result must fit in 64 KiB of compact JSON and deserialize back to an equal value,
+    /// which is why `T` must implement `PartialEq`. Otherwise the outcome is
+    /// [`Unstored`](Outcome::Unstored). Use Serde attributes to control how richer types are
+    /// encoded, and see [`Bytes`] for binary data. Map entries are stored in iteration order.
+    ///
+    /// A call costs one read if the work has already succeeded, and one read and two writes
+    /// otherwise.
     ///
     /// # Errors
-    /// The work's error, or one of these, converted to `E`. If the work uses this library too, its errors
-    /// have the same kinds, so give them a variant of their own in `E` if you must tell them apart.
+    /// Returns the work's own error, or one of the errors below converted to `E`. If the work also
+    /// uses this library, its errors have the same kinds, so give them a separate variant of `E` if
+    /// you need to tell them apart.
     ///
-    /// If the work has not run in this call: as [`start`](Self::start), and also
-    /// - [`ResultMissing`](ErrorKind::ResultMissing): the work was done before, but its result was
-    ///   not stored, or does not fit `T`.
+    /// If this call didn't run the work, it can fail with any error from [`start`](Self::start),
+    /// or:
+    /// - [`ResultMissing`](ErrorKind::ResultMissing): the work succeeded earlier, but its result
+    ///   wasn't stored or can't be deserialized as `T`.
     ///
-    /// Once the work has begun:
-    /// - [`Lost`](ErrorKind::Lost): the lease was lost. Either the work was dropped, or it has
-    ///   returned and its success is not in the record, because another run has succeeded first.
-    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the work was done, but the store has not confirmed
-    ///   its success within the [`record_timeout`](Self::record_timeout). The [`Store`](crate::Store)
-    ///   keeps the result in memory. Call the key again through it or a clone: that records the
-    ///   result and returns it, without running the work. Until then, another process may run it.
+    /// Once the work has started, the call can fail with:
+    /// - [`Lost`](ErrorKind::Lost): the lease was lost. Either the work was dropped, or it returned
+    ///   but its success wasn't recorded because another run succeeded first.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the work was done, but the store didn't confirm
+    ///   its success within the [`record_timeout`](Self::record_timeout). The
+    ///   [`Store`](crate::Store) keeps the result in memory. Run the key again through the same
+    ///   `Store` or a clone to record and return that result without repeating the work. Until
+    ///   then, another process may run the work.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work and releases the lease in the background. If the work has
-    /// returned, its success is recorded anyway. [Tasks that the work spawned keep
-    /// running](crate#work-that-outlives-its-call).
+    /// already returned, its success is still recorded.
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
     ///
     /// # Examples
     /// ```
@@ -503,11 +534,11 @@ impl Once {
     /// [Runs](Self::run) `work` unless it has already succeeded, without waiting for another run.
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if another run is in progress. Otherwise as [`run`](Self::run),
-    /// but after four storage errors.
+    /// Returns [`Busy`](ErrorKind::Busy) if another run is in progress. Other errors are the same
+    /// as for [`run`](Self::run), except that the call gives up after four storage errors.
     ///
     /// # Cancel safety
-    /// As [`run`](Self::run).
+    /// Same as [`run`](Self::run).
     ///
     /// # Examples
     /// ```
@@ -533,15 +564,18 @@ impl Once {
         self.run_and_record(self.try_start().await?, work).await
     }
 
-    /// [Runs](Self::run) `work` unless it has already succeeded, waiting for at most `limit` for
-    /// another run. `limit` does not limit the work.
+    /// [Runs](Self::run) `work` unless it has already succeeded, waiting at most `limit` for
+    /// another run to end.
+    ///
+    /// The timeout doesn't apply to the work itself.
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if another run is still in progress at the limit. Otherwise as
-    /// [`run`](Self::run), but a store that does not respond is retried until the limit.
+    /// Returns [`Busy`](ErrorKind::Busy) if another run is still in progress when the timeout
+    /// expires. Other errors are the same as for [`run`](Self::run), except that an unresponsive
+    /// store is retried until the timeout.
     ///
     /// # Cancel safety
-    /// As [`run`](Self::run).
+    /// Same as [`run`](Self::run).
     ///
     /// # Examples
     /// ```
@@ -571,22 +605,26 @@ impl Once {
         self.run_and_record(self.start_timeout(limit).await?, work).await
     }
 
-    /// Starts a run for work that is not a closure, unless the work has succeeded. Waits while
-    /// another process runs it.
+    /// Starts a run, unless the work has already succeeded.
+    ///
+    /// Use this for work that isn't a closure. If another process is running the work, this waits
+    /// for it.
     ///
     /// # Errors
-    /// - [`FingerprintMismatch`](ErrorKind::FingerprintMismatch): the work was done for another
+    /// - [`FingerprintMismatch`](ErrorKind::FingerprintMismatch): the work was done for a different
     ///   request.
-    /// - [`GaveUp`](ErrorKind::GaveUp): the work has gone wrong [too often](Self::max_attempts).
-    /// - [`InvalidName`](ErrorKind::InvalidName): the key seems to be made from a missing value, as
-    ///   in `pay/None`. See [`trust_key`](Self::trust_key).
-    /// - [`Deadlock`](ErrorKind::Deadlock): the call comes from the work of a [`run`](Self::run) of
-    ///   this key, or would wait forever for a lock with this name that is held around it. A task
-    ///   that the work has spawned is not recognised, and waits.
-    /// - Others as [`Lock::acquire`](crate::Lock::acquire); also for a retention out of bounds.
+    /// - [`GaveUp`](ErrorKind::GaveUp): there have been [too many](Self::max_attempts) unsuccessful
+    ///   attempts.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the key appears to be built from a missing value,
+    ///   as in `pay/None`. See [`trust_key`](Self::trust_key).
+    /// - [`Deadlock`](ErrorKind::Deadlock): the call is made inside a [`run`](Self::run) of this
+    ///   key, or would wait forever for a lock of the same name that the enclosing code holds. This
+    ///   isn't detected in a task spawned by the work, where the call just waits.
+    /// - Any error from [`Lock::acquire`](crate::Lock::acquire), including `InvalidOptions` if the
+    ///   retention is out of range.
     ///
     /// # Cancel safety
-    /// As [`Lock::acquire`](crate::Lock::acquire).
+    /// Same as [`Lock::acquire`](crate::Lock::acquire).
     ///
     /// # Examples
     /// ```
@@ -616,11 +654,11 @@ impl Once {
     /// [Starts](Self::start) a run unless the work is done, without waiting.
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if another run is in progress. Otherwise as
-    /// [`start`](Self::start), but after four storage errors.
+    /// Returns [`Busy`](ErrorKind::Busy) if another run is in progress. Other errors are the same
+    /// as for [`start`](Self::start), except that the call gives up after four storage errors.
     ///
     /// # Cancel safety
-    /// As [`start`](Self::start).
+    /// Same as [`start`](Self::start).
     ///
     /// # Examples
     /// ```
@@ -642,15 +680,17 @@ impl Once {
         self.boxed_contend(Wait::Try).await
     }
 
-    /// [Starts](Self::start) a run unless the work is done, waiting for at most `limit`. A limit of
-    /// zero does not wait; `None` waits forever.
+    /// [Starts](Self::start) a run unless the work is done, waiting for at most `limit`.
+    ///
+    /// A `limit` of zero doesn't wait, and `None` waits forever.
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if another run is still in progress at the limit. Otherwise as
-    /// [`start`](Self::start), but a store that does not respond is retried until the limit.
+    /// Returns [`Busy`](ErrorKind::Busy) if another run is still in progress when the timeout
+    /// expires. Other errors are the same as for [`start`](Self::start), except that an
+    /// unresponsive store is retried until the timeout.
     ///
     /// # Cancel safety
-    /// As [`start`](Self::start).
+    /// Same as [`start`](Self::start).
     ///
     /// # Examples
     /// ```
@@ -677,13 +717,16 @@ impl Once {
         .await
     }
 
-    /// Reads the record once. The state is [`Held`](crate::inspect::LockState::Held) during any hold,
-    /// [`Done`](crate::inspect::LockState::Done) with a result,
-    /// [`Failed`](crate::inspect::LockState::Failed) after a failure, and
-    /// [`Free`](crate::inspect::LockState::Free) at the end of the retention.
+    /// Reads the key's record once and returns its state.
+    ///
+    /// The state is:
+    /// - [`Held`](crate::inspect::LockState::Held) during any hold.
+    /// - [`Done`](crate::inspect::LockState::Done) if the key has a result.
+    /// - [`Failed`](crate::inspect::LockState::Failed) after a failure.
+    /// - [`Free`](crate::inspect::LockState::Free) once the retention has ended.
     ///
     /// # Errors
-    /// As [`Lock::inspect`](crate::Lock::inspect).
+    /// Same as [`Lock::inspect`](crate::Lock::inspect).
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -708,10 +751,10 @@ impl Once {
         self.target.client.inspect(Kind::Once, self.key()).await
     }
 
-    /// As [`inspect`](Self::inspect), without retries. It suits a caller that polls.
+    /// Like [`inspect`](Self::inspect), but without retries. Intended for callers that poll.
     ///
     /// # Errors
-    /// As `inspect`, but at the first failure.
+    /// Same as `inspect`, except that the first failure is returned.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -722,24 +765,26 @@ impl Once {
 
     flush_method!(r#"let once = store.once("payments/42");"#, "once.start()", "once");
 
-    /// Stops a hung run, as [`Lock::break_lease`](crate::Lock::break_lease) stops a holder. Once
-    /// the run has stopped, the next caller runs the work.
+    /// Stops a hung run, just as [`Lock::break_lease`](crate::Lock::break_lease) stops a holder.
     ///
-    /// A break never erases a success, so it is safe if the run finishes just as you decide to stop
-    /// it. If the run was first, this call fails. If the break was first and the work returns
+    /// Once the run has stopped, the next caller runs the work.
+    ///
+    /// A break never erases a success, so it's safe to race with a run that is about to finish. If
+    /// the run finishes first, this call fails. If the break comes first but the work returns
     /// before the run has stopped, its result is still recorded. The exception is [`Break::now`],
-    /// which lets another run begin immediately. To run finished work again, use
-    /// [`forget`](Self::forget).
+    /// which lets another run start immediately.
+    ///
+    /// To run finished work again, use [`forget`](Self::forget).
     ///
     /// # Errors
     /// - [`NotHeld`](ErrorKind::NotHeld): nothing is running, for example because the run has
     ///   finished.
-    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another run is in progress.
-    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): as for
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): a different run is in progress.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): see
     ///   [`Lock::break_lease`](crate::Lock::break_lease).
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a break that has begun.
+    /// Dropping the future doesn't stop a break that has started.
     ///
     /// # Examples
     /// ```
@@ -760,7 +805,8 @@ impl Once {
         break_lease::run(&self.target, order, &self.options).await
     }
 
-    /// [`forget`](Self::forget), which is in `recipe_methods.rs` because it spares the records of batches.
+    /// Implements [`forget`](Self::forget) for any key. The public method is in
+    /// `recipe_methods.rs`, because it also protects the records of batches.
     pub(crate) async fn forget_any(&self, order: Forget) -> Result<Forgotten> {
         forget::run(&self.target, order).await
     }
@@ -771,16 +817,17 @@ impl Once {
 
     fn boxed_contend(&self, wait: Wait) -> BoxFuture<'_, Result<Start>> {
         Box::pin(async move {
-            // `contend` looks at the record that an acquisition has seen. Without this handle, the calls
-            // of other keys could evict it in between. An invalid key is reported there.
+            // Keep the record cached. `contend` inspects the version that its acquisition saw,
+            // which calls for other keys could otherwise evict in between. An invalid key is
+            // reported by `contend`.
             let _record = self.target.record();
             self.contend(wait).await
         })
     }
 
-    /// Acquires the key, unless it has a result.
+    /// Acquires the key, unless it already has a result.
     async fn contend(&self, wait: Wait) -> Result<Start> {
-        // An invalid retention must fail now, and not after the work has run.
+        // Reject an invalid retention now, rather than after the work has run.
         let retention = self.retention.map(check_retention).transpose()?;
         if retention.is_some() && !self.options.store_clock {
             let message = "a retention needs the store's clock, or the work would never run again";
@@ -788,12 +835,12 @@ impl Once {
                 .with_hint("leave out the retention, or leave `store_clock` on"));
         }
         self.limits.check()?;
-        // Only a run checks this, so that operators can still inspect or forget such a key.
+        // Only runs check the key, so that operators can still inspect or forget a suspect one.
         if !self.is_key_trusted {
             check_key(self.key(), &[])?;
         }
 
-        // Work cannot get its own result, so "busy" would only invite it to try again.
+        // Work can never get its own result. Report a deadlock, since `Busy` would invite a retry.
         if self.target.nesting() == Some(Nesting::InWorkOfOnce) {
             return Err(waits_for_itself(self.key()).with_hint("remove one of the two calls"));
         }
@@ -801,7 +848,7 @@ impl Once {
 
         #[cfg(feature = "schedule")]
         if let Some(schedule) = &self.schedule {
-            // Boxed, so that this large future does not enlarge every call.
+            // Box this large future so that it doesn't add to the size of every call.
             return Box::pin(self.contend_in_period(schedule, wait)).await;
         }
 
@@ -811,7 +858,8 @@ impl Once {
             let seen = self.wait_until_allowed(wait, None).await?;
             let round = self.acquire(wait, seen).await?;
 
-            // Its result would be that of some period, and ours would end with the next.
+            // Reject a scheduled key. Its result would belong to one particular period, and ours
+            // would last only until the next.
             if self.target.record()?.last_seen().is_some_and(|record| record.period.is_some()) {
                 if let Round::Acquired(guard) = round {
                     self.abandon(guard).await;
@@ -830,7 +878,7 @@ impl Once {
         }
     }
 
-    /// Acquires the key for the period of this call, unless that has had its success.
+    /// Acquires the key for this call's period, unless that period already has a success.
     #[cfg(feature = "schedule")]
     async fn contend_in_period(&self, schedule: &Schedule, wait: Wait) -> Result<Start> {
         if self.retention.is_some() {
@@ -841,14 +889,15 @@ impl Once {
         let mut call = PeriodCall::begin(&self.target, &self.options, schedule, wait).await?;
         let mut needs_marker = self.is_listed;
         loop {
-            // A success that this process has yet to record must get there before its period goes.
+            // Don't advance the period while this process still has a success to record for it.
             let may_advance = !self.unrecorded.contains(self.key());
             let current = match call.enter(may_advance).await? {
                 Entered::Done(done) => return self.already_done(*done),
                 Entered::Current(snapshot) => Some(*snapshot),
                 Entered::Behind => None,
             };
-            // Every such call looks, so that the next one makes up for a marker that was not written.
+            // Check the marker on every call that gets here, so that a failed write is repaired by
+            // the next call.
             if std::mem::take(&mut needs_marker)
                 && let Err(error) = self.write_marker().await
             {
@@ -858,7 +907,7 @@ impl Once {
 
             let wait = call.wait();
             let round = async {
-                // The failed attempts of an earlier period are no reason to give up or to wait.
+                // Failed attempts from an earlier period don't count against the limits.
                 let seen = match current {
                     Some(snapshot) => self.wait_until_allowed(wait, Some(snapshot)).await?,
                     None => None,
@@ -874,15 +923,17 @@ impl Once {
                     }
                     None => self.abandon(guard).await,
                 },
-                // A refusal may be about a later period. The next round has the answer for ours.
+                // If the record has moved to a later period, the error may be about that one. The
+                // next iteration finds the answer for ours.
                 Some(Err(error)) if !call.has_seen_later_period() => return Err(error),
-                // That round also finds out to which period a result belongs.
+                // Likewise, the next iteration determines which period a result belongs to.
                 Some(Ok(Round::Done(_) | Round::Again) | Err(_)) | None => {}
             }
         }
     }
 
-    /// Gives the [marker](JOBS_FOLDER) of this key a result, unless it has one or another process is at it.
+    /// Stores a result in this key's [marker](JOBS_FOLDER), unless it already has one or another
+    /// process is storing one.
     #[cfg(feature = "schedule")]
     async fn write_marker(&self) -> Result<()> {
         let target = self.target.client.target(Kind::Once, format!("{JOBS_FOLDER}{}", self.key()));
@@ -896,27 +947,27 @@ impl Once {
         }
     }
 
-    /// Waits until the caller's limits allow an attempt: see [`AttemptLimits::wait_until_allowed`].
+    /// Waits until the caller's limits allow an attempt. See [`AttemptLimits::wait_until_allowed`].
     async fn wait_until_allowed(
         &self,
         wait: Wait,
         seen: Option<Snapshot>,
     ) -> Result<Option<Snapshot>> {
-        // Work that this process has done is recorded whatever the limits say, although its expired
-        // lease may count as a failed attempt.
+        // If this process has already done the work, record it regardless of the limits, even
+        // though its expired lease may count as a failed attempt.
         if self.unrecorded.contains(self.key()) {
             return Ok(None);
         }
         self.limits.wait_until_allowed(&self.target, &self.options, wait, seen).await
     }
 
-    /// Makes one acquisition. `seen` is what [`wait_until_allowed`](Self::wait_until_allowed) has
-    /// returned, if it was asked.
+    /// Makes one acquisition. `seen` is the result of
+    /// [`wait_until_allowed`](Self::wait_until_allowed), if that was called.
     async fn acquire(&self, wait: Wait, seen: Option<Snapshot>) -> Result<Round> {
         match self.target.acquire_after_read(&self.options, wait, seen.is_some()).await? {
             AcquireOutcome::Acquired(guard) => {
-                // Without a guard, this process has done the work already and is recording that
-                // now. The next round finds the result.
+                // `None` means that this process has already done the work and is now recording it.
+                // The next round will find the result.
                 let Some(guard) = self.unrecorded.on_acquired(&self.target, guard) else {
                     return Ok(Round::Again);
                 };
@@ -934,8 +985,10 @@ impl Once {
         }
     }
 
-    /// Ends a hold under which no work may run. If that fails, the entry expires, and the caller is
-    /// told why the work has not run, which matters more.
+    /// Ends a hold under which no work may run.
+    ///
+    /// A failure is only logged. The entry will expire, and it's more important to tell the caller
+    /// why the work didn't run.
     async fn abandon(&self, guard: LockGuard) {
         if let Err(error) = guard.abandon().await {
             tracing::warn!(key = self.key(), %error, "an unused lease has to expire");
@@ -948,11 +1001,12 @@ impl Once {
         Ok(Start::Done(Box::new(done)))
     }
 
-    /// The settings for a run, with a `retention` that has been checked.
+    /// Builds the settings for a run. `retention` must already be validated.
     fn run_settings(&self, retention: Option<Duration>, period: Option<WallTime>) -> RunSettings {
         let Self { target, fingerprint, record_timeout, options, unrecorded, .. } = self.clone();
-        // If the success has to acquire the key again, the caller's `dead_if` could remove a run
-        // that came first. That risk is only worth taking for work that is still to be done.
+        // Clear `dead_if`. If we have to reacquire the key to record the success, it could remove a
+        // run that got there first. That risk is only worth taking for work that is still to be
+        // done.
         let options = LockOptions { dead_if: None, ..options };
         RunSettings {
             target,
@@ -966,8 +1020,8 @@ impl Once {
         }
     }
 
-    /// Refuses a result that was recorded for another request under the same key. The caller would
-    /// otherwise believe that its own request had been carried out.
+    /// Rejects a result that was recorded for a different request under the same key. Otherwise the
+    /// caller would believe that its own request had been carried out.
     fn check_fingerprint(&self, done: &Completed) -> Result<()> {
         match (&self.fingerprint, &done.fingerprint) {
             (Some(own), Some(recorded)) if own != recorded => {
@@ -980,7 +1034,7 @@ impl Once {
         }
     }
 
-    /// Returns the earlier result, or else runs `work` and records how it has ended.
+    /// Returns the earlier result if there is one. Otherwise runs `work` and records its outcome.
     async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E: From<Error>>(
         &self,
         start: Start,
@@ -1002,17 +1056,18 @@ impl Once {
 }
 
 impl Run {
-    /// Runs `work`, and records how it ended, as [`Once::run`] does once it has the key. Use it if you
-    /// have to decide something between the start and the work.
+    /// Runs `work` and records its outcome, as [`Once::run`] does after acquiring the key.
     ///
-    /// The outcome is never [`AlreadyDone`](Outcome::AlreadyDone). A loss of the lease immediately drops
-    /// the work, but work that has returned `Ok` is recorded even after a loss.
+    /// Use this if you need to make a decision between starting the run and doing the work.
+    ///
+    /// The outcome is never [`AlreadyDone`](Outcome::AlreadyDone). If the lease is lost, the work
+    /// is dropped immediately, but work that has returned `Ok` is recorded even after a loss.
     ///
     /// # Errors
-    /// As [`Once::run`] once the work has begun.
+    /// Any error that [`Once::run`] can return once the work has started.
     ///
     /// # Cancel safety
-    /// As [`Once::run`].
+    /// Same as [`Once::run`].
     ///
     /// # Examples
     /// ```
@@ -1034,8 +1089,8 @@ impl Run {
         self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
     ) -> Result<Outcome<T>, E> {
-        // `LockGuard::run` discards the output of work that has outlived its lease. We keep it in
-        // `returned`, because its success can often still be recorded.
+        // `LockGuard::run` discards the output of work that outlives its lease. Keep the output in
+        // `returned`, because the success can often still be recorded.
         let mut returned = None;
         let holding = Holding::of_work_of_once(&self.guard().state);
         let working = async { returned = Some(holding.scope(pin!(work(self.guard()))).await) };
@@ -1062,7 +1117,8 @@ impl Run {
         }
     }
 
-    /// An error is only logged, because the caller needs the work's own error more.
+    /// Releases the lease after the work has failed. A release error is only logged, because the
+    /// work's own error matters more to the caller.
     fn release_after_failure(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let key = self.guard().name().to_owned();

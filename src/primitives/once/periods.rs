@@ -1,15 +1,17 @@
-//! One call of work that runs once in each period: which period it is for, and how the record gets
-//! there.
+//! Handles one call of work that runs once per period: choosing the call's period, and advancing
+//! the record to it.
 //!
-//! A call chooses its period when it begins, and keeps it. Before each acquisition it moves the
-//! record on to that period, if no run is in the way. The record may move further while the call
-//! waits, so what counts is the period beside the call's own entry.
-//! [`protocol::period`](proto::protocol::period) has the rules.
+//! A call chooses its period at the start and never changes it. Before each acquisition, it
+//! advances the record to that period, unless a run is in progress. The record may advance further
+//! while the call waits, so what counts is the period in the version that contains the call's own
+//! entry. See [`protocol::period`](proto::protocol::period) for the rules.
 //!
-//! A call that is still held up when its period ends is *late*. It starts no work and gives up, or
-//! one hung run would collect a waiter in every period. But if all calls left within a TTL, nobody
-//! would watch a crashed holder for long enough to take over without the store's clock. So a late
-//! call stays for as long as the holder may be dead, only to remove it.
+//! A call that is still blocked when its period ends is *late*. A late call starts no work and
+//! gives up, because otherwise a hung run would accumulate one more waiter every period.
+//!
+//! There is one exception. Without the store's clock, a takeover requires watching the crashed
+//! holder for a full TTL, which would never happen if every call gave up sooner. So a late call
+//! keeps waiting as long as the holder may be dead, but only to remove it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,66 +32,67 @@ use crate::primitives::once::attempts::{look, retrying};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::schedule::{Period, Schedule};
 
-/// The target of warnings that nothing else would bring to the user's notice. The command prints
-/// them even with `-q`.
+/// The log target for warnings about problems that the user wouldn't otherwise notice. The CLI
+/// prints these even with `-q`.
 pub(super) const WARNINGS: &str = "leaselock::schedule";
 
-/// A call that comes at most this long before a firing time, and within a tenth of the period, is
-/// for the coming period. Its scheduler's clock is probably a little ahead.
+/// How long before a firing time a call can arrive and still count for the coming period, capped at
+/// a tenth of the period. Such a call's scheduler probably has a clock that is slightly ahead.
 const MAX_EARLY_START: Duration = Duration::from_secs(30);
 
-/// A call that meets nobody may start its work this long after the end of its period. Otherwise a
-/// store that is slow, or has yet to be checked, would keep a job with a short period from running.
+/// How long after the end of its period an uncontended call may still start its work. Without this,
+/// a slow store or a pending store check would keep a job with a short period from running.
 const MAX_LATE_START: Duration = Duration::from_secs(30);
 
-/// The bounds of how far apart two clocks may be that name different periods. Between them it is
-/// half a period. The lower one covers the rounding of the store's dates.
+/// Bounds on the skew tolerated between two clocks that fall in different periods. The tolerance is
+/// half a period, clamped to this range. The minimum covers the rounding of the store's timestamps.
 const MIN_CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 const MAX_CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
 
-/// No clock that we believe can have put a record further ahead than this.
+/// The furthest into the future that a clock we trust can have moved a record's period.
 const MAX_LEAD: Duration = MAX_CLOCK_TOLERANCE.saturating_mul(2);
 
-/// How often a call whose period is over checks whether it may give up. That costs no request.
+/// How often a call whose period has ended checks whether it may give up. The check sends no
+/// request.
 const GIVE_UP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A call for one period.
+/// The state of one call, which is tied to one period.
 pub(super) struct PeriodCall<'a> {
     target: &'a LockTarget,
     options: &'a LockOptions,
     schedule: &'a Schedule,
     period: Period,
-    /// The same period, as the protocol compares it with a record.
+    /// `period`, in the form that the protocol compares with a record.
     own: OwnPeriod,
-    /// The caller's wait, without the time for which it came early.
+    /// The caller's wait, extended by however early the call arrived.
     wait: Wait,
-    /// Our clocks when the call began, and the time that we took that moment for.
+    /// Our clock reading when the call began, and the wall time that we settled on for that moment.
     began: ClockReading,
     began_at: WallTime,
     /// The end of the period, by our monotonic clock.
     ends_at: BootTime,
-    /// Whether the call was still held up after `ends_at`, so that it may start no work.
+    /// Whether the call was still blocked after `ends_at`, and so may not start any work.
     is_late: bool,
     /// The holder's entry as it was when the call began.
     first_holder: Option<HolderEntry>,
-    /// The record, if we have only just seen it.
+    /// A snapshot that we've only just obtained, which saves the next read.
     seen: Option<Snapshot>,
     has_warned_of_zone_rules: bool,
 }
 
-/// What [`PeriodCall::enter`] has found.
+/// The result of [`PeriodCall::enter`].
 pub(super) enum Entered {
-    /// The record has the call's period, without a success.
+    /// The record is in the call's period, which has no success yet.
     Current(Box<Snapshot>),
-    /// A holder has to go first: the record still has an earlier period, or the call is late and
-    /// only waits to remove a holder that may be dead.
+    /// A holder must leave first. Either the record is still in an earlier period, or the call is
+    /// late and is waiting only to remove a holder that may be dead.
     Behind,
-    /// The call's period has had this success.
+    /// The call's period already has this success.
     Done(Box<OnceResult>),
 }
 
 impl<'a> PeriodCall<'a> {
-    /// Chooses the period, and waits for its start if the call has come a little early.
+    /// Chooses the call's period, and waits for it to start if the call is slightly early.
     pub(super) async fn begin(
         target: &'a LockTarget,
         options: &'a LockOptions,
@@ -122,8 +125,8 @@ impl<'a> PeriodCall<'a> {
             has_warned_of_zone_rules: false,
         };
 
-        // Even a call that does not wait for holders waits here. If it gave up, and no other host
-        // came, the period would have no run.
+        // Sleep even if the call doesn't wait for holders. If it gave up and no other host called,
+        // the period would have no run.
         let early_by = call.own.span.start.since(began_at);
         if !early_by.is_zero() {
             target.client.sleep_until(began.boot.plus(early_by)).await?;
@@ -133,17 +136,17 @@ impl<'a> PeriodCall<'a> {
         Ok(call)
     }
 
-    /// How long the next step of the call may wait.
+    /// Returns the wait for the call's next step.
     pub(super) fn wait(&self) -> Wait {
         self.target.wait_without_check(self.wait, self.began.boot)
     }
 
-    /// Finds out where the record stands. If it is behind and has no run, `may_advance` lets us
-    /// move it on to the call's period.
+    /// Compares the record's period with the call's. If the record is behind, has no run in
+    /// progress and `may_advance` is set, advances it to the call's period.
     ///
     /// # Errors
-    /// The call is late, or the record is ahead, has an outdated success, belongs to work without a
-    /// schedule, or cannot be read or written.
+    /// Fails if the call is late. Also fails if the record is ahead, has an outdated success,
+    /// belongs to unscheduled work, or can't be read or written.
     pub(super) async fn enter(&mut self, may_advance: bool) -> Result<Entered> {
         loop {
             let wait = if self.is_late { Wait::Try } else { self.wait() };
@@ -154,7 +157,7 @@ impl<'a> PeriodCall<'a> {
             self.update_lateness(snapshot.record());
 
             if let Some(record) = snapshot.readable(&self.target.name)? {
-                // Our write would turn a semaphore into a key.
+                // Check the kind first, or our write would turn a semaphore into a key.
                 if !record.kind.accepts(Kind::Once) {
                     return Err(wrong_kind(&self.target.name, Kind::Once, record.kind));
                 }
@@ -184,8 +187,9 @@ impl<'a> PeriodCall<'a> {
             }
 
             retrying(self.target, self.wait(), || self.advance(&snapshot)).await?;
-            // The machine has our version now, or the one that came first. But a creation has to be
-            // read back, because only a read shows whether it was applied late (hazard H65).
+            // Reuse the machine's snapshot, which is now our version or the one that beat it. But
+            // if we created the record, read it back: only a read shows whether the creation was
+            // applied late (hazard H65).
             let latest = self.target.record()?.snapshot();
             if snapshot.record().is_some() && !latest.is_unknown() {
                 self.seen = Some(latest);
@@ -193,18 +197,19 @@ impl<'a> PeriodCall<'a> {
         }
     }
 
-    /// Tells `guard` its period, and returns the start that the record has for that. Returns `None`
-    /// if no work may run under the guard, because the call is late or the guard's entry is not in
-    /// the call's period (hazard H72).
+    /// Sets the period on `guard`, and returns that period's start as stored in the record.
+    ///
+    /// Returns `None` if no work may run under the guard, because the call is late or the guard's
+    /// entry isn't in the call's period (hazard H72).
     pub(super) fn claim(&mut self, guard: &mut LockGuard) -> Option<WallTime> {
-        // The holder in the record is the call itself, so only the time counts.
+        // Pass no record: its holder is this call, so only the time matters.
         self.update_lateness(None);
         if self.is_late {
             return None;
         }
 
         let record = self.last_seen()?;
-        // The period of a later version would say nothing about our hold.
+        // The version must contain our entry. A later version's period says nothing about our hold.
         record.entry(guard.id())?;
         let Position::Current(recorded) = period::position(&record, &self.own) else {
             return None;
@@ -225,23 +230,24 @@ impl<'a> PeriodCall<'a> {
         Some(recorded.start)
     }
 
-    /// The period that a run is told, whose success will count for `recorded`.
+    /// Returns the period to report to a run whose success will count for `recorded`.
     ///
-    /// If our rules for the zone fire later than those of the host that has begun that period, ours
-    /// may still be yesterday's. The run would repeat yesterday's work, and today's would never be
-    /// done (hazard H78).
+    /// If our time zone rules fire later than those of the host that started `recorded`, our own
+    /// period may still be yesterday's. Given that period, the run would repeat yesterday's work,
+    /// and today's would never be done (hazard H78).
     fn period_of_run(&self, recorded: &PeriodEntry) -> Period {
         if !self.own.has_schedule_of(recorded) {
             return self.period.clone();
         }
-        // An older client has recorded no offsets. By ours, a start at midnight could get the date of
-        // the day before, so we take the period of our own that is nearest to the recorded one.
+        // Older clients didn't record UTC offsets. Applying our own could move a midnight start to
+        // the previous day, so fall back to our period that is nearest to the recorded one.
         let nearest = || self.schedule.period_at(recorded.middle().into()).ok();
         let period = Period::from_record(&PeriodInfo::from_entry(recorded)).or_else(nearest);
         period.unwrap_or_else(|| self.period.clone())
     }
 
-    /// Runs `work`, which waits for the key, unless the call first becomes late or may give up.
+    /// Runs `work`, which waits for the key. Returns `None` if the call becomes late or may give up
+    /// before `work` completes.
     pub(super) async fn unless_late<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let was_late = self.is_late;
         let interruption = async {
@@ -253,8 +259,9 @@ impl<'a> PeriodCall<'a> {
                 }
                 let record = self.last_seen();
                 self.update_lateness(record.as_deref());
-                // `work` may be sitting out a `retry_after`, in which it removes no dead holder. So
-                // we also interrupt it once for a call that has to stay.
+                // Also interrupt `work` once when the call becomes late but must keep waiting. It
+                // may be sleeping through a `retry_after`, during which it wouldn't remove a dead
+                // holder.
                 if self.is_late != was_late || self.may_give_up(record.as_deref()) {
                     return;
                 }
@@ -268,7 +275,7 @@ impl<'a> PeriodCall<'a> {
         }
     }
 
-    /// Whether the last version that this process has seen is ahead of the call.
+    /// Whether the latest record seen by this process is in a later period than the call.
     pub(super) fn has_seen_later_period(&self) -> bool {
         let is_ahead = |record: Arc<Record>| {
             matches!(period::position(&record, &self.own), Position::Ahead(_))
@@ -276,12 +283,13 @@ impl<'a> PeriodCall<'a> {
         self.last_seen().is_some_and(is_ahead)
     }
 
-    /// The call's schedule, as a record has it.
+    /// Returns the call's schedule in the form stored in records.
     pub(super) fn schedule_text(&self) -> String {
         self.own.schedule.clone()
     }
 
-    /// Hosts that disagree would each run the job in periods of their own.
+    /// Warns if our schedule differs from `old`. Hosts with different schedules would each run the
+    /// job in their own periods.
     fn warn_if_changed_from(&self, old: &str) {
         let new = self.schedule_text();
         if old != new {
@@ -290,7 +298,8 @@ impl<'a> PeriodCall<'a> {
         }
     }
 
-    /// Such hosts get along for most schedules, but one of them starts the job at the wrong time.
+    /// Warns once if the record's period was started under different time zone rules. Most
+    /// schedules still work in that case, but one of the hosts starts the job at the wrong time.
     fn warn_of_other_zone_rules(&mut self, record: &Record) {
         let Position::Current(recorded) = period::position(record, &self.own) else { return };
         let rules_differ =
@@ -309,8 +318,11 @@ impl<'a> PeriodCall<'a> {
         );
     }
 
-    /// Two jobs that share a name would otherwise skip each other in silence. The schedule of the record's
-    /// period would not tell, because one of them may begin a period in which the other succeeds.
+    /// Warns if `done` was recorded under a different schedule. Otherwise two jobs that share a
+    /// name would silently cause each other to be skipped.
+    ///
+    /// Checking the schedule of the record's period isn't enough, because one job may start a
+    /// period in which the other succeeds.
     fn warn_of_other_schedule(&self, done: &OnceResult) {
         let own = self.schedule_text();
         if let Some(other) = &done.schedule
@@ -326,7 +338,8 @@ impl<'a> PeriodCall<'a> {
         }
     }
 
-    /// Makes the call late if its period is over, and `record` shows that it is held up.
+    /// Marks the call as late if its period has ended and `record` shows that it's blocked. A call
+    /// that isn't blocked becomes late [`MAX_LATE_START`] after the period ends.
     fn update_lateness(&mut self, record: Option<&Record>) {
         let is_held_up = record.is_some_and(|record| {
             let is_current = matches!(period::position(record, &self.own), Position::Current(_));
@@ -343,15 +356,17 @@ impl<'a> PeriodCall<'a> {
         self.is_late && !holder.is_some_and(|holder| self.may_be_dead(holder))
     }
 
-    /// Whether `holder` has been silent during the whole call, and for too long by its own dates.
+    /// Whether `holder` hasn't renewed since the call began, and its own timestamps show that a
+    /// renewal is overdue.
     ///
-    /// A dead holder meets both conditions for some later call, whatever the clocks show, and that
-    /// call stays until it has taken over. A live one whose clock is wrong keeps a call only until
-    /// its next renewal.
+    /// Whatever the clocks show, a dead holder eventually meets both conditions for some call, and
+    /// that call waits until it has taken over. A live holder with a wrong clock delays a call only
+    /// until its next renewal.
     fn may_be_dead(&self, holder: &HolderEntry) -> bool {
         let is_unchanged =
             |first: &HolderEntry| first.id == holder.id && first.renewals == holder.renewals;
-        // Automatic renewals come after a third of the TTL. A detached lease needs none at all.
+        // Automatic renewals happen every third of a TTL. A detached lease needn't be renewed at
+        // all.
         let usual_silence = if holder.renews_at.is_some() { holder.ttl / 2 } else { holder.ttl };
         self.first_holder.as_ref().is_some_and(is_unchanged)
             && distance(self.now().wall, holder.renewed_at) > usual_silence
@@ -365,8 +380,10 @@ impl<'a> PeriodCall<'a> {
         self.target.record().ok()?.last_seen()
     }
 
-    /// Writes the call's period over `snapshot`, which is absent, or behind and without a run. It
-    /// does nothing if the record has another version by now.
+    /// Advances the record to the call's period, or does nothing if it has changed since
+    /// `snapshot`.
+    ///
+    /// The record in `snapshot` must either be absent, or be behind with no run in progress.
     async fn advance(&self, snapshot: &Snapshot) -> Result<()> {
         let client = &self.target.client;
         let config = self.target.lease_config(self.options)?;
@@ -381,7 +398,7 @@ impl<'a> PeriodCall<'a> {
         let store = Arc::clone(&client.store);
         let expected = snapshot.clone();
         let prepare = async move {
-            // A store that ignores conditions would let our write replace a run (hazard H14).
+            // A store that ignores preconditions would let our write overwrite a run (hazard H14).
             store.ensure_verified().await?;
             if let Some(record) = expected.record() {
                 return Ok(record.clone());
@@ -407,14 +424,14 @@ impl<'a> PeriodCall<'a> {
         Ok(())
     }
 
-    /// Refuses a record whose period has not begun. Every call until then would be skipped (hazard
-    /// H75).
+    /// Rejects a record whose period starts in the future. Otherwise every call until then would be
+    /// skipped (hazard H75).
     fn refuse_future(&self, record: &Record) -> Result<()> {
         let Some(recorded) = &record.period else { return Ok(()) };
         let elapsed = self.now().since(self.began);
         let now = self.began_at.plus(elapsed);
-        // Our clock may be slow. Without allowing for that, a call that was paused for hours would
-        // refuse a sound record.
+        // Allow for our clock running slow. Otherwise a call that was frozen for hours would reject
+        // a sound record.
         if recorded.start.since(now) <= MAX_LEAD.saturating_add(max_drift(elapsed)) {
             return Ok(());
         }
@@ -425,17 +442,19 @@ impl<'a> PeriodCall<'a> {
             to_text(recorded.start),
             to_text(now),
         );
-        // The wrong clock may be ours. Then `forget` would erase a real success, and repeat its job.
+        // Suggest `forget` only as a last resort. If our clock is the wrong one, it would erase a
+        // real success and repeat the job.
         let hint = "correct the clock that is wrong, on a host or at the store, and try again; \
                     `forget` the key only if this error remains";
         Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint))
     }
 
-    /// Refuses to count the call for a success whose period was over when the call began.
+    /// Fails if the call would be answered with a success whose period had already ended when the
+    /// call began.
     ///
-    /// A scheduler with the other host's rules for the zone has then probably fired for the next
-    /// period, which has not begun by ours. If we answered "done", no worker would run that period,
-    /// and the scheduler would not know (hazard H78).
+    /// This probably means that the scheduler shares the other host's time zone rules, and has
+    /// fired for the next period, which by our rules hasn't started. If we answered "done", no
+    /// worker would run that period and the scheduler would never know (hazard H78).
     fn refuse_outdated_success(&self, record: &Record) -> Result<()> {
         let Some(recorded) = &record.period else { return Ok(()) };
         let allowance = early_allowance(recorded.end.since(recorded.start));
@@ -472,8 +491,10 @@ impl<'a> PeriodCall<'a> {
     }
 }
 
-/// What the store's clock may have shown at the moment `then`, which was before `snapshot`. That is
-/// the time nearest to ours, so that a slow response does not look like a wrong clock.
+/// Estimates the store's time at `then`, a moment before `snapshot` was read.
+///
+/// Returns the possible value closest to our own time, so that a slow response isn't mistaken for
+/// clock skew.
 async fn store_time_at(
     then: ClockReading,
     target: &LockTarget,
@@ -493,21 +514,22 @@ async fn store_time_at(
         })
     };
     let bounds = retrying(target, wait, ask).await?;
-    // The snapshot may have its time from an earlier read.
+    // Shift the bounds in either direction, since the snapshot's time may be from an earlier read.
     let back_then =
         |time: WallTime| time.plus(then.boot.since(bounds.at)).minus(bounds.at.since(then.boot));
     Ok(then.wall.min(back_then(bounds.at_most)).max(back_then(bounds.at_least)))
 }
 
-/// The time by which a call chooses its period, if our clock shows `own` and the store's `by_store`.
+/// Returns the time that a call uses to choose its period, given our time `own` and the store's
+/// time `by_store`.
 ///
-/// The scheduler may go by either clock, and has fired once that one has reached the firing time. So
-/// the later of the two is right in both cases.
+/// The scheduler may follow either clock, and fires once that clock reaches the firing time. The
+/// later of the two times is therefore correct in both cases.
 ///
 /// # Errors
-/// The clocks are far apart and name different periods. One of them is wrong, and we cannot tell
-/// which. The earlier one would skip the job, and the later one use up a period that has not begun
-/// (hazard H75).
+/// Fails if the clocks are far apart and fall in different periods. One of them is wrong, and we
+/// can't tell which. Trusting the earlier one would skip the job, and trusting the later one would
+/// use up a period that hasn't started (hazard H75).
 fn agreed_time(
     name: &str,
     schedule: &Schedule,
@@ -516,7 +538,7 @@ fn agreed_time(
 ) -> Result<WallTime> {
     let host_period = period_of_call(schedule, own)?;
     let store_period = period_of_call(schedule, by_store)?;
-    // Periods can differ in length, and the later clock must not carry a call past a short one.
+    // Use the shorter period, so that the later clock can't make a call skip a short one.
     let length = length_of(&host_period).min(length_of(&store_period));
     let tolerance = (length / 2).clamp(MIN_CLOCK_TOLERANCE, MAX_CLOCK_TOLERANCE);
     if host_period == store_period || distance(own, by_store) <= tolerance {
@@ -533,7 +555,7 @@ fn agreed_time(
         .with_hint("correct the clock that is wrong, on this host or at the store"))
 }
 
-/// The period for which a call at `time` is meant.
+/// Returns the period that a call made at `time` is meant for.
 fn period_of_call(schedule: &Schedule, time: WallTime) -> Result<Period> {
     let current = schedule.period_at(time.into())?;
     let left = WallTime::from(current.end()).since(time);
@@ -543,12 +565,12 @@ fn period_of_call(schedule: &Schedule, time: WallTime) -> Result<Period> {
     Ok(current)
 }
 
-/// How long before the end of a period of this `length` a call is already meant for the next.
+/// Returns how long before the end of a period of this `length` calls start counting for the next.
 fn early_allowance(length: Duration) -> Duration {
     MAX_EARLY_START.min(length / 10)
 }
 
-/// The start of a recorded period, as the host that has begun it would write it.
+/// Formats the start of a recorded period as the host that started it would.
 fn start_text(recorded: &PeriodEntry) -> String {
     Period::from_record(&PeriodInfo::from_entry(recorded))
         .map_or_else(|| to_text(recorded.start), |period| period.start_text())
@@ -572,7 +594,7 @@ fn distance(one: WallTime, other: WallTime) -> Duration {
     one.since(other).max(other.since(one))
 }
 
-/// RFC 3339 in UTC, with whole seconds.
+/// Formats `time` as RFC 3339 in UTC, with whole seconds.
 fn to_text(time: WallTime) -> String {
     match jiff::Timestamp::try_from(SystemTime::from(time)) {
         Ok(time) => format!("{time:.0}"),

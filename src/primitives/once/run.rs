@@ -19,27 +19,28 @@ use crate::lease::options::LockOptions;
 use crate::primitives::once::success::{Recording, UnrecordedSuccesses};
 use crate::runtime::clock::WallTime;
 
-/// What a [`Once`](crate::once::Once) was configured with. A run keeps a copy, to record its result.
+/// The configuration of a [`Once`](crate::once::Once). A run keeps a copy for recording its result.
 #[derive(Clone)]
 pub(super) struct RunSettings {
     pub(super) target: LockTarget,
     pub(super) options: LockOptions,
-    /// Checked and rounded.
+    /// Already validated and rounded.
     pub(super) retention: Option<Duration>,
     /// The digest of the caller's fingerprint.
     pub(super) fingerprint: Option<String>,
-    /// The start of the period that the record has during the run, if there is a schedule.
+    /// For scheduled work, the start of the record's period during this run.
     pub(super) period: Option<WallTime>,
-    /// That schedule, as the record has such texts.
+    /// For scheduled work, the schedule in the form stored in records.
     pub(super) schedule: Option<String>,
     pub(super) record_timeout: Duration,
     pub(super) unrecorded: Arc<UnrecordedSuccesses>,
 }
 
-/// A run whose work is not a closure. End it with [`finish`](Self::finish) or [`fail`](Self::fail).
+/// A run in progress, for work that isn't a closure.
 ///
-/// Dropping it releases the lease in the background, without a result: the history says
-/// `interrupted`, and the next caller runs the work.
+/// End the run with [`finish`](Self::finish) or [`fail`](Self::fail). Dropping it releases the
+/// lease in the background without storing a result. The history then shows `interrupted`, and the
+/// next caller runs the work.
 #[must_use = "the lease is released when the run is dropped"]
 pub struct Run {
     guard: LockGuard,
@@ -54,36 +55,39 @@ impl fmt::Debug for Run {
 
 impl Run {
     pub(super) fn new(guard: LockGuard, settings: RunSettings) -> Self {
-        // Until the run is ended in one of the proper ways, its work is unfinished.
+        // The work counts as unfinished until the run is ended explicitly.
         guard.state.on_work_begun();
         Self { guard, settings: Box::new(settings) }
     }
 
-    /// The guard of the run's lease, with its token.
+    /// Returns the guard for the run's lease, which provides the fencing token.
     pub fn guard(&self) -> &LockGuard {
         &self.guard
     }
 
-    /// The number of this attempt, from 1: see [`LockGuard::attempt`]. The guard's
-    /// [`previous`](LockGuard::previous) tells how the previous one ended.
+    /// Returns this attempt's number, starting from 1. See [`LockGuard::attempt`].
+    ///
+    /// To find out how the previous attempt ended, call [`previous`](LockGuard::previous) on the
+    /// guard.
     pub fn attempt(&self) -> u32 {
         self.guard.attempt()
     }
 
-    /// Records the result and releases the lease, with one write. The guard is invalidated
-    /// immediately.
+    /// Records the result and releases the lease, in a single write.
     ///
-    /// That write needs no lease, so it is made even after a loss, unless another run has succeeded.
-    /// If the store fails, or somebody else holds the key by now, the library retries until the
+    /// The guard is invalidated immediately. The write doesn't need a lease, so it's made even if
+    /// the lease was lost, unless another run has succeeded. If the store fails or someone else now
+    /// holds the key, the library retries until the
     /// [`record_timeout`](crate::once::Once::record_timeout).
     ///
     /// # Errors
-    /// - [`ResultMissing`](crate::ErrorKind::ResultMissing): **the success is in the record**, but without
-    ///   the result, which breaks the rules of [`Once::run`](crate::once::Once::run).
-    /// - Others as [`Once::run`](crate::once::Once::run) once the work has begun.
+    /// - [`ResultMissing`](crate::ErrorKind::ResultMissing): **the success was recorded**, but the
+    ///   result wasn't stored because it doesn't meet the requirements in
+    ///   [`Once::run`](crate::once::Once::run).
+    /// - Any error that [`Once::run`](crate::once::Once::run) can return once the work has started.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the write.
+    /// Dropping the future doesn't stop the write.
     pub async fn finish<T: Serialize + DeserializeOwned + PartialEq>(
         self,
         result: &T,
@@ -111,17 +115,18 @@ impl Run {
         let is_scheduled = period.is_some();
         let recording =
             unrecorded.record(target, guard, completion, period, options, record_timeout);
-        // In a task of the library, so that it continues if the caller drops this future.
+        // Record in one of the library's tasks, which continues if the caller drops this future.
         let Recording { mut outcome, loss } = match client.call(recording.map(Ok)).await {
             Ok(recording) => recording,
             Err(error) => Recording { outcome: Err(error), loss: None },
         };
 
-        // `ResultMissing` promises that the success is recorded, so it must not replace an error.
+        // `ResultMissing` implies that the success was recorded, so it must not mask another error.
         if outcome.is_ok()
             && let Some(missing) = missing
         {
-            // Few need the result of a scheduled job, and cron would mail the warning every night.
+            // A scheduled job's result is rarely needed, and cron would email a warning every
+            // night.
             if is_scheduled {
                 tracing::info!(error = %missing, "a result was not stored");
             } else {
@@ -132,35 +137,39 @@ impl Run {
         Recording { outcome, loss }
     }
 
-    /// Ends the run as failed, so that the next caller runs the work. The history says `failed`
-    /// with this reason, such as `exit 3`, which is truncated to 1,024 bytes. Everyone who can read
-    /// the store can read it.
+    /// Ends the run as failed, so that the next caller runs the work.
+    ///
+    /// The history shows `failed` along with `reason`, such as `exit 3`. The reason is truncated to
+    /// 1,024 bytes, and is visible to everyone who can read the store.
     ///
     /// # Errors
-    /// As [`abandon`](Self::abandon).
+    /// Same as [`abandon`](Self::abandon).
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the release.
+    /// Dropping the future doesn't stop the release.
     pub async fn fail(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
         self.guard.mark_failed(reason);
         self.guard.release().await
     }
 
-    /// Releases the lease without a result or a failure. The history says `released`, and the next
-    /// caller runs the work.
+    /// Releases the lease without recording a result or a failure.
+    ///
+    /// The history shows `released`, and the next caller runs the work.
     ///
     /// # Errors
-    /// As [`LockGuard::release`].
+    /// Same as [`LockGuard::release`].
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the release.
+    /// Dropping the future doesn't stop the release.
     pub async fn abandon(self) -> Result<ReleaseOutcome> {
         self.guard.state.on_work_returned();
         self.guard.release().await
     }
 
-    /// What to record for a success. A result that cannot be stored is replaced by the reason:
-    /// failing instead would make the next caller repeat work that has been done.
+    /// Builds the [`Completion`] to record for a success.
+    ///
+    /// If the result can't be stored, the reason is recorded in its place. Failing instead would
+    /// make the next caller repeat finished work.
     fn completion(&self, result: Result<Payload, String>) -> Completion {
         let result = match result {
             Ok(value) => StoredResult::Value(value),
@@ -175,40 +184,41 @@ impl Run {
     }
 }
 
-/// For the command and the packages for other languages.
+/// Methods for the CLI and the language bindings.
 #[doc(hidden)]
 impl Run {
     /// [Finishes](Self::finish) the run with serialized JSON, for programs that encode results
-    /// themselves or report a lost lease.
+    /// themselves or need to report a lost lease.
     ///
-    /// `result` is serialized JSON, which later callers get unchanged except for whitespace. Or
-    /// else it is the reason why there is none to store, for example because your encoder failed.
-    /// Later callers are told that reason, which is truncated to 1,024 bytes. A string that is not
-    /// JSON, or is too large, counts as missing too.
+    /// `result` is one of:
+    /// - `Ok` with the JSON, which later callers receive unchanged except for whitespace. A string
+    ///   that isn't JSON, or is too large, counts as a missing result.
+    /// - `Err` with the reason why there is no result to store, for example that your encoder
+    ///   failed. Later callers receive this reason, truncated to 1,024 bytes.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the write.
+    /// Dropping the future doesn't stop the write.
     pub async fn record(self, result: Result<&str, String>) -> Recording {
         let payload = result.and_then(|json| Payload::result_from_json(json).map_err(reason_of));
         self.boxed_record_payload(payload).await
     }
 
-    /// Releases the lease of work that has not begun, for example because its caller has gone.
+    /// Releases the lease before the work has started, for example because the call was cancelled.
     ///
-    /// For the next run, it is as if this one had never started: that run has the same
+    /// The next run behaves as if this one had never existed: it gets the same
     /// [`attempt`](Self::attempt) and the same [`previous`](LockGuard::previous).
     ///
     /// # Errors
-    /// As [`LockGuard::release`].
+    /// Same as [`LockGuard::release`].
     ///
     /// # Cancel safety
-    /// The release begins with this call, and dropping the future does not stop it.
+    /// The release starts with this call, and dropping the future doesn't stop it.
     pub fn release_unused(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         self.guard.abandon()
     }
 }
 
-/// What later callers are told about a result that was refused with `error`.
+/// Returns the reason that later callers see for a result that was rejected with `error`.
 fn reason_of(error: Error) -> String {
     error.without_hint()
 }

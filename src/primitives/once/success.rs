@@ -1,18 +1,19 @@
-//! [`Success`]: work that has finished, on its way into the record.
+//! Records the [`Success`] of finished work.
 //!
-//! If this write is given up, the next caller repeats the work, so it has more patience than any
-//! other. It needs no lease. While the run's entry is in the record, no other run has begun, and
-//! one compare-and-swap can replace that entry by the result, however late it is (hazard H55).
+//! If we give up on this write, the next caller repeats the work, so we retry it for longer than
+//! any other. The write doesn't need a lease. As long as the run's entry is in the record, no other
+//! run has started, so one compare-and-swap can replace the entry with the result, however late it
+//! is (hazard H55).
 //!
-//! If the entry has gone, we acquire the key again like any other caller, and replace the new
-//! entry instead. Another caller of this process may get the key first, such as a client's retry
-//! that has waited through an outage. It finds the success among the [`UnrecordedSuccesses`], and
-//! gives its entry to that instead of running the work. A success that we have given up on stays
-//! there, so that calling again records it.
+//! If the entry is gone, we reacquire the key like any other caller and replace the new entry
+//! instead. Another caller in this process may get the key first, such as a client's retry that
+//! waited out an outage. That caller finds the success in [`UnrecordedSuccesses`], and uses its
+//! entry to record it instead of running the work. A success stays in that map even after we give
+//! up on it, so that a later call can record it.
 //!
-//! If another process holds the key, we wait until it has a result or is free. That holder may not be
-//! working at all: it may be a plain one, or a caller whose limits tell it to give the key back
-//! (hazard H76).
+//! If another process holds the key, we wait until the key has a result or is free. We can't assume
+//! that the holder is doing the work: it may be a plain lock, or a caller whose attempt limits will
+//! make it release the key (hazard H76).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,23 +35,24 @@ use crate::lease::options::LockOptions;
 use crate::runtime::clock::{ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 
-/// For how long a success is tried beyond one TTL, by default. It is a judgment call: long enough
-/// for a restart of the store or a renewal of credentials, and short enough that a caller whose
-/// rights were withdrawn for good learns of that.
+/// The default for how long to keep trying to record a success, in addition to one TTL.
+///
+/// This is a judgment call. It's long enough to cover a store restart or a credential refresh, but
+/// short enough that a caller whose access was permanently revoked finds out.
 pub(super) const DEFAULT_RECORD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The successes of one store handle that are not known to be in their records, by their keys.
+/// A store handle's successes that aren't known to have been recorded, indexed by key.
 ///
-/// One that could not be recorded stays until its key is called again. No run can begin while the
-/// store fails, so an outage adds only those that were in progress.
+/// A success that couldn't be recorded stays here until its key is called again. No run can start
+/// while the store is failing, so an outage adds only the runs that were already in progress.
 #[derive(Debug, Default)]
 pub(crate) struct UnrecordedSuccesses {
     by_key: Mutex<HashMap<String, Arc<Success>>>,
-    /// How many tasks are trying to record one of them.
+    /// The number of tasks currently trying to record a success.
     tasks: AtomicUsize,
 }
 
-/// Work that has finished, with all that it takes to record it.
+/// Finished work, and everything needed to record it.
 #[derive(Debug)]
 pub(super) struct Success {
     completion: Completion,
@@ -59,13 +61,14 @@ pub(super) struct Success {
     /// The token of the run that did the work.
     token: FencingToken,
     finished_at: ClockReading,
-    /// The entry that the result is to replace: that of the run, or a later one of this process.
+    /// The entry that the result will replace: the run's own, or one that this process acquired
+    /// later.
     entry: Mutex<HolderId>,
-    /// The options with which we acquire the key again.
+    /// The options for reacquiring the key.
     options: LockOptions,
-    /// For how long one call of `record` keeps trying.
+    /// How long one call to `record` keeps retrying.
     patience: Duration,
-    /// The timeout of a request under the run's lease.
+    /// The request timeout of the run's lease.
     request_timeout: Duration,
 }
 
@@ -75,35 +78,38 @@ pub(super) struct Success {
 #[non_exhaustive]
 #[doc(hidden)]
 pub struct Recording {
-    /// As from [`Run::finish`](super::Run::finish). The success is in the record after `Ok`, and
-    /// after [`ResultMissing`](ErrorKind::ResultMissing).
+    /// What [`Run::finish`](super::Run::finish) would return. Both `Ok` and
+    /// [`ResultMissing`](ErrorKind::ResultMissing) mean that the success was recorded.
     pub outcome: Result<()>,
-    /// Set if the run had lost its lease, whether or not its success is in the record now. A break
-    /// that was still waiting for the run does not count.
+    /// Set if the run lost its lease, whether or not its success was then recorded. A break that
+    /// was still waiting for the run to stop doesn't count as a loss.
     pub loss: Option<Error>,
 }
 
-/// What an attempt has achieved, unless the store has failed or the key is busy.
+/// The outcome of one attempt to record a success. A store failure or a busy key is an error
+/// instead.
 enum Progress {
     Recorded,
-    /// The success has a new entry to replace.
+    /// The key was reacquired, so there is a new entry to replace.
     Reacquired,
-    /// Another run has recorded its own result, or the record has left our period.
+    /// Another run has recorded its result, or the record is no longer in our period.
     Overtaken,
 }
 
-/// What the attempts have learned about the entries that are no longer in the record.
+/// What we've learned so far about our entries that are no longer in the record.
 #[derive(Default)]
 struct LostEntries {
-    /// Why the first of them has gone.
+    /// Why the first entry was lost.
     reason: Option<LossReason>,
-    /// Whether one has left no trace. An earlier write of ours may then have replaced it by a
-    /// result that has expired since.
+    /// Whether an entry disappeared without a trace. If so, one of our earlier writes may have
+    /// replaced it with a result that has since expired.
     is_untraceable: bool,
 }
 
-/// Which kinds of failure to record a success the user has been told of. Only a repair while we still
-/// try keeps the work from running again, so the cause must not wait for the final error.
+/// Tracks which kinds of recording failure we've already warned about.
+///
+/// We warn without waiting for the final error, because the user can keep the work from running
+/// again only by fixing the cause while we're still retrying.
 #[derive(Default)]
 struct Warnings {
     has_told_of_delay: bool,
@@ -111,7 +117,8 @@ struct Warnings {
 }
 
 impl Warnings {
-    /// The command and the package for Node.js rely on the names of these targets.
+    /// Logs a warning for the first failure of each kind. The CLI and the Node.js package depend on
+    /// the names of these log targets.
     fn on_failure(&mut self, key: &str, error: &Error) {
         let may_pass = error.is_transient()
             || matches!(error.kind(), ErrorKind::Busy | ErrorKind::Unconfirmed);
@@ -131,7 +138,7 @@ impl Warnings {
 }
 
 impl UnrecordedSuccesses {
-    /// Lists `success`, unless a later run of the same key is listed.
+    /// Adds `success`, unless the map already has one from a later run of the same key.
     fn insert(&self, key: &str, success: &Arc<Success>) {
         let mut by_key = self.by_key.lock();
         if by_key.get(key).is_none_or(|listed| listed.token < success.token) {
@@ -139,7 +146,7 @@ impl UnrecordedSuccesses {
         }
     }
 
-    /// Removes `success`, but not another one that has taken its place.
+    /// Removes `success`, unless another success has replaced it.
     fn remove(&self, key: &str, success: &Arc<Success>) {
         let mut by_key = self.by_key.lock();
         if by_key.get(key).is_some_and(|listed| Arc::ptr_eq(listed, success)) {
@@ -147,24 +154,25 @@ impl UnrecordedSuccesses {
         }
     }
 
-    /// Whether a task is still trying to record one of them.
+    /// Whether any task is still trying to record a success.
     pub(crate) fn is_any_being_tried(&self) -> bool {
         self.tasks.load(Ordering::SeqCst) > 0
     }
 
-    /// Whether a success of `key` is still to be recorded.
+    /// Whether `key` has a success that still needs to be recorded.
     pub(super) fn contains(&self, key: &str) -> bool {
         self.by_key.lock().contains_key(key)
     }
 
-    /// Forgets the success of a key that has been found to have a result.
+    /// Called when `key` is found to have a result. Discards its unrecorded success, if any.
     pub(super) fn on_done(&self, key: &str) {
         self.by_key.lock().remove(key);
     }
 
-    /// Decides what becomes of a key that a caller has acquired. Returns its `guard` if the work
-    /// has to run. If this process has done that work already, the guard's entry is used to record
-    /// it, in a task of the library.
+    /// Called when a caller has acquired a key. Returns `guard` if the work still has to run.
+    ///
+    /// If this process has already done the work, returns `None` and uses the guard's entry to
+    /// record that success in one of the library's tasks.
     pub(super) fn on_acquired(
         self: &Arc<Self>,
         target: &LockTarget,
@@ -180,13 +188,13 @@ impl UnrecordedSuccesses {
 
         success.move_to(guard);
         let recording = success.record(target.clone(), Arc::clone(self));
-        // The caller goes on waiting for the key, and so gets the result from the record.
+        // Discard the outcome. The caller keeps waiting, and gets the result from the record.
         target.client.spawn_inline(async move { drop(recording.await) });
         None
     }
 
-    /// Ends `guard` at once, and returns the future that replaces its entry by `completion`. The
-    /// success is tried for one TTL and `timeout` more.
+    /// Ends `guard` immediately, and returns a future that replaces its entry with `completion`.
+    /// The future keeps retrying for one TTL plus `timeout`.
     pub(super) fn record(
         self: Arc<Self>,
         target: LockTarget,
@@ -210,9 +218,9 @@ impl UnrecordedSuccesses {
         self.insert(&target.name, &success);
 
         let loss = match guard.leave_entry() {
-            // Callers take a loss to mean that another run may have overlapped theirs. A break
-            // leaves the entry in place, which rules that out. If it has gone too, we find that
-            // when we write.
+            // Don't report a break as a loss, which tells callers that another run may have
+            // overlapped theirs. A break leaves the entry in place, which rules out an overlap. If
+            // the entry is gone too, we'll find out when we write.
             Some(LossReason::Broken { .. }) | None => None,
             Some(reason) => Some(lost(&reason)),
         };
@@ -224,8 +232,8 @@ impl UnrecordedSuccesses {
 }
 
 impl Success {
-    /// Tries to record this success until that is done, another run has a result, or the patience
-    /// is used up.
+    /// Tries to record this success until it's recorded, another run has stored a result, or
+    /// `patience` has elapsed.
     async fn record(
         self: Arc<Self>,
         target: LockTarget,
@@ -237,8 +245,9 @@ impl Success {
         let mut lost_entries = LostEntries::default();
         let mut warnings = Warnings::default();
 
-        // The first attempt needs no read, because the machine still knows the record. It keeps
-        // the lease's timeout, so that a request which hangs is repeated before that lease ends.
+        // The first attempt skips the read, because the machine still has a snapshot of the record.
+        // It uses the lease's request timeout, so that a hung request is retried before the lease
+        // ends.
         let mut update = Update {
             needs_fresh_read: false,
             request_timeout: self.request_timeout,
@@ -260,8 +269,9 @@ impl Success {
                 Err(error) => error,
             };
 
-            // Even a denial is retried, since credentials can come back (hazard H20). But a store
-            // handle that was shut down acquires nothing, and a task that has ended stays so.
+            // Retry even if access is denied, since credentials can start working again (hazard
+            // H20). But a store handle that was shut down can't acquire anything, and a task that
+            // has ended won't restart.
             let now = store.clock.now().boot;
             let is_final = matches!(error.kind(), ErrorKind::ShutDown | ErrorKind::Internal);
             if is_final || now >= give_up_at {
@@ -276,7 +286,8 @@ impl Success {
         Recording { outcome, loss: lost_entries.reason.as_ref().map(lost) }
     }
 
-    /// Replaces the entry by the result. If it has gone, tries once to get another.
+    /// Replaces our entry with the result. If the entry is gone, makes one try to reacquire the
+    /// key.
     async fn attempt(
         &self,
         target: &LockTarget,
@@ -300,7 +311,7 @@ impl Success {
 
         let record = updated.snapshot.record();
         match once::standing(record, entry) {
-            // An earlier write of ours was applied, although it seemed to have failed.
+            // One of our earlier writes was applied, although it appeared to fail.
             Standing::Recorded => return Ok(Progress::Recorded),
             Standing::Removed => {}
             Standing::Unknown => lost_entries.is_untraceable = true,
@@ -313,7 +324,7 @@ impl Success {
 
         match target.acquire(&self.options, Wait::Try).await? {
             AcquireOutcome::Acquired(guard) if self.is_superseded(target) => {
-                // The call starts the release. Its future would only report the outcome.
+                // The call itself starts the release. The future only reports the outcome.
                 drop(guard.abandon());
                 Ok(Progress::Overtaken)
             }
@@ -321,7 +332,7 @@ impl Success {
                 self.move_to(guard);
                 Ok(Progress::Reacquired)
             }
-            // The run in our way is a caller of this process that has given its entry to us.
+            // Another caller in this process acquired the key, and has given us its entry.
             _ if self.entry() != entry => Ok(Progress::Reacquired),
             AcquireOutcome::Busy(snapshot, _) if !self.is_superseded(target) => {
                 Err(Error::busy(*snapshot.info(&target.name)))
@@ -334,20 +345,24 @@ impl Success {
         *self.entry.lock()
     }
 
-    /// Makes the entry of `guard` the one that the result replaces.
+    /// Makes `guard`'s entry the one that the result will replace.
     fn move_to(&self, guard: LockGuard) {
         *self.entry.lock() = guard.id();
         guard.leave_entry();
     }
 
-    /// Whether the result would have expired by now. The next caller then wants the work again.
+    /// Whether the result would have expired by now, in which case the next caller should run the
+    /// work again.
     fn has_outlived_retention(&self, target: &LockTarget) -> bool {
         let age = target.client.store.clock.now().since(self.finished_at);
         self.completion.retention.is_some_and(|retention| age >= retention)
     }
 
-    /// Asks [`once::is_superseded`] about the record that this process has just tried to
-    /// acquire. A success is also superseded once the record has left its period (hazard H74).
+    /// Whether this success is obsolete, judging by the record that this process just tried to
+    /// acquire.
+    ///
+    /// It's obsolete if [`once::is_superseded`] says so, or if the record is no longer in its
+    /// period (hazard H74).
     fn is_superseded(&self, target: &LockTarget) -> bool {
         let record = target.record().ok().and_then(|handle| handle.last_seen());
         record.is_some_and(|record| {
@@ -357,13 +372,13 @@ impl Success {
 }
 
 impl LostEntries {
-    /// The error for a success that has met another run.
+    /// Returns the error for a success that was overtaken by another run.
     fn overtaken_error(&self) -> Error {
         let loss = lost(self.reason.as_ref().expect("only a run without its entry is overtaken"));
         if !self.is_untraceable {
             return loss;
         }
-        // `Lost` would claim that the result has never been in the record.
+        // Don't return `Lost`, which would imply that the result was never recorded.
         let message = "the work was done, but other runs have followed it, and the record no longer \
                        shows whether its success was recorded";
         Error::new(ErrorKind::Unconfirmed, message).caused_by(loss)

@@ -1,8 +1,8 @@
-//! One acquisition of a quorum lock: rounds, with delays in between.
+//! Acquires a quorum lock in one or more rounds, with backoff in between.
 //!
-//! A *round* is one attempt to acquire a majority of the members. Contenders can split the members
-//! among them so that none has a majority. The loser of a round therefore releases what it got, and
-//! tries again after a random delay, like a candidate in Raft.
+//! A *round* is one attempt to acquire a majority of the members. The vote can split so that no
+//! contender gets a majority. A contender that loses a round therefore releases the members it got
+//! and retries after a random delay, like a Raft candidate.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ use crate::primitives::quorum::tally::RoundFailure;
 use crate::primitives::quorum::view::no_majority;
 use crate::runtime::clock::{BootTime, timeout};
 
-/// How many races an acquisition that does not wait may lose while no winner is visible. The lock
-/// may well be free then, so a single split vote should not make it fail.
+/// How many races a `Wait::Try` acquisition may lose without seeing a winner before it gives up.
+/// The lock may well be free in that case, so a single split vote shouldn't cause a failure.
 const MAX_TRY_ROUNDS: u32 = 4;
 
 /// Runs rounds until one is won or `wait` is over.
@@ -31,13 +31,13 @@ pub(super) async fn acquire(context: QuorumContext, wait: Wait) -> Result<LockGu
     let context = Arc::new(context);
     let mut acquisition = Acquisition::new(Arc::clone(&context), wait);
 
-    // The rounds sleep, so they need a task of the library. No shutdown waits for it: it writes
-    // nothing itself, and the shutdown of one store must not depend on the others.
+    // Rounds sleep, so they must run in one of the library's tasks. Shutdowns don't wait for this
+    // task: it writes nothing itself, and one store's shutdown must not depend on the other stores.
     let (mut reply, result) = oneshot::channel();
     context.coordinator().detached_tasks.spawn_inline(async move {
         let acquired = tokio::select! {
             biased;
-            // The caller has gone.
+            // The caller dropped its future.
             () = reply.closed() => return acquisition.undo_round(),
             acquired = acquisition.run() => acquired,
         };
@@ -46,8 +46,10 @@ pub(super) async fn acquire(context: QuorumContext, wait: Wait) -> Result<LockGu
     result.await.map_err(|_| ended_early())??.0.take().ok_or_else(ended_early)
 }
 
-/// A guard on its way to a caller that may go away. Dropping the guard itself would be an ordinary
-/// release, which hides from the next holder how the last real hold has ended.
+/// A guard in transit to a caller that may be cancelled. Abandons the guard if dropped.
+///
+/// Dropping the bare guard would record an ordinary release, hiding from the next holder how the
+/// last real hold ended.
 struct Undelivered(Option<LockGuard>);
 
 impl Drop for Undelivered {
@@ -58,18 +60,18 @@ impl Drop for Undelivered {
     }
 }
 
-/// The state that is carried from one round to the next.
+/// State carried from one round to the next.
 struct Acquisition {
     context: Arc<QuorumContext>,
     wait: Wait,
     called: BootTime,
-    /// The round whose outcome is open.
+    /// The round in progress, if any.
     round: Option<Round>,
-    /// The delays after rounds that found a holder.
+    /// Backoff after rounds that found a holder.
     polling: Backoff,
-    /// The delays after lost races, and after rounds without a majority of answers.
+    /// Backoff after lost races, and after rounds in which no majority responded.
     retrying: Backoff,
-    /// The token of the holder that we last found.
+    /// The token of the last holder that we saw.
     last_holder: Option<FencingToken>,
     outage: StoreOutage,
     lost_races: u32,
@@ -100,11 +102,11 @@ impl Acquisition {
             match outcome {
                 RoundOutcome::Won => match into_composite_guard(round) {
                     Ok(guard) => return Ok(guard),
-                    // The first votes have ended while we waited for the last.
+                    // The earliest votes' leases ended while we waited for the last vote.
                     Err(too_few) => self.abandon(too_few).await,
                 },
                 RoundOutcome::Lost => {
-                    // A minority of entries would block everyone, including our own next round.
+                    // Release our minority, which would block everyone, including our next round.
                     let (minority, failure) = round.into_failure();
                     self.abandon(minority).await;
 
@@ -115,22 +117,22 @@ impl Acquisition {
         }
     }
 
-    /// The caller's wait, towards which the checks of the stores do not count. They run at the same
-    /// time, so the longest one stands for all.
+    /// Returns the caller's wait, extended by the time spent on store checks. The checks run
+    /// concurrently, so only the longest one counts.
     fn wait_without_checks(&self) -> Wait {
         let members = self.context.members.iter();
         let longest = members.map(|member| member.store.check_time_since(self.called)).max();
         self.wait.extended_by(longest.unwrap_or_default())
     }
 
-    /// Releases the votes of an open round as unused, in the background.
+    /// Releases the current round's votes as unused, in the background.
     fn undo_round(&mut self) {
         for guard in self.round.iter_mut().flat_map(Round::take_unused_guards) {
             drop(guard.abandon());
         }
     }
 
-    /// Returns when to begin the next round, or the error with which the acquisition ends.
+    /// Returns when to start the next round, or the error that ends the acquisition.
     fn on_round_lost(&mut self, failure: RoundFailure) -> Result<BootTime> {
         let now = self.context.clock().now().boot;
         let wait = self.wait_without_checks();
@@ -146,14 +148,14 @@ impl Acquisition {
                 self.outage.reset();
                 self.retrying.reset();
 
-                // Polls slow down while one holder stays. The next one may be brief.
+                // Reset the backoff when the holder changes, because the new hold may be brief.
                 let holder = info.holders.first().map(|holder| holder.token);
                 if self.last_holder != holder {
                     self.last_holder = holder;
                     self.polling.reset();
                 }
 
-                // If the leases end before the next poll, take over then.
+                // If the leases expire before the next poll, wake up then to take over.
                 let next_poll = now.plus(self.polling.next_delay());
                 Ok(free_at.map_or(next_poll, |free_at| next_poll.min(free_at)))
             }
@@ -161,7 +163,7 @@ impl Acquisition {
                 self.outage.reset();
                 self.lost_races += 1;
 
-                // We have seen no holder, so we cannot say that the lock is busy.
+                // We haven't seen a holder, so we can't report the lock as busy.
                 let may_try_again = self.wait == Wait::Try && self.lost_races < MAX_TRY_ROUNDS;
                 if is_over && !may_try_again {
                     let name = &self.context.name;
@@ -170,7 +172,7 @@ impl Acquisition {
                     return Err(Error::new(ErrorKind::Unavailable, message));
                 }
 
-                // The delay is random, so that one of the contenders comes first next time.
+                // The backoff's jitter lets one contender go first in the next round.
                 Ok(now.plus(self.retrying.next_delay()))
             }
             RoundFailure::WrongKind(error) => Err(error),
@@ -184,20 +186,22 @@ impl Acquisition {
         }
     }
 
-    /// Releases the entries of a round as unused. We wait only for the usual time of a request, so
-    /// that one slow store does not delay the next round. Late releases complete in the background.
+    /// Releases a round's entries as unused.
+    ///
+    /// Waits only as long as a normal request takes, so that one slow store doesn't delay the next
+    /// round. Any remaining releases complete in the background.
     async fn abandon(&self, guards: Vec<LockGuard>) {
         let releases = join_all(guards.into_iter().map(LockGuard::abandon));
         let allowance = self.context.member_config.request_allowance();
         let _ = timeout(&**self.context.clock(), allowance, releases).await;
     }
 
-    /// Sleeps, but wakes early if a store is shut down, so that the next round can find out whether
-    /// a majority is left.
+    /// Sleeps until `deadline`, but wakes early if a store is shut down, so that the next round can
+    /// check whether a majority remains.
     async fn sleep_until(&self, deadline: BootTime) {
         let mut wakeups = vec![self.context.clock().sleep_until(deadline)];
         for client in self.context.members.iter() {
-            // A store that is shut down already would end every sleep at once.
+            // Skip stores that are already shut down, or every sleep would end immediately.
             let mut closing = client.closing();
             if !*closing.borrow() {
                 let shutdown = async move {

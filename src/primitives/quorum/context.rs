@@ -1,4 +1,4 @@
-//! What stays the same throughout one acquisition of a quorum lock.
+//! The state that stays constant throughout one acquisition of a quorum lock.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use proto::lease::LeaseConfig;
 use crate::driver::client::Client;
 use crate::runtime::clock::Clock;
 
-/// The lock, its stores and its options, shared by all rounds and by the resulting lease.
+/// The lock's name, stores and options, shared by all rounds and by the resulting lease.
 #[derive(Debug)]
 pub(super) struct QuorumContext {
     pub(super) name: String,
-    /// Never empty. A member is identified by its index here.
+    /// Never empty. Members are identified by their index in this slice.
     pub(super) members: Arc<[Arc<Client>]>,
     pub(super) majority: usize,
-    /// For the composite lease, which the user's guard shows.
+    /// The config of the composite lease, which backs the user's guard.
     pub(super) config: Arc<LeaseConfig>,
-    /// For the lease at each member.
+    /// The config of each member's lease.
     pub(super) member_config: Arc<LeaseConfig>,
 }
 
@@ -27,14 +27,15 @@ impl QuorumContext {
         majority: usize,
         config: LeaseConfig,
     ) -> Self {
-        // `max_hold` is measured from the acquisition of the majority. Members are acquired at
-        // other times, and the earliest ones would end too soon if each had that limit.
+        // `max_hold` is measured from when the majority is acquired, so it applies only to the
+        // composite lease. Members are acquired at different times, and the earliest would end too
+        // soon if each had its own limit.
         let member_config = Arc::new(LeaseConfig { max_hold: None, ..config.clone() });
         Self { name, members, majority, config: Arc::new(config), member_config }
     }
 
-    /// The client that lends its clock, randomness and tasks to whatever concerns no single store.
-    /// It has no other privilege.
+    /// Returns the client whose clock, RNG and tasks are used for anything that isn't specific to
+    /// one store. It has no other special role.
     pub(super) fn coordinator(&self) -> &Arc<Client> {
         &self.members[0]
     }

@@ -1,18 +1,20 @@
-//! A *composite lease*: one guard for the members of a quorum, held while a majority of them is.
+//! The *composite lease* behind a quorum lock's guard, which is held as long as a majority of its
+//! members are.
 //!
-//! Each member has an ordinary lease, which its own store's driver renews. The composite lease has
-//! no record and sends no request. Its [`LeaseState`] checks those of the members whenever it is
-//! asked, so `is_held` is right even if the task here does not run. The task wakes watchers, passes
-//! the guard's commands on to the members, and does two more things.
+//! Each member has an ordinary lease, renewed by its own store's driver. The composite lease has no
+//! record and sends no requests. Its [`LeaseState`] checks the members' states on every query, so
+//! `is_held` is correct even if [`CompositeTask`] isn't running. That task wakes watchers and
+//! forwards the guard's commands to the members. It also has two other jobs:
 //!
-//! **Repair.** About once per renewal interval, it tries to acquire the members that were slow,
-//! down or lost, by the rules for every contender. The majority may thus change over time. A member
-//! that joins never revives a lease that has fallen below a majority, since another holder may have
-//! had the lock in between.
+//! **Repair.** About once per renewal interval, the task tries to acquire the members that were
+//! slow, down or lost, under the same rules as any other contender. The set of members that form
+//! the majority can therefore change over time. A new member never revives a lease that has fallen
+//! below a majority, since another holder may have had the lock in between.
 //!
-//! **Cleanup.** When the lease is lost, some members may still be held. They are kept until the
-//! guard is released or dropped, so that they go on hindering other processes while the work stops. But they
-//! renew themselves, so the task releases them after the validity of one lease at the latest.
+//! **Cleanup.** When the composite lease is lost, some members may still be held. We keep them
+//! until the guard is released or dropped, so that they continue to hinder other processes while
+//! the work stops. Since members renew automatically, the task releases them after one lease
+//! validity period at the latest.
 
 use std::sync::Arc;
 
@@ -35,15 +37,16 @@ use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 
-/// Turns a round that was won into the user's guard, and starts its task.
+/// Converts a winning round into the user's guard, and starts its [`CompositeTask`].
 ///
 /// # Errors
-/// Fewer than a majority of the members are still held. The error has their guards, to be released.
+/// Fails if fewer than a majority of the members are still held. The error contains their guards,
+/// which the caller must release.
 pub(super) fn into_composite_guard(mut round: Round) -> Result<LockGuard, Vec<LockGuard>> {
     let context = Arc::clone(round.context());
     let held = round.guards().filter(|member| member.is_held()).count();
-    // An overdue member counts once a late renewal has proved that it was ours all the time. If we
-    // left it out, no repair would replace it.
+    // Include overdue members, which count again once a late renewal proves that we held them all
+    // along. If we left one out, no repair would replace it.
     let live = round.guards().filter(|member| member.state.is_live());
     let members: Vec<_> = live.map(|member| Arc::clone(&member.state)).collect();
     if held.min(members.len()) < context.majority {
@@ -65,14 +68,14 @@ pub(super) fn into_composite_guard(mut round: Round) -> Result<LockGuard, Vec<Lo
     );
     let state = Arc::new(state.with_members(context.majority, members));
 
-    // No shutdown waits for this task. A shutdown releases the members, each on its own store.
+    // Shutdowns don't wait for this task, because each store's shutdown releases its own member.
     let (sender, commands) = mpsc::unbounded_channel();
     let task = CompositeTask { state: Arc::clone(&state), round, commands };
     context.coordinator().detached_tasks.spawn(task.run());
     Ok(LockGuard::new(state, Arc::new(CompositeBackend { commands: Mutex::new(Some(sender)) })))
 }
 
-/// Forwards the commands of the user's guard to the [`CompositeTask`].
+/// Forwards commands from the user's guard to the [`CompositeTask`].
 #[derive(Debug)]
 struct CompositeBackend {
     /// `None` once the guard has ended after a loss.
@@ -81,22 +84,23 @@ struct CompositeBackend {
 
 impl LeaseBackend for CompositeBackend {
     fn submit(self: Arc<Self>, command: GuardCommand, _: Spawn) {
-        // If the task has ended, this drops the reply channel, which is how the guard finds out.
+        // If the task has ended, the reply channel is dropped, which notifies the guard.
         if let Some(commands) = &*self.commands.lock() {
             let _ = commands.send(command);
         }
     }
 
     fn handle_loss(&self) {
-        // A shared guard may live on long after its release, so its drop would come too late.
+        // Close the channel now, because a shared guard may not be dropped until long after its
+        // release.
         *self.commands.lock() = None;
     }
 }
 
-/// The task that follows the members, and executes the guard's commands on all of them.
+/// The task that monitors the members and executes the guard's commands on all of them.
 struct CompositeTask {
     state: Arc<LeaseState>,
-    /// The round that was won. It has the guards of the members.
+    /// The winning round, which owns the members' guards.
     round: Round,
     commands: mpsc::UnboundedReceiver<GuardCommand>,
 }
@@ -109,8 +113,7 @@ impl CompositeTask {
         let mut cleanup_at = None;
 
         loop {
-            // We subscribe before we refresh, so that a change of a member in between still wakes
-            // us.
+            // Subscribe before refreshing, so that we don't miss a member changing in between.
             let watches = self.round.guards().map(LockGuard::watch);
             let mut member_changes: FuturesUnordered<_> =
                 watches.map(|mut watch| async move { watch.changed().await }).collect();
@@ -124,8 +127,8 @@ impl CompositeTask {
                 }
                 self.state.next_event().min(repair_at)
             } else {
-                // No more members may join. Those that we have stay until the deadline for cleanup,
-                // which is fixed when we first notice the end.
+                // Stop acquiring members. Keep the ones we have until the cleanup deadline, which
+                // is set when we first notice that the lease has ended.
                 self.round.close();
                 let validity = holder_validity(self.state.config.ttl);
                 let deadline = *cleanup_at.get_or_insert(now.plus(validity));
@@ -135,7 +138,7 @@ impl CompositeTask {
                 deadline
             };
 
-            // A timer may stand still while the host is suspended, so we sleep in short steps
+            // Sleep in short steps, because timers may not advance while the host is suspended
             // (hazard H7).
             let wake_at = wake_at.min(now.plus(CLOCK_CHECK_INTERVAL));
             tokio::select! {
@@ -147,7 +150,7 @@ impl CompositeTask {
                     Some(GuardCommand::Release(kind, reply)) => {
                         return self.release_for_guard(kind, reply).await;
                     }
-                    // A lost guard ends without a command.
+                    // After a loss, the guard closes the channel without sending a command.
                     None => return self.release_remaining().await,
                 },
                 Some((index, report)) = self.round.next_report() => {
@@ -160,7 +163,7 @@ impl CompositeTask {
         }
     }
 
-    /// One renewal interval from now, with jitter.
+    /// Returns the time of the next repair: one renewal interval from now, with jitter.
     fn next_repair(&self) -> BootTime {
         let context = self.round.context();
         let config = &context.member_config;
@@ -171,14 +174,14 @@ impl CompositeTask {
     /// Handles the result of a slow vote or of a repair.
     fn on_late_report(&mut self, index: usize, mut report: MemberReport) {
         if let MemberReport::Acquired(guard) = &report {
-            // An overdue lease has passed its deadline, and may only continue if renewals prove
-            // that it kept a majority throughout. A new entry proves no such thing: another holder
-            // may have had this member in the meantime (hazard H43).
+            // Add the member only if the lease is held. An overdue lease may continue only if
+            // renewals prove that it kept a majority throughout. A new entry can't prove that,
+            // because another holder may have had this member in the meantime (hazard H43).
             if self.state.is_held() {
                 tracing::info!(lock = %self.state.name, member = index, "acquired one more member");
                 self.state.add_member(Arc::clone(&guard.state));
             } else {
-                // This drops the guard, which releases the member.
+                // Overwriting the report drops the guard, which releases the member.
                 report = MemberReport::Failed(lost(&LossReason::Expired));
             }
         }
@@ -209,7 +212,7 @@ impl CompositeTask {
                 }
             }
 
-            // The lease may have been lost meanwhile, which matters more than the count.
+            // Check for a loss first, since that takes precedence over the number of successes.
             state.refresh();
             if let Some(reason) = state.loss() {
                 return Err(lost(&reason));
@@ -233,13 +236,16 @@ impl CompositeTask {
         replying.boxed()
     }
 
-    /// Whether a member's entry still keeps others out for us. A broken one does so until the work
-    /// has stopped, so releasing it early would let the next holder in too soon (hazard H47).
+    /// Whether any member's entry is still excluding other processes on our behalf.
+    ///
+    /// A broken entry does so until the work has stopped, so releasing it early would let the next
+    /// holder in too soon (hazard H47).
     fn has_member_in_use(&self) -> bool {
         self.round.guards().any(|member| member.state.is_in_use())
     }
 
-    /// Whether the lease has ended because shutdowns released too many members, and not by a loss.
+    /// Whether the lease ended because store shutdowns released too many members, rather than
+    /// because it was lost.
     fn is_shut_down(&self) -> bool {
         let live = self.round.guards().filter(|member| member.state.is_live()).count();
         self.state.loss().is_none() && live < self.round.context().majority
@@ -259,20 +265,20 @@ impl CompositeTask {
 
     /// Releases the remaining members after a loss or a shutdown.
     async fn release_remaining(mut self) {
-        // These members are still held, so a plain release would tell the next holder that all had
-        // gone well.
+        // Mark the lease as lost. These members are still held, so a plain release would tell the
+        // next holder that the work ended normally.
         self.state.mark_by_default(Explanation::lease_lost());
         let result = self.release_members(ReleaseKind::after(self.state.explanation())).await;
         tracing::debug!(lock = %self.state.name, ?result, "released the remaining members");
 
-        // The guard may have been released at the same time. Without a reply, it would report
+        // The guard may have been released concurrently. Reply to it, or it would report
         // `Unconfirmed`.
         if let Ok(GuardCommand::Release(_, Some(reply))) = self.commands.try_recv() {
             let _ = reply.send(result);
         }
     }
 
-    /// Releases every member. The composite lease has ended before.
+    /// Releases every member. Called after the composite lease has ended.
     async fn release_members(&mut self, kind: ReleaseKind) -> Result<ReleaseOutcome> {
         let guards = match kind {
             ReleaseKind::Abandon => self.round.take_unused_guards(),
@@ -282,7 +288,7 @@ impl CompositeTask {
     }
 }
 
-/// A lease must not seem held when its task is gone, even if the task never ran.
+/// Ends the lease, which must not appear held once its task is gone, even if the task never ran.
 impl Drop for CompositeTask {
     fn drop(&mut self) {
         self.state.end(LossReason::DriverStopped);

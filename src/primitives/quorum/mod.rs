@@ -1,23 +1,25 @@
-//! Locks over several independent stores, by majority. [`Quorum`] has an example, and says when one
-//! is worth its cost.
+//! Locks that are held on a majority of several independent stores.
+//!
+//! See [`Quorum`] for an example, and for when this is worth the cost.
 
-// A quorum lock has an ordinary record on each store, its *members*. It is held by whoever has
-// live entries on a majority of them. Any two majorities share a member, and a member has one
-// holder at a time, so there cannot be two holders.
+// A quorum lock consists of one ordinary record per store. These are its *members*. A contender
+// holds the lock while it has live entries on a majority of them. Any two majorities share a
+// member, and a member has one holder at a time, so there can't be two holders.
 //
-// All entries of one acquisition have the same token, which is agreed on like a ballot in Paxos.
-// The contender first reads the members (the *pre-vote*), and proposes a token above all that they
-// report. A member then *votes* by admitting the contender with exactly that token, unless it has
-// issued one as large. The member that two majorities share therefore gives the later holder the
-// larger token. `docs/internals/protocol.md` has the full argument, and the effect of deleted
-// records.
+// All entries of one acquisition have the same token, which is chosen like a Paxos ballot. The
+// contender first reads the members (the *pre-vote*), then proposes a token larger than any that
+// they report. A member *votes* by admitting the contender with exactly that token, unless it has
+// already issued one at least as large. The member shared by two majorities therefore ensures that
+// the later holder has the larger token. See `docs/internals/protocol.md` for the full argument,
+// and for the effect of deleted records.
 //
-// - `vote` deals with one member, and `tally` counts what the members report.
-// - `round` is one attempt at a majority, and `acquire` repeats it until one is won.
-// - `lease` then keeps the majority behind one guard.
+// - `vote` handles one member, and `tally` counts the members' reports.
+// - `round` is one attempt to win a majority, and `acquire` runs rounds until one is won.
+// - `lease` then maintains that majority behind a single guard.
 // - `view` combines the members' records for readers.
 //
-// Nothing here writes a record. Each member's entry is an ordinary lease of its store's driver.
+// This module never writes a record itself. Each member's entry is an ordinary lease, managed by
+// its store's driver.
 
 mod acquire;
 mod context;
@@ -49,14 +51,15 @@ use crate::runtime::clock::Clock;
 use crate::storage::OnOutage;
 use crate::storage::key;
 
-/// Locks over an odd number of independent stores. A majority decides, so one store's outage
-/// neither frees a lock nor blocks it. Cheap to clone.
+/// An odd number of independent stores that grant locks by majority.
 ///
-/// Unlike Redlock, which inspired it, it issues fencing tokens that always increase.
+/// An outage of one store neither frees a lock nor blocks it. The design was inspired by Redlock,
+/// but unlike Redlock it issues fencing tokens that always increase. A `Quorum` is cheap to clone.
 ///
-/// **Use it only if you cannot tolerate the outage of one store.** An acquisition costs its requests on
-/// every store, and all processes must name the same stores. A [fence](LockGuard::fence) protects
-/// objects on one store only, and fails with it.
+/// **Use a quorum only if you can't tolerate an outage of one store.** Each acquisition sends its
+/// requests to every store, and all processes must use the same set of stores. A
+/// [fence](LockGuard::fence) still protects objects on only one store, and fails if that store
+/// does.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -89,7 +92,8 @@ impl fmt::Debug for Quorum {
 }
 
 impl Quorum {
-    /// As [`new`](Self::new), which is in `store.rs` because that is a higher layer.
+    /// Implements [`new`](Self::new), which is defined in `store.rs` because that is a higher
+    /// layer.
     pub(crate) fn of_clients(members: Vec<Arc<Client>>) -> Result<Self> {
         let count = members.len();
         if count.is_multiple_of(2) {
@@ -100,8 +104,9 @@ impl Quorum {
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
 
-        // A store that is listed twice would have two votes, and its outage would count twice.
-        // Stores in memory have no address, so clones of one are recognised by their client.
+        // Reject duplicates: a store listed twice would have two votes, and its outage would count
+        // twice. In-memory stores have no address, so we recognise their clones by the shared
+        // client.
         let mut addresses = BTreeSet::new();
         for (index, member) in members.iter().enumerate() {
             let is_same_client = members[..index].iter().any(|other| Arc::ptr_eq(other, member));
@@ -119,27 +124,32 @@ impl Quorum {
         Ok(Self { members: members.into() })
     }
 
-    /// The lock called `name` on every store. Names are like those of [`Store::lock`](crate::Store::lock).
+    /// Returns a handle for the lock called `name` across all the stores.
+    ///
+    /// Names follow the same rules as for [`Store::lock`](crate::Store::lock).
     pub fn lock(&self, name: impl Into<String>) -> QuorumLock {
         let quorum = self.clone();
         QuorumLock { quorum, name: name.into(), options: LockOptions::default() }
     }
 
-    /// How many stores have to agree.
+    /// Returns how many stores must agree.
     pub fn majority(&self) -> usize {
         self.members.len() / 2 + 1
     }
 
-    /// The stores' URLs without options and credentials: safe to print.
+    /// Returns the stores' URLs. Options and credentials are removed, so the URLs are safe to
+    /// print.
     pub fn urls(&self) -> impl Iterator<Item = &str> {
         self.members.iter().map(|member| member.url.as_str())
     }
 }
 
-/// A lock over a [`Quorum`], by name. Cheap to clone. Nothing is sent before the first acquisition.
+/// A named lock on a [`Quorum`].
 ///
-/// A [payload](LockOptions::payload) is set at every store. [`LockGuard::set_payload`] replaces it
-/// at a majority, and at the other stores if possible.
+/// A [payload](LockOptions::payload) is set on every store. [`LockGuard::set_payload`] replaces it
+/// on a majority, and on the remaining stores if possible.
+///
+/// A `QuorumLock` is cheap to clone, and sends no requests until the first acquisition.
 #[derive(Clone)]
 pub struct QuorumLock {
     quorum: Quorum,
@@ -157,7 +167,7 @@ impl fmt::Debug for QuorumLock {
 }
 
 impl QuorumLock {
-    /// The name.
+    /// Returns the lock's name.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -165,43 +175,47 @@ impl QuorumLock {
     option_methods!(r#"let lock = quorum.lock("failover/primary")"#);
 
     waiting_methods! {
-        /// Acquires the lock. Waits while somebody else holds it. Returns as soon as a majority of
-        /// the stores is acquired. The others are acquired in the background, with at most one
-        /// attempt per renewal.
+        /// Acquires the lock, waiting until it's available.
         ///
-        /// Of several callers that do not wait, it is possible that none acquires the lock.
+        /// Returns as soon as the lock is held on a majority of the stores. The remaining stores
+        /// are acquired in the background, with at most one attempt per renewal.
+        ///
+        /// If several callers try at once without waiting, it's possible that none acquires the
+        /// lock.
         ///
         /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire). Also [`Unavailable`](ErrorKind::Unavailable)
-        /// if no majority has responded for 30 s. A store that fails does no harm while a majority
-        /// responds.
+        /// Any error from [`Lock::acquire`](crate::Lock::acquire), or
+        /// [`Unavailable`](ErrorKind::Unavailable) if no majority has responded for 30 s. A failing
+        /// store is tolerated as long as a majority responds.
         ///
         /// # Cancel safety
-        /// Cancel safe. What was written is undone in the background.
+        /// Cancel safe. Any writes already made are undone in the background.
         acquire, try_acquire, acquire_timeout() -> LockGuard, by contend
     }
 
-    /// Acquires the lock, runs `work`, and releases the lock, as [`Lock::with`](crate::Lock::with) does.
+    /// Acquires the lock, runs `work`, and releases the lock, like
+    /// [`Lock::with`](crate::Lock::with).
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire), and then as [`LockGuard::with`].
+    /// Any error from [`acquire`](Self::acquire) or, once the lock is held, from
+    /// [`LockGuard::with`].
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work, and releases the lock in the background.
-    /// [Tasks that the work spawned keep running](crate#work-that-outlives-its-call).
+    /// Dropping the future drops the work and releases the lock in the background.
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
     pub fn with<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
     ) -> impl Future<Output = Result<T, E>> {
-        // The box keeps the caller's future small, whatever the closure has captured.
+        // Boxing keeps the caller's future small, however much the closure captures.
         Box::pin(async move { self.acquire().await?.with(work).await })
     }
 
-    /// Reads the record of each store once, and compares them.
+    /// Reads the lock's record once from each store, and compares the results.
     ///
     /// # Errors
-    /// The name is invalid, or no majority has responded for 30 s. Other faults are in
-    /// [`QuorumInfo::members`].
+    /// Fails if the name is invalid, or no majority has responded for 30 s. Other failures are
+    /// reported in [`QuorumInfo::members`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -211,7 +225,8 @@ impl QuorumLock {
 
     fn read_with_retries(&self) -> BoxFuture<'_, Result<QuorumInfo>> {
         Box::pin(async move {
-            // We repeat the whole round and not each read, or one store that is down would delay every answer.
+            // Retry the whole round rather than each read, or one unavailable store would delay
+            // every call.
             let client = &self.quorum.members[0];
             let mut attempts = client.store.retrier().begin(OnOutage::Retry);
             loop {
@@ -223,10 +238,10 @@ impl QuorumLock {
         })
     }
 
-    /// As [`inspect`](Self::inspect), without retries. It suits a caller that polls.
+    /// Like [`inspect`](Self::inspect), but without retries. Intended for callers that poll.
     ///
     /// # Errors
-    /// As `inspect`, but at the first failure.
+    /// Same as `inspect`, except that the first failure is returned.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -263,7 +278,8 @@ impl QuorumLock {
         })
     }
 
-    /// Whether the calling code holds the lock in so many stores that the others are no majority.
+    /// Whether the calling code already holds the lock on so many stores that the rest can't form a
+    /// majority.
     fn is_blocked_by_caller(&self) -> bool {
         let targets =
             self.quorum.members.iter().map(|member| member.target(Kind::Lock, &self.name));
@@ -274,8 +290,8 @@ impl QuorumLock {
         &self.quorum.members[0].store.clock
     }
 
-    /// Refuses an invalid name before any store gets a request. A name that is too long for the prefix
-    /// of only one member would otherwise work until another member fails.
+    /// Validates the name against every member before sending any request. Otherwise a name that is
+    /// too long for just one member's prefix would work until another member failed.
     fn check_name(&self) -> Result<()> {
         for member in self.quorum.members.iter() {
             key::key_of(Kind::Lock, &member.store.prefix, &self.name)?;
