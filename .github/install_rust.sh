@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Installs Rust for the later steps of a job: .github/install_rust.sh [OPTIONS-OF-RUSTUP…]
+# Installs Rust for a job's later steps: .github/install_rust.sh [OPTIONS-OF-RUSTUP…]
 #
-# The version is pinned, because warnings are errors and each new clippy has new ones, which should not fail an
-# unrelated push. All workflows share it, so the packages come from the compiler that was tested.
+# The version is pinned because we treat warnings as errors, and a new clippy's lints shouldn't fail an unrelated push.
+# All workflows use this version, so packages are built with the compiler that was tested.
 set -euo pipefail
 
 version=1.95.0

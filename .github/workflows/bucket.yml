@@ -1,4 +1,4 @@
-# Runs `./test bucket` on a real cloud, which costs a few cents. verify/README.md says how to set up the logins.
+# Runs `./test bucket` against a real cloud, which costs a few cents. See verify/README.md to set up authentication.
 name: bucket
 on:
   workflow_dispatch:
@@ -16,7 +16,7 @@ defaults:
 jobs:
   bucket:
     runs-on: ubuntu-24.04
-    # The logins last for about an hour.
+    # The cloud credentials expire after about an hour.
     timeout-minutes: 50
     environment: ${{ inputs.cloud }}
     permissions:
@@ -50,7 +50,7 @@ jobs:
           client-id: ${{ vars.AZURE_CLIENT_ID }}
           tenant-id: ${{ vars.AZURE_TENANT_ID }}
           allow-no-subscriptions: true
-      # GitHub's token expires within minutes, so we exchange it for one of Azure Storage before the build.
+      # GitHub's token expires within minutes, so exchange it for an Azure Storage token before the build.
       - if: inputs.cloud == 'azure'
         name: Get a token for Azure Storage
         env:
@@ -60,8 +60,8 @@ jobs:
           echo "::add-mask::$token"
           printf 'AZURE_STORAGE_TOKEN=%s\nAZURE_STORAGE_ACCOUNT_NAME=%s\n' "$token" "$ACCOUNT" >>"$GITHUB_ENV"
 
-      # A cancellation signals only the step's own process, and kills it after 10 seconds. That may be too soon for
-      # the cleanup, so the log names the folder.
+      # Use `exec`, because cancelling the job signals only the step's own process. That process is killed 10 seconds
+      # later, possibly before it has cleaned up, so the log names the folder.
       - run: exec ./test bucket
       - if: ${{ !cancelled() && hashFiles('target/bucket-report.md') != '' }}
         name: Show the report

@@ -1,4 +1,4 @@
-# Runs the three parts of `./test long` each week, which are too slow for a push.
+# Runs the three parts of `./test long` weekly. They're too slow to run on every push.
 name: long
 on:
   schedule:
@@ -11,7 +11,7 @@ defaults:
     shell: bash
 jobs:
   suite:
-    # Each part has a job of its own, so that they run side by side.
+    # One job per part, so that they run in parallel.
     strategy:
       fail-fast: false
       matrix:
@@ -28,6 +28,6 @@ jobs:
         with:
           python-version-file: .github/python-version
       - run: .github/install_rust.sh --component clippy,rustfmt
-      # As root, ./test installs the system packages of its steps, and runs the tests that change users. sudo would
-      # drop the paths of Rust and Python.
+      # Run as root, so that ./test can install the system packages it needs and run the tests that switch users. Pass
+      # the Rust and Python paths explicitly, because sudo would drop them.
       - run: sudo --preserve-env env "PATH=$PATH" "LD_LIBRARY_PATH=$LD_LIBRARY_PATH" ./test "$SUITE"

@@ -1,4 +1,4 @@
-# Publishes the packages of a tag. A run by hand only builds and tries them. See docs/internals/releasing.md.
+# Publishes the packages for a tag. A manual run only builds and tests them. See docs/internals/releasing.md.
 name: release
 on:
   push:
@@ -108,7 +108,7 @@ jobs:
           npx --yes "file:$(echo packages/leaselock-cli-*.tgz)" run demo -- true
           LEASELOCK_DOWNLOAD_URL=file://$PWD/packages sh packages/leaselock-installer.sh
           ~/.local/bin/leaselock run demo -- true
-          # For the next step.
+          # The next step looks for the packages in a directory named after the version.
           ln -s packages "v$(leaselock --version | cut -d' ' -f2)"
       - if: runner.os != 'Windows'
         uses: ./
@@ -127,7 +127,7 @@ jobs:
           mkdir project
           packaging/npm/try.sh packages/node project
 
-  # Every job below needs this one, so nothing is published before the tests have passed on this commit.
+  # Every job below depends on this one, so nothing is published until the tests have passed on this commit.
   github:
     if: github.event_name == 'push'
     needs: [test, try]
@@ -144,8 +144,8 @@ jobs:
           GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}
 
-  # The three registries trust this workflow's identity, so no token of theirs is stored. Each job skips what an
-  # earlier attempt has uploaded, because a registry never accepts a version twice.
+  # All three registries use trusted publishing, so we store no registry tokens. A registry never accepts the same
+  # version twice, so each job skips anything that an earlier attempt uploaded.
   crates:
     needs: github
     runs-on: ubuntu-24.04
@@ -160,14 +160,14 @@ jobs:
       - run: .github/install_rust.sh
       - uses: rust-lang/crates-io-auth-action@v1
         id: login
-      # To verify a crate would run the build scripts of all its dependencies, with this job's rights to publish.
+      # Use `--no-verify`: verifying a crate would run every dependency's build script with this job's publish rights.
       - run: |
           crates=$(cargo metadata --no-deps --format-version 1 | jq -r '.packages[] | select(.publish != []) | .name')
           missing=()
           for crate in $crates; do
             cargo info --registry crates-io "$crate@${GITHUB_REF_NAME#v}" || missing+=(-p "$crate")
           done
-          # Cargo publishes each crate after those that it depends on.
+          # Cargo publishes the crates in dependency order.
           ((${#missing[@]} == 0)) || cargo publish --locked --no-verify "${missing[@]}"
         env:
           CARGO_REGISTRY_TOKEN: ${{ steps.login.outputs.token }}
@@ -202,7 +202,7 @@ jobs:
       - uses: actions/download-artifact@v7
         with:
           name: packages
-      # The addons come first, so that nobody gets the library without its addon.
+      # Publish the addons first, so that nobody can install the library before its addon exists.
       - run: |
           version=${GITHUB_REF_NAME#v}
           for file in ./node/leaselock-[a-z]*.tgz "./node/leaselock-$version.tgz" "./leaselock-cli-$version.tgz"; do

@@ -1,4 +1,4 @@
-# Tests each push. verify/README.md says what runs on which system.
+# Tests every push. See verify/README.md for what runs on each platform.
 name: test
 on:
   push:
@@ -32,7 +32,7 @@ jobs:
           xargs sudo apt-get install -y --no-upgrade <<<"$packages"
       - run: .ci/run
 
-  # ./test and the scripts of the emulators need Linux. So the jobs below leave out the tests that need an emulator.
+  # ./test and the emulator scripts need Linux, so the jobs below skip the tests that need an emulator.
   library:
     strategy:
       fail-fast: false
@@ -54,7 +54,7 @@ jobs:
           # `./test macos` reads this list, and type-checks the same tests.
           packages=(--locked -p leaselock -p leaselock-check -p leaselock-directory -p leaselock-proto)
           cargo nextest run "${packages[@]}" -E 'not binary(properties)'
-          # These need only openssl.
+          # These ignored tests need only openssl.
           cargo nextest run "${packages[@]}" --run-ignored only -E 'binary(it) & test(/(^|::)spellings::/)'
       - if: runner.os == 'Windows'
         run: |
@@ -80,11 +80,12 @@ jobs:
       - run: pip install ./python
         env:
           MATURIN_PEP517_ARGS: --locked --profile dev
-      # GitHub sets CI=true, under which a test of Python fails if its emulator is missing.
+      # GitHub sets CI=true, which makes a Python test fail instead of skipping if its emulator is missing.
       #
-      # Python itself calls a fork without exec unsafe on macOS, because the system's libraries may crash the child.
-      # And a port that is reserved without a listener does not refuse connections there. The comparison with
-      # botocore is too slow for a push.
+      # Three kinds of test are excluded on macOS:
+      # - Fork tests. Python documents fork without exec as unsafe there, because system libraries may crash the child.
+      # - The unreachable store test. On macOS, a reserved port with no listener doesn't refuse connections.
+      # - The comparison with botocore, which is too slow to run on every push.
       - if: runner.os == 'macOS'
         run: |
           pip install --requirement python/tests/requirements.txt
