@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Tests the package. LEASELOCK_EXTENSION is the native core (default: a new build), and LEASELOCK_COMMAND the command.
-# Uses the stores in the variables of localstack/env.sh.
+# Tests the Python package against the stores named by the variables in localstack/env.sh.
+# LEASELOCK_EXTENSION is the path of the native core (default: a fresh build), and LEASELOCK_COMMAND is the CLI's path.
 #
-#   python/check.sh [--install]                runs the quick tests, and checks the types
-#   python/check.sh --slow                     runs the other tests, the examples, and the recipes for small tools
-#   python/check.sh [--install] RECIPE…        tests only these recipes, each in an environment of its own
+#   python/check.sh [--install]                runs the quick tests and the type checks
+#   python/check.sh --slow                     runs the remaining tests, the examples, and the recipes for small tools
+#   python/check.sh [--install] RECIPE…        tests only the given recipes, each in its own environment
 #
 # --install only installs the tools.
 set -euo pipefail
@@ -62,14 +62,14 @@ packages=$(echo "$folder"/fresh/lib/python3*/site-packages)
 echo "$tools"/lib/python3*/site-packages >"$packages/tools.pth"
 cp -r leaselock "$packages"
 cp "$extension" "$packages/leaselock/_leaselock.abi3.so"
-# In another folder, because Python would import the package from this one.
+# Run from another directory, or Python would import the package from the source tree.
 cp -r tests examples ../docs "$folder"
 cp -r ../tests/zones "$folder/tests"
 cd "$folder"
 fresh=$folder/fresh/bin/python
 
-# What differs between the stores is in Rust, and has its tests there. A new prefix in a bucket costs a check of the
-# store, so most quick tests use only a directory. The exceptions show each store's plain use, options and logins.
+# Store-specific behaviour is implemented and tested in Rust, and each new bucket prefix costs a store check. Most quick
+# tests therefore use only a directory store, except those for each store's basic use, options and credentials.
 slow_tests='test_botocore.py or test_payment_service.py'
 slow_tests+=' or (ministack or azurite or gcs) and not (test_lock_excludes_others or test_open.py or test_credentials.py)'
 selection="not ($slow_tests)"
@@ -78,7 +78,7 @@ pytest=("$fresh" -m pytest -q -p no:cacheprovider -k "$selection")
 
 check_types() {
     if [[ $mode == --slow ]]; then
-        # The examples import large packages, whose types mypy then reads too.
+        # The examples import large packages, and mypy has to read their types too.
         "$fresh" -m mypy --strict --ignore-missing-imports examples
         "$fresh" -m pyright --pythonpath "$fresh" tests/typed.py examples | tail -1
     else
@@ -88,21 +88,21 @@ check_types() {
     fi
 }
 
-# The types are checked while the tests wait for leases.
+# Check types in the background while the tests wait for leases.
 check_types &
 types=$!
-# Tests that fork need a process without the threads of pytest-xdist.
+# Tests that fork need a process without pytest-xdist's threads.
 "${pytest[@]}" -n 6 --dist worksteal --ignore=tests/test_process.py tests &
 others=$!
 failed=
 "${pytest[@]}" tests/test_process.py || failed=1
-# An earlier exit would remove the folder in which the others run.
+# Wait even after a failure: exiting would remove the directory that the background jobs run in.
 wait "$others" || failed=1
 wait "$types" || failed=1
 [[ -z $failed ]]
 
 if [[ $mode == --slow ]]; then
-    # The second run repeats every batch, and must add no row.
+    # The second run repeats every batch, and must not add any rows.
     mkdir events
     for _ in 1 2; do LEASELOCK_STORE=file://$folder/events "$fresh" examples/append_parquet.py; done
     "$fresh" examples/lost_rows.py --rows 3

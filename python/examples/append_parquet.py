@@ -1,8 +1,8 @@
 """Several processes append to one Parquet table. The lock and the fence prevent lost and duplicate rows.
 
-Each batch is a new file, and the manifest lists the files of the table. The fence protects only the manifest. A writer
-that was paused can leave an unused file, but the store refuses its manifest. The manifest also names the batch of each
-file, so a writer that is started again after a failure adds only what is missing.
+Each batch is written to a new file, and a manifest lists the table's files. The fence protects only the manifest: a
+writer that was frozen can leave an unused file behind, but the store rejects its manifest update. The manifest also
+records which batch each file holds, so a writer that restarts after a failure adds only the missing batches.
 """
 
 import io
@@ -46,7 +46,7 @@ def read(url: str) -> pyarrow.Table:
 
 
 def table(data: Optional[bytes]) -> pyarrow.Table:
-    # Arrow's threads can abort the exit of a process that has read a Python file object (apache/arrow#34314).
+    # If Arrow reads from a Python file object, its threads can abort the process at exit (apache/arrow#34314).
     return pyarrow.parquet.ParquetFile(pyarrow.BufferReader(data), pre_buffer=False).read(use_threads=False)
 
 

@@ -1,10 +1,11 @@
-"""Jobs wait until all members of a group are done with a step.
+"""A barrier: jobs wait until every member of a group has finished a step.
 
-Each member finishes a `once` key, and a waiter counts the keys that are done. A member that is restarted and
-arrives again still counts once, if it keeps its name. So name it after its part of the work, and not after its host.
-The waiter need not be a member. The keys stay done, so give each step of each run a name of its own.
+Each member completes a `once` key, and a waiter counts the completed keys. The waiter doesn't have to be a member.
 
-`python barrier.py STORE NAME MEMBER COUNT` arrives as MEMBER, and ends when COUNT members have arrived at NAME.
+A member that restarts and arrives again counts only once, provided that it keeps its name, so name members after their
+part of the work, not their host. Keys stay done, so use a different barrier name for each step of each run.
+
+`python barrier.py STORE NAME MEMBER COUNT` arrives at NAME as MEMBER, and exits once COUNT members have arrived.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import time
 
 import leaselock
 
-#: The polling interval in seconds. Each count costs a listing, and a read for each member that has arrived.
+#: Polling interval in seconds. Each poll costs one listing, plus one read per member that has arrived.
 PAUSE = 1
 
 
@@ -23,13 +24,13 @@ def arrive(store: leaselock.Store, name: str, member: str) -> None:
 
 
 def count_arrived(store: leaselock.Store, name: str) -> int:
-    # The listing also has the members of any barrier whose name is below this one.
+    # The listing also includes members of barriers nested below this name, so filter those out.
     members = [key for key in store.list_once(f"{name}/") if key["name"].rpartition("/")[0] == name]
     return sum(member["state"] == "done" for member in members)
 
 
 def wait(store: leaselock.Store, name: str, count: int, timeout: float) -> None:
-    """Returns when `count` members have arrived. The timeout ends the wait for a member that has died."""
+    """Blocks until `count` members have arrived. The timeout avoids waiting forever for a dead member."""
     deadline = time.monotonic() + timeout
     while (arrived := count_arrived(store, name)) < count:
         if time.monotonic() >= deadline:

@@ -1,8 +1,8 @@
-"""Counts the rows that tables lose if four processes write concurrently, without a lock and under `store.lock`.
+"""Counts the rows that tables lose when four processes write concurrently, with and without `store.lock`.
 
     python lost_rows.py [--rows N] [--svg FILE]
 
-It works in a temporary directory, and leaves out the tables whose packages are missing.
+Runs in a temporary directory, and skips tables whose packages aren't installed.
 """
 
 import argparse
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, Union
 import leaselock
 
 WRITERS = 4
-begin: Barrier  # of the writers, each of which has a process of its own
+begin: Barrier  # makes the writer processes start together
 
 
 def package(name: str) -> Any:
@@ -86,7 +86,7 @@ class Directory:
         return dataset.dataset(path).to_table()
 
     def add(self, path: str, row: int, token: int) -> None:
-        name = f"{token}-{{i}}.parquet"  # the lock alone does not help: each writer needs its own names
+        name = f"{token}-{{i}}.parquet"  # the lock isn't enough: each writer needs unique file names
         dataset.write_dataset(
             table(row), path, format="parquet", basename_template=name, existing_data_behavior="overwrite_or_ignore"
         )
@@ -106,7 +106,7 @@ class Parquet:
     def add(self, path: str, row: int, token: int) -> None:
         new = f"{path}-{row}"
         polars.concat([self.read(path), polars.DataFrame({"row": [row]})]).write_parquet(new)
-        os.replace(new, path)  # atomically, as in a bucket
+        os.replace(new, path)  # atomic, like a write to a bucket
 
 
 class DuckDB:
@@ -136,7 +136,7 @@ def table(*rows: int) -> Any:
 
 class Result(NamedTuple):
     kept: int
-    lost: int  # the write raised no error, and the row is missing at the end
+    lost: int  # rows that were written without an error, but are missing at the end
     errors: int
 
     def __str__(self) -> str:
@@ -149,7 +149,7 @@ def meet(barrier: Barrier) -> None:
 
 
 def write(kind: Table, path: str, url: str, rows: range, locked: bool) -> int:
-    """Adds rows one by one, in a process of its own. Returns how many writes raised no error."""
+    """Adds rows one at a time, and returns how many writes raised no error. Runs in its own process."""
     lock = leaselock.open(url).lock(type(kind).__name__, polling=leaselock.Polling.fast())
     written = 0
     begin.wait(60)
@@ -158,7 +158,7 @@ def write(kind: Table, path: str, url: str, rows: range, locked: bool) -> int:
             with lock if locked else nullcontext() as guard:
                 kind.add(path, row, guard.token or 0 if guard else 0)
             written += 1
-        except Exception:  # each package has its own
+        except Exception:  # each package raises its own exception types
             if locked:
                 raise
     return written

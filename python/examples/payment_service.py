@@ -1,4 +1,4 @@
-"""A payment service that charges once for each idempotency key, however many processes serve it.
+"""A payment service that charges once per idempotency key, however many processes serve it.
 
     pip install ./python fastapi httpx uvicorn
     export LEASELOCK_STORE=s3://my-bucket/locks PROVIDER_URL=https://provider.example
@@ -6,20 +6,23 @@
 
     curl localhost:8000/payments -H 'Idempotency-Key: order-7' --json '{"user": "ana@example.com", "amount": "9.99"}'
 
-Three things work together:
+Three mechanisms work together:
 
-1. `once` sends duplicates of a request to the provider only once, and gives all of them the same receipt.
-2. The provider's own idempotency key is made from the *key* of the `once`. If a process dies after the charge, but
-   before it has recorded the receipt, the next attempt calls the provider again. No lock can prevent that, but
-   the provider recognises the key and does not charge again.
-3. A per-user lock serializes different payments of one user, for example to check their limit.
-   It is *outside* the `once`. If it were inside and its lease were lost after the charge, the end of its block
-   would raise `Lost`, and the successful charge would count as failed.
+1. `once` calls the provider only once for duplicate requests, and returns the same receipt for all of them.
+2. The provider's own idempotency key is derived from the `once` *key*. If a process dies between charging and recording
+   the receipt, the next attempt calls the provider again. No lock can prevent that, but the provider recognises the key
+   and doesn't charge twice.
+3. A per-user lock serializes a user's different payments, for example to check their spending limit. The lock is held
+   *outside* the `once`. If it were inside and its lease were lost after the charge, leaving its block would raise
+   `Lost`, and the successful charge would count as failed.
 
-`python/tests/test_payment_service.py` runs this file on MinIO, with duplicates, deployments, kills and outages.
-`tests/interop/test_payments.py` runs it while `leaselock prune` deletes its old records, and
-`tests/interop/test_permissions.py` with only the policies of `docs/policies/`. On AWS, attach `holder.json` twice, for
-the names below `payments/` and below `users/`.
+On AWS, attach `holder.json` from `docs/policies/` twice: for the names below `payments/`, and for those below `users/`.
+
+These tests run this file:
+
+- `python/tests/test_payment_service.py`: on MinIO, with duplicates, deployments, kills and outages.
+- `tests/interop/test_payments.py`: while `leaselock prune` deletes its old records.
+- `tests/interop/test_permissions.py`: with only the policies in `docs/policies/`.
 """
 
 import os
@@ -35,9 +38,9 @@ from pydantic import BaseModel, Field
 
 import leaselock
 
-#: Seconds. After a crash, the retry of a payment waits about this long.
+#: Lease TTL in seconds. After a crash, a retried payment waits about this long.
 TTL = float(os.environ.get("LEASE_TTL", 30))
-#: For this long, a repeated request gets its first receipt, and is no new payment.
+#: How long a repeated request gets the original receipt instead of being treated as a new payment.
 RETENTION = timedelta(days=30)
 
 app = FastAPI()
@@ -47,7 +50,7 @@ provider = httpx.AsyncClient(base_url=os.environ["PROVIDER_URL"], timeout=20)
 
 class Payment(BaseModel):
     user: str = Field(pattern=r"\S")
-    # A provider that rounded the amount would return a receipt which does not match it.
+    # If the provider had to round the amount, its receipt wouldn't match the payment.
     amount: Decimal = Field(gt=0, decimal_places=2)
 
 

@@ -1,10 +1,12 @@
-"""Workers share 12 numbered pieces of work, the shards, although some workers die and others join.
+"""Workers share 12 numbered pieces of work (shards), while some workers die and new ones join.
 
-Each worker holds a numbered lock, its seat. It counts the seats that are held, and locks its share of the shards: the
-second of three workers takes the shards 1, 4, 7 and 10. For a moment, two workers can count differently and want the
-same shard, but its lock lets only one of them in. A dead worker's seat and shards become free when their leases expire.
+Each worker holds a numbered lock, called its seat. It lists the held seats to work out its share of the shards, and
+locks those: the second of three workers takes shards 1, 4, 7 and 10. Two workers can briefly see different seats and
+want the same shard, but only one gets the shard's lock. A dead worker's seat and shards are freed when their leases
+expire.
 
-Run `python shards.py STORE` in several terminals. A worker that loses a lease ends with `Lost`, so have it restarted.
+Run `python shards.py STORE` in several terminals. A worker that loses a lease exits with `Lost`, so arrange for it to
+be restarted.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from collections.abc import Callable
 import leaselock
 
 SHARDS = 12
-#: Seconds between two rounds. Each round costs a listing, and a read of each seat.
+#: Seconds between rounds. Each round costs one listing, plus one read per seat.
 PAUSE = 1
 
 
@@ -34,7 +36,7 @@ def share_of(store: leaselock.Store, seat: leaselock.Guard) -> range:
 
 
 def run_worker(store: leaselock.Store, work: Callable[[int, leaselock.Guard], None], ttl: float = 30) -> None:
-    """Calls `work` for each of this worker's shards, round after round. They are released at process exit."""
+    """Calls `work` for each of this worker's shards, in an endless loop. The locks are released at process exit."""
     seat = take_seat(store, ttl)
     guards: dict[int, leaselock.Guard] = {}
     while True:
@@ -43,7 +45,7 @@ def run_worker(store: leaselock.Store, work: Callable[[int, leaselock.Guard], No
         for shard in guards.keys() - share:
             guards.pop(shard).release()
         for shard in share - guards.keys():
-            # If its previous worker still holds the shard, we retry in the next round.
+            # If the previous worker still holds the shard, retry in the next round.
             if guard := store.lock(f"ingest/shards/{shard}", ttl=ttl).try_acquire():
                 guards[shard] = guard
 

@@ -6,23 +6,23 @@
 ...     guard.is_held
 True
 
-You hold a lock as a lease, which expires after `ttl` seconds unless it
-is renewed. A background thread renews it, and needs no GIL to do so,
+A lock is held as a lease, which expires after `ttl` seconds unless it's
+renewed. A background thread does the renewing. It doesn't need the GIL,
 unless it has to wait for a `credential_provider`.
 
 If renewal fails, the guard reports the loss *before* another holder can
-take over: `guard.is_held` turns false, `guard.check()` raises `Lost`,
-and the `guard.on_lost` callbacks run.
+take over: `guard.is_held` becomes False, `guard.check()` raises `Lost`, and
+the `guard.on_lost` callbacks run.
 
-A process that is paused cannot notice the loss, and may still write when it
-wakes up. To protect objects in a bucket from such late writes, write them
-through `guard.fence()`. To protect a database, send the fencing token,
-`guard.token`, with each write. It increases with each new holder, so the
-database can refuse a token that is smaller than the largest it has seen.
+A frozen process can't notice the loss, and may still write when it resumes.
+To protect objects in a bucket from these late writes, write them through
+`guard.fence()`. To protect a database, send the fencing token,
+`guard.token`, with each write. The token increases with each new holder, so
+the database can reject any token lower than the highest it has seen.
 
-Durations are seconds or `datetime.timedelta`. Each method that waits has a
-coroutine with the suffix `_async`. Locks work in `async with`, and
-iterators in `async for`.
+Pass durations as seconds or as a `datetime.timedelta`. Every blocking
+method has an async version with the suffix `_async`. Locks support
+`async with`, and iterators support `async for`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ import os
 import sys
 
 TYPE_CHECKING = False
-if TYPE_CHECKING:  # The import of typing would take longer than all others.
+if TYPE_CHECKING:  # Importing `typing` would take longer than all our other imports.
     from typing import Any, Callable, Mapping
 
     from ._each import Each as Each
@@ -47,9 +47,9 @@ if TYPE_CHECKING:  # The import of typing would take longer than all others.
 
 from . import _leaselock
 
-# Temporal's sandbox, reloaders and test runners import a package again. The native core exists
-# only once in a process, so a later import gets the modules of the first. Otherwise there would be
-# two classes `Timeout`, and an `except` clause would miss one of them.
+# Temporal's sandbox, reloaders and test runners re-import packages. The native core exists only once per process, so a
+# re-import reuses the modules from the first import. Otherwise there would be two `Timeout` classes, and an `except`
+# clause would miss one of them.
 _is_first_import = "modules" not in _leaselock.first_import
 sys.modules.update(_leaselock.first_import.get("modules", {}))
 
@@ -59,8 +59,8 @@ from ._leaselock import __version__ as __version__
 from ._store import PruneProgress as PruneProgress, Quorum as Quorum, Store as Store
 from .errors import *  # noqa: F403
 
-if not TYPE_CHECKING:  # Type checkers take the names from the imports.
-    #: The module of each name that is imported only when the program needs it. `_store.py` says why.
+if not TYPE_CHECKING:  # Type checkers get these names from the imports above.
+    #: Maps each lazily imported name to its module. See `_store.py` for why these imports are lazy.
     _MODULES = {
         "Claimed": "_objects",
         "Each": "_each",
@@ -103,45 +103,46 @@ def open(  # noqa: A001 (leaselock.open)
     check: bool = True,
     **options: object,
 ) -> Store:
-    """Open the store at `url`. This sends no request.
+    """Open the store at `url`, without sending a request.
 
-    `url` is `s3://bucket/prefix`, `gs://bucket/prefix`,
-    `az://container/prefix`, `file:///directory`, or `memory:///` for tests.
-    It can also be an `obstore` store. Keep the locks outside every prefix or
-    directory that a tool overwrites, such as that of a table or dataset.
+    Credentials are read from the same places as your cloud's own tools use. On
+    AWS, for example, that means environment variables such as `AWS_PROFILE`,
+    the files in `~/.aws`, and the instance profile.
 
-    leaselock looks for credentials where your cloud's own tools do. On AWS, for
-    example, these are environment variables such as `AWS_PROFILE`, the files in
-    `~/.aws`, and the instance profile.
-
-    - storage_options: a mapping of settings, such as the region or the
-      endpoint. It accepts the option names of s3fs, deltalake, polars and
-      PyIceberg, also for credentials.
-    - options: the same settings as keyword arguments, such as
-      `region="eu-central-1"`, `profile="prod"` or `allow_http=True`.
-    - credential_provider: a function that returns new credentials, for example
-      `boto3.Session().get_credentials`. A function written for the same option
-      of polars or obstore, which returns a mapping, works too.
-    - prefix: a path that is added to the URL.
-    - create: for a `file://` URL, create the directory if it is missing. Never
-      do that for a network share: if it is not mounted, each host would get its
-      own locks.
-    - check: test that the store cannot give a lock to two holders. The
-      first lock on a new prefix waits for the test, which takes up to about
-      30 round trips to the store. That time does not count towards the
-      lock's `timeout`. After 30 days the test is repeated in the
-      background.
-
-    It is cheap to open a store in each task, or to pass a store to a task. If a
+    It's cheap to open a store in each task, or to pass one to a task. If a
     process calls `open` again with the same arguments and environment
-    variables, the new store reuses the credentials and connections.
+    variables, the new store reuses the existing credentials and connections.
 
-    Raises `InvalidUrl`, `InvalidOptions` or `MissingCredentials`. If the store
-    is a directory, it can also raise `StoreNotFound` or `PermissionDenied`.
+    Args:
+    - `url`: `s3://bucket/prefix`, `gs://bucket/prefix`,
+      `az://container/prefix`, `file:///directory`, or `memory:///` for tests.
+      An `obstore` store also works. Keep the locks outside any prefix or
+      directory that another tool overwrites, such as a table's or a dataset's.
+    - `storage_options`: a mapping of settings, such as the region or endpoint.
+      Accepts the option names used by s3fs, deltalake, polars and PyIceberg,
+      including those for credentials.
+    - `options`: the same settings as keyword arguments, such as
+      `region="eu-central-1"`, `profile="prod"` or `allow_http=True`.
+    - `credential_provider`: a function that returns fresh credentials, such as
+      `boto3.Session().get_credentials`. You can also pass a provider written
+      for polars or obstore, which returns a mapping.
+    - `prefix`: a path to append to the URL.
+    - `create`: for a `file://` URL, create the directory if it's missing. Never
+      use this with a network share: if the share isn't mounted, each host would
+      get its own locks.
+    - `check`: run the store check, which tests that the store can't give a lock
+      to two holders. The first lock on a new prefix waits for the check, which
+      takes up to about 30 round trips. That time doesn't count towards the
+      lock's `timeout`. The check is repeated in the background after 30 days.
+
+    Raises:
+    - `InvalidUrl`, `InvalidOptions`, `MissingCredentials`: for any kind of
+      store.
+    - `StoreNotFound`, `PermissionDenied`: only if the store is a directory.
     """
     given = {**(storage_options or {}), **options}
     if not isinstance(url, str):
-        # What the caller passes here wins over the settings of the obstore object.
+        # The caller's arguments override the obstore object's settings.
         url, obstore_options, obstore_provider = _storage_options.from_obstore(url)
         given = {**obstore_options, **given}
         credential_provider = credential_provider or obstore_provider
@@ -154,8 +155,8 @@ def open(  # noqa: A001 (leaselock.open)
     settings = _storage_options.normalised(url, given)
     try:
         if _storage_options.tolerates_http_endpoint(url, given):
-            # `allow_http` would also let a login travel unencrypted, so only a store that does not open without it
-            # gets it. We cannot tell that beforehand, because its endpoint may come from a variable or a profile.
+            # Set `allow_http` only if the store won't open without it, because it also permits unencrypted logins. We
+            # can't tell in advance, since the endpoint may come from an environment variable or a profile.
             try:
                 return Store((url, settings, prefix, check, credential_provider))
             except errors.InvalidUrl:
@@ -168,26 +169,29 @@ def open(  # noqa: A001 (leaselock.open)
 
 @_public_names.without_annotations
 def log_level(level: int) -> None:
-    """Set which of the library's messages go to the logger `leaselock`.
+    """Set the minimum level of messages sent to the `leaselock` logger.
 
-    Messages below `level` are dropped. The default is `logging.WARNING`. If
-    gevent or eventlet has patched `threading`, the library writes its messages
-    to stderr instead of the logger. Warnings also go to stderr if your program
-    has not imported `logging`.
+    Messages below `level` are dropped. Defaults to `logging.WARNING`.
+
+    If gevent or eventlet has patched `threading`, messages go to stderr instead
+    of the logger. Warnings also go to stderr if your program hasn't imported
+    `logging`.
     """
     _leaselock.set_log_level(max(0, min(level, 50)))
 
 
-#: The modules of the standard library that we import. We cannot add `logging` or anything that imports it, such as
-#: `asyncio`, because it would register its own hooks in the middle of a fork. So we use those only if the program does.
-#: `tests/test_import.py` compares this list with our files.
+#: The standard library modules that we import. `tests/test_import.py` checks this list against our source files.
+#:
+#: Don't add `logging` or anything that imports it, such as `asyncio`: it would register its own hooks in the middle of
+#: a fork. We use those modules only if the user's program does.
 _STANDARD_MODULES = (
     "annotationlib collections.abc contextlib contextvars dataclasses datetime decimal enum functools importlib inspect "
     "itertools json math numbers operator pathlib pickle pkgutil re string threading traceback types typing "
     "urllib.parse uuid warnings weakref"
 ).split()
 
-#: What those import only when we call them, in some version or with lazy imports. `tests/test_process.py` looks for more.
+#: Modules that `_STANDARD_MODULES` import only when we call them, in some Python versions or with lazy imports.
+#: `tests/test_process.py` looks for any that are missing here.
 _INDIRECT_MODULES = (
     "_ast_unparse _colorize _string _suggestions _tokenize io linecache textwrap token tokenize unicodedata"
 ).split()
@@ -196,10 +200,11 @@ _has_imported_everything = False
 
 
 def _import_everything() -> None:
-    """A child would wait forever for an import that another thread of its parent has begun.
+    """Import every module that we might need. Called before each fork.
 
-    So before the first fork, we import all that our functions might. That waits for the imports which are under way,
-    and leaves none to begin.
+    A forked child would wait forever for an import that another thread had
+    started in the parent. Importing everything before the first fork waits for
+    any imports in progress, and leaves none to start later.
     """
     global _has_imported_everything
     if _has_imported_everything:
@@ -209,25 +214,26 @@ def _import_everything() -> None:
     from importlib import import_module
 
     for module in pkgutil.iter_modules(__path__):  # noqa: F405 (Python defines it)
-        if module.name.startswith("_"):  # Only programs import the others, such as `pytest_plugin`.
+        if module.name.startswith("_"):  # Public modules, such as `pytest_plugin`, are only imported by users.
             import_module(f"{__name__}.{module.name}")
     for name in _STANDARD_MODULES + _INDIRECT_MODULES:
-        if name.partition(".")[0] in sys.stdlib_module_names:  # Older versions lack some.
+        if name.partition(".")[0] in sys.stdlib_module_names:  # Older Pythons lack some of these.
             import_module(name)
     _has_imported_everything = True
 
 
-# Pickles know this function as `leaselock._leaselock.open`, whichever file defines it.
+# Pickles refer to this function as `leaselock._leaselock.open`, no matter which file defines it.
 _store.open_pickled.__module__ = _leaselock.__name__
 _store.open_pickled.__qualname__ = "open"
 vars(_leaselock)["open"] = _store.open_pickled
 
-# A later import must not register the hooks again, or reset the level that the program has chosen.
+# A re-import must not register the hooks again, or reset the log level that the user has set.
 if _is_first_import:
     atexit.register(_exit.ExitHandler())
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(before=_import_everything, after_in_child=_leaselock.after_fork_in_child)
-    # For these versions, the first `open` may be too late: https://github.com/python/cpython/issues/113964.
+    # On these versions, the first `open` may be too late to start threads. See
+    # https://github.com/python/cpython/issues/113964.
     if (3, 12) <= sys.version_info < (3, 12, 3):
         _threads.start_readers()
     log_level(_threads.WARNING)

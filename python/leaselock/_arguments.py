@@ -1,7 +1,8 @@
-"""Turns the program's arguments into the exact numbers, texts and bytes that the native core takes.
+"""Converts user arguments to the exact types that the native core takes.
 
-A conversion can run the program's code, such as a `__float__` method, which the core must never do. The
-core checks only the type of an argument that is a plain text or a bool.
+A conversion can run user code, such as a `__float__` method, which the core
+must never do. For arguments that are plain strings or bools, the core only
+checks the type.
 """
 
 from __future__ import annotations
@@ -16,36 +17,36 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-#: The `frozendict` of Python 3.15 is no subclass of `dict`, but JSON stores it as one, which is equal to it.
+#: Python 3.15's `frozendict` doesn't subclass `dict`, but JSON stores it as a dict that compares equal to it.
 DICTS: tuple[type[dict[Any, Any]], ...] = (dict, getattr(builtins, "frozendict", dict))
 
-#: About 31,000 years. It is a round number whose microseconds fit into 64 bits.
+#: About 31,000 years: a round number that still fits in 64 bits when converted to microseconds.
 MAX_SECONDS = 1e12
 
 #: `threading.TIMEOUT_MAX` in seconds, about 292 years.
 TIMEOUT_MAX = 9_223_372_036
 
-#: The largest limit of a semaphore, or of attempts.
+#: The upper bound on a semaphore's limit, and on a number of attempts.
 MAX_COUNT = 2**32 - 1
 
 
 def wrong_type(value: object, expected: str) -> TypeError:
-    """In the words of the native core."""
+    """Return a `TypeError` with the same wording as the native core's."""
     return TypeError(f"{type(value).__qualname__!r} object is not an instance of {expected!r}")
 
 
 def to_seconds(value: Any) -> float:
-    """A duration, which is a number of seconds or a `datetime.timedelta`."""
-    # A bool is a number to Python, so `timeout=True` would silently mean one second.
+    """Convert a number or a `datetime.timedelta` to seconds."""
+    # Python treats bools as numbers, so `timeout=True` would silently mean one second.
     if isinstance(value, bool):
         raise TypeError("expected seconds, not a bool: use blocking=False or try_acquire() to avoid waiting")
 
     number = value.total_seconds() if hasattr(value, "total_seconds") else value
-    # `float` alone would also read a text.
+    # Without this check, `float` would also parse a string.
     if not (hasattr(number, "__float__") or hasattr(number, "__index__")):
         raise TypeError(f"expected a number of seconds or a timedelta, not {type(value).__name__}")
     seconds = float(number)
-    # Less than half a microsecond is rounded to zero.
+    # Allow negative values within half a microsecond of zero, since they round to zero.
     if not -5e-7 < seconds < MAX_SECONDS:
         raise ValueError(f"a duration of {seconds:g} s is negative, infinite or not a number")
     return seconds
@@ -56,7 +57,7 @@ def to_optional_seconds(value: Any) -> float | None:
 
 
 def to_timeout(value: Any) -> float | None:
-    """A timeout by the rules of `threading`. It is None for -1, which waits forever."""
+    """Convert a `threading`-style timeout. Return None for -1 (wait forever)."""
     if isinstance(value, (int, float)):
         if value == -1:
             return None
@@ -83,14 +84,17 @@ def to_count(value: Any) -> int:
 
 
 def to_text(value: object) -> str:
-    """A plain `str`, also of a member of an enum. It raises `UnicodeEncodeError` for a lone surrogate."""
+    """Convert a string, including an enum member, to a plain `str`.
+
+    Raises `UnicodeEncodeError` if it contains a lone surrogate.
+    """
     if not isinstance(value, str):
         raise wrong_type(value, "str")
     return str.encode(value).decode()
 
 
 def to_name(value: object) -> str:
-    """A name or a key, with advice for the two things that people pass by mistake."""
+    """Convert a name or key, with hints for two common mistakes."""
     if not isinstance(value, str):
         if callable(value):
             raise TypeError(
@@ -103,7 +107,7 @@ def to_name(value: object) -> str:
 
 
 def to_list(value: Any) -> list[Any]:
-    """The items of a sequence."""
+    """Convert a sequence to a list. Strings and dicts are rejected."""
     if isinstance(value, str):
         raise TypeError("expected a list, not a string, whose characters would be its items")
     if isinstance(value, DICTS) or not hasattr(value, "__getitem__"):
@@ -112,7 +116,7 @@ def to_list(value: Any) -> list[Any]:
 
 
 def to_pairs(value: dict[str, str] | None) -> list[tuple[str, str]]:
-    """The items of a dict of texts, in order."""
+    """Convert a dict of strings to a sorted list of its items."""
     if value is None:
         return []
     if not isinstance(value, DICTS):
@@ -121,11 +125,11 @@ def to_pairs(value: dict[str, str] | None) -> list[tuple[str, str]]:
 
 
 def to_bytes(value: Any) -> bytes:
-    """The content of `bytes`, or of any other buffer such as a `bytearray`."""
+    """Convert any buffer, such as a `bytearray`, to `bytes`."""
     if isinstance(value, bytes):
         return value
     try:
-        # `bytes(value)` would also turn the number 5 into five zeros, and accept a list.
+        # Don't use `bytes(value)`: it would accept a list, and turn the number 5 into five zero bytes.
         return memoryview(value).tobytes()
     except TypeError:
         raise TypeError(f"expected bytes, not {type(value).__name__}") from None
@@ -134,34 +138,35 @@ def to_bytes(value: Any) -> bytes:
 def to_json(value: object) -> str:
     import json
 
-    # By default, Python writes `NaN` and `Infinity`, which are not JSON. The text is stored as it is,
-    # and escapes would make it up to three times as long.
+    # By default, Python writes `NaN` and `Infinity`, which aren't valid JSON. The output is stored as is, and ASCII
+    # escapes would make it up to three times as long.
     return to_text(json.dumps(value, allow_nan=False, ensure_ascii=False, default=_plain_scalar))
 
 
 def _plain_scalar(value: Any) -> Any:
-    """Turn a bool or a number of NumPy, such as the sum of a column, into that of Python."""
+    """Convert a NumPy bool or number, such as a column sum, to a Python one."""
     if isinstance(value, get_if_imported("numpy", "generic") or ()):
-        # By its class, a `timedelta64` is an integer too, but it would lose its unit.
+        # Check the dtype, not the class: `timedelta64` is an integer class too, but would lose its unit.
         if value.dtype.kind in "biu":
             return value.item()
         if value.dtype.kind == "f":
-            return float(value)  # `item` would leave a `longdouble` as it is.
+            return float(value)  # `item` wouldn't convert a `longdouble`.
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
 def operator_request(what: str, expect: Any, force: bool, reason: str | None, by: str | None) -> dict[str, Any]:
-    """The arguments of `break_lease` and `forget`. `what` is what the token would belong to.
+    """Validate and convert the arguments of `break_lease` and `forget`.
 
-    The lock can change hands between the moment when an operator looks at it and the moment when they
-    act. The token makes sure that they hit only what they have seen, so doing without it has to be
-    explicit. If both are given, the token applies.
+    A lock can change hands between an operator inspecting it and acting on it.
+    The token in `expect` ensures that they only affect what they saw, so
+    omitting it requires an explicit `force`. If both are given, the token
+    applies. `what` names the token's owner in the error message.
     """
     is_forced = to_bool(force)
     token = None if expect is None else int(operator.index(expect))
     if token is not None and token < 0:
         raise OverflowError("a token cannot be negative")
-    # A number that is no valid token selects nothing, even with `force`.
+    # An out-of-range token selects nothing, even with `force`.
     selects_something = is_forced if token is None else token <= MAX_TOKEN
     if not selects_something:
         raise ValueError(f"pass expect=TOKEN of the {what}, or force=True")
@@ -170,12 +175,12 @@ def operator_request(what: str, expect: Any, force: bool, reason: str | None, by
 
 
 def pickled_call(function: Any, *arguments: Any, named: dict[str, Any] | None = None) -> tuple[Any, ...]:
-    """The value of a `__reduce__`.
+    """Build the return value of a `__reduce__` method.
 
-    We never pickle state. A pickle holds the call that made the object, such as `store.lock("x", ttl=30)`,
-    and the process that loads it makes that call again.
+    We never pickle state. A pickle contains the call that created the object,
+    such as `store.lock("x", ttl=30)`, and unpickling repeats that call.
     """
     import functools
 
-    # `__reduce__` has no place for keyword arguments, so we bind them to the function.
+    # `__reduce__` doesn't support keyword arguments, so bind them to the function.
     return functools.partial(function, **(named or {})), arguments

@@ -1,14 +1,19 @@
-"""What a task of asyncio does beyond waiting for a call: it leaves a queue, and cancels work whose lease has ended.
+"""Cancellation handling for asyncio.
 
-A task can be cancelled at every `await`. That must neither leave a lock held that nobody will
-release, nor release a lock while work is still running under it.
+This module leaves a lock's queue when a waiting task is cancelled, and
+cancels work whose lease has ended. A task can be cancelled at any `await`.
+That must never leave a lock held with nobody to release it, or release a
+lock while work is still running under it.
 
-The work runs in a task of its own. To run it in the caller's task, as `asyncio.timeout` does, looks
-simpler but can pay twice. In one task, only `Task.cancelling()` shows that work has swallowed a
-cancellation, and on Python 3.11 and 3.12 a `TaskGroup` whose child has failed can leave that count
-raised. A payment that had handled such a failure would count as cancelled, and run again.
+The work runs in its own task. Running it in the caller's task, as
+`asyncio.timeout` does, looks simpler but could run the work twice. With a
+single task, only `Task.cancelling()` reveals that the work swallowed a
+cancellation. But on Python 3.11 and 3.12, a `TaskGroup` can leave that
+count incremented after a child fails. Work that handled such a failure, a
+payment for example, would look cancelled and be run again.
 
-Functions import asyncio themselves, so that programs without it do not pay for that import.
+asyncio is imported inside functions, so programs that don't use it don't
+pay for the import.
 """
 
 from __future__ import annotations
@@ -31,27 +36,28 @@ if TYPE_CHECKING:
 
     T = TypeVar("T")
 
-#: How long a cancelled wait may take to leave the queue, in seconds. That needs a few requests. If
-#: the store is slower or down, the cancellation goes on, and the queue is left in the background.
+#: How long a cancelled waiter waits to leave the queue, in seconds. Leaving takes a few requests. If the store is too
+#: slow or is down, the cancellation propagates and we finish leaving in the background.
 WITHDRAWAL_TIMEOUT = 2
 
-#: Inside the work of a batch, the function that has to see a `SystemExit` before it ends the event loop.
+#: Set while a batch's work is running. The callback must see any `SystemExit` before it ends the event loop.
 ON_EXIT: ContextVar[Callable[[SystemExit], None] | None] = ContextVar("leaselock exit", default=None)
 
 
 async def await_turn(call: Call[Any], stores: list[BaseStore], names: list[str]) -> Any:
-    """Await the outcome of a call that may wait in the queues of these names. If it is cancelled, leave them first.
+    """Await the outcome of a call that may wait in the queues for `names`.
 
-    A serverless function is frozen as soon as it returns. If its waiter were still in the queue,
-    those behind it would wait for a whole TTL, although the lock is free.
+    If the task is cancelled, leave those queues before re-raising. A serverless
+    function is frozen as soon as it returns. If it were still queued, the
+    waiters behind it would wait a whole TTL for a free lock.
     """
     import asyncio
 
     try:
         return await outcome_of_async(call)
     except asyncio.CancelledError:
-        # A second cancellation ends this wait, but not the cleanup. Unlike `asyncio.wait_for`, it
-        # starts no task, which the end of `asyncio.run` might not await.
+        # A second cancellation interrupts this wait, but not the cleanup. Unlike `asyncio.wait_for`, `asyncio.wait`
+        # doesn't start a task, which `asyncio.run` might not await on exit.
         withdrawals = [end_of(store._handle().flush(name)) for store in stores for name in names]
         if withdrawals:
             await asyncio.wait(withdrawals, timeout=WITHDRAWAL_TIMEOUT)
@@ -59,7 +65,10 @@ async def await_turn(call: Call[Any], stores: list[BaseStore], names: list[str])
 
 
 class Cancellation:
-    """Tells work that runs under a lease whether it has been asked to stop. Its caller creates this."""
+    """Tracks whether work running under a lease has been asked to stop.
+
+    Create this in the work's caller.
+    """
 
     def __init__(self) -> None:
         import asyncio
@@ -69,12 +78,12 @@ class Cancellation:
         self._earlier_requests = _requests_to_cancel(self._caller)
 
     def has_reached_work(self) -> bool:
-        """Only the task of the work may ask this."""
+        """Return whether the work was cancelled. Only call from the work's task."""
         import asyncio
 
-        # The end of `asyncio.run` cancels all tasks at once, so the work can return before its
-        # caller has passed the cancellation on. The work's own count is no proof, because a
-        # timeout inside the work can leave it raised.
+        # On exit, `asyncio.run` cancels all tasks at once, so the work can return before its caller forwards the
+        # cancellation. The work's own cancel count isn't enough, because a timeout inside the work can leave it
+        # incremented.
         is_caller_cancelled = _requests_to_cancel(self._caller) > self._earlier_requests
         return self.is_sent or (is_caller_cancelled and _requests_to_cancel(asyncio.current_task()) > 0)
 
@@ -84,22 +93,23 @@ def _requests_to_cancel(task: asyncio.Task[Any] | None) -> int:
 
 
 async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellation, *, may_outlive_release: bool) -> T:
-    """`Guard.run_async`, which notes in `cancellation` when it cancels `work`.
+    """Implement `Guard.run_async`, and record in `cancellation` if we cancel.
 
-    With `may_outlive_release`, the work goes on if the program gives the lease up itself.
+    If `may_outlive_release` is true, `work` keeps running when the user gives
+    up the lease themselves.
     """
     import asyncio
 
     try:
         leased.check()
         caller = Caller()
-        # This also completes, with None, if the program releases the lease.
+        # This future also completes, with None, if the user releases the lease.
         lost = asyncio.ensure_future(leased.lost_async())
     except BaseException:
         if asyncio.iscoroutine(work):
             work.close()  # Otherwise Python warns that it was never awaited.
         elif asyncio.isfuture(work):
-            # A task or a `gather` has begun by itself, and would go on without the lease.
+            # A task or `gather` is already running, and would continue without the lease.
             await cancel_and_wait(work, cancellation)
         raise
 
@@ -108,13 +118,13 @@ async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellati
         try:
             result = await work
         except SystemExit as end:
-            # This goes from our task straight out of the event loop, so the work of an enclosing batch never sees it.
+            # `SystemExit` propagates from our task straight out of the event loop, so an enclosing batch's work would
+            # never see it.
             if (on_exit := ON_EXIT.get()) is not None:
                 on_exit(end)
             raise
-        # Work that does not await cannot be cancelled, and so can outlive the lease. We check here,
-        # at the moment when it ends. By the time our caller wakes, the lease may have been released
-        # in good order.
+        # Work that doesn't await can't be cancelled, so it can outlive the lease. Check the lease as soon as the work
+        # ends: by the time our caller wakes up, the lease may have been released normally.
         if not (may_outlive_release and leased._is_given_up()):
             leased.check()
         return result
@@ -125,26 +135,26 @@ async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellati
 
     working = asyncio.ensure_future(checked())
     if asyncio.iscoroutine(work):
-        # A task that is cancelled before its first step never awaits `work`, and Python would warn of that.
+        # A task that's cancelled before its first step never awaits `work`. Close it to avoid Python's warning.
         working.add_done_callback(lambda _: work.close())
     try:
         await asyncio.wait({working, lost}, return_when=asyncio.FIRST_COMPLETED)
-        # If the program has released or detached the guard itself, it wants the work to go on.
+        # If the user released or detached the guard themselves, they want the work to continue.
         if not working.done() and lost.result() is None and may_outlive_release and leased._is_given_up():
             await asyncio.wait({working})
-    except GeneratorExit:  # The event loop has ended, so nothing can be awaited.
+    except GeneratorExit:  # The event loop has ended, so we can't await anything.
         working.cancel()
         raise
     except BaseException:
-        # Our caller is cancelled, and will release the lock. The work has to end before that.
-        # Its cleanup may take long, and must not go on writing if the lease is lost meanwhile.
+        # Our caller was cancelled and will release the lock, so the work must end first. Its cleanup may be slow. If
+        # the lease is lost in the meantime, cancel the work again so that it stops writing.
         lost.add_done_callback(cancel_if_lost)
         await cancel_and_wait(working, cancellation)
         raise
     finally:
         lost.cancel()
 
-    # If the work is still running here, the lease has ended under it.
+    # If the work is still running at this point, the lease ended before it finished.
     if not working.done():
         await cancel_and_wait(working, cancellation)
         try:
@@ -155,16 +165,16 @@ async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellati
 
 
 async def cancel_and_wait(working: asyncio.Future[Any], cancellation: Cancellation) -> None:
-    """Cancel `working` and wait for its end, even if this task is cancelled meanwhile.
+    """Cancel `working` and wait for it to end, even if this task is cancelled.
 
-    The work may still be cleaning up, and needs the lock until it has ended. So a cancellation of
-    this task is held back, and raised only then.
+    The work needs the lock until it has finished cleaning up. If this task is
+    cancelled in the meantime, the `CancelledError` is deferred until then.
     """
     import asyncio
     import contextlib
 
-    # anyio repeats a cancellation at every turn of the loop. If we passed each one on, the work could
-    # never await anything in its cleanup, and httpx, for example, would lose its connections.
+    # anyio repeats a cancellation on every iteration of the event loop. If we forwarded each one, the work's cleanup
+    # could never await anything. httpx, for example, would lose its connections.
     scope_of_anyio = get_if_imported("anyio", "CancelScope")
     shield = contextlib.nullcontext() if scope_of_anyio is None else scope_of_anyio(shield=True)
 
@@ -178,7 +188,7 @@ async def cancel_and_wait(working: asyncio.Future[Any], cancellation: Cancellati
             except asyncio.CancelledError as error:
                 cancelled = error
     if not working.cancelled():
-        working.exception()  # Otherwise asyncio logs that it was never retrieved.
+        working.exception()  # Otherwise asyncio logs that the exception was never retrieved.
     if cancelled is not None:
         raise cancelled
 

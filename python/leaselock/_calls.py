@@ -1,20 +1,28 @@
-"""Waits for a `Call` of the native core: in a thread, in a greenlet, or in a task of asyncio.
+"""Waits for a native `Call` from a thread, a greenlet or an asyncio task.
 
-`Items`, the iterator of `Store.list` and similar methods, waits in this way for each of its items.
+Also defines `Items`, the iterator returned by `Store.list` and similar
+methods, which waits for one call per item.
 
-The *outcome* of a call is what the core returns: a value, JSON text, or a `Failure`. Its *result* is
-what the program gets: the value, the parsed JSON, or an exception.
+A call's *outcome* is what the native core returns: a value, a JSON string
+or a `Failure`. Its *result* is what the user gets: the value, the parsed
+JSON or an exception.
 
-A *cancellation* is an exception that the code did not cause: `KeyboardInterrupt`, `CancelledError`,
-`gevent.Timeout`, or the one with which Temporal stops a thread. It can come at the start of any
-function and after any call. Its traceback keeps the variables of those functions alive, so nothing is
-released merely by being dropped. Hence the rule of this package:
+A *cancellation* is an exception injected from outside the running code:
+`KeyboardInterrupt`, `CancelledError`, `gevent.Timeout`, or the exception
+that Temporal uses to stop a thread. It can arrive at the start of any
+function and after any call. Its traceback keeps local variables alive, so
+we can't rely on garbage collection to release anything. The whole package
+therefore follows this rule:
 
-**Whoever makes a call that can grant a lease cancels it after any exception, until the program has that
-lease.** Cancelling undoes the outcome. `tests/test_cancel.py` and `tests/test_signals.py` check this. Only
-a release cannot be called off: cancelling its call lets it go on in the background.
+**If you make a call that can grant a lease, cancel it on any exception
+until the user has received that lease.**
 
-Functions import asyncio and json themselves, so that programs without them do not pay for those imports.
+Cancelling a call undoes its outcome. The only exception is a release, which
+continues in the background if its call is cancelled. `tests/test_cancel.py`
+and `tests/test_signals.py` check the rule.
+
+asyncio and json are imported inside functions, so programs that don't use
+them don't pay for the imports.
 """
 
 from __future__ import annotations
@@ -38,31 +46,31 @@ if TYPE_CHECKING:
     T = TypeVar("T")
     R = TypeVar("R")
 
-#: How often a waiting thread lets Python handle signals and the exceptions of other threads, in seconds.
+#: How often a waiting thread lets Python handle signals and exceptions injected by other threads, in seconds.
 INTERRUPT_CHECK_INTERVAL = 0.05
 
-#: The bounds of one sleep of a waiting greenlet, in seconds.
+#: Bounds on how long a waiting greenlet sleeps between polls, in seconds.
 MIN_GREENLET_SLEEP = 0.001
 MAX_GREENLET_SLEEP = 0.02
 
-#: How often a task looks at its call if no thread can wake it, in seconds.
+#: How often a task polls its call if there's no thread to wake it, in seconds.
 TASK_POLL_INTERVAL = 0.005
 
 FOREVER = float("inf")
 
-#: Every other kind of failure has the class of its name, as `limit_mismatch` has `LimitMismatch`.
-#: Python programmers know the name `Timeout` from filelock.
+#: Failure kinds whose exception class has a different name. The rest map directly, such as `limit_mismatch` to
+#: `LimitMismatch`. We use `Timeout` because Python programmers know it from filelock.
 EXCEPTION_NAMES = {"busy": "Timeout", "internal": "LeaselockError"}
 
 
 def wait(call: Call[T]) -> T:
-    """Block until `call` is over, and return its result."""
+    """Block until `call` completes, and return its result."""
     result: T = result_from(outcome_of(call))
     return result
 
 
 async def wait_async(call: Call[T]) -> T:
-    """`wait` as a coroutine."""
+    """Async version of `wait`."""
     result: T = result_from(await outcome_of_async(call))
     return result
 
@@ -94,7 +102,7 @@ def result_from(outcome: Any) -> Any:
 
 
 def checked(outcome: T | Failure) -> T:
-    """Raise the exception for `outcome` if it is a failure, and return it otherwise."""
+    """Return `outcome`, or raise the matching exception if it's a `Failure`."""
     if isinstance(outcome, Failure):
         raise exception_for(outcome)
     return outcome
@@ -103,7 +111,7 @@ def checked(outcome: T | Failure) -> T:
 def exception_for(failure: Failure) -> errors.LeaselockError:
     name = EXCEPTION_NAMES.get(failure.kind) or failure.kind.title().replace("_", "")
     exception: errors.LeaselockError = getattr(errors, name)(failure.message)
-    # Python pickles these along, so they reach other processes.
+    # Attributes are pickled with the exception, so they also reach other processes.
     for attribute, text in failure.attributes:
         setattr(exception, attribute, from_json(text))
     return exception
@@ -116,7 +124,10 @@ def from_json(text: str) -> Any:
 
 
 def wait_at_most(call: Call[Any], seconds: float, sleep: Callable[[float], object] | None) -> bool:
-    """Say whether `call` is over within about that time. Without the `sleep` of a hub, this blocks the whole thread."""
+    """Wait up to about `seconds` for `call`, and return whether it completed.
+
+    `sleep` comes from `sleep_of_hub`. If it's None, the whole thread blocks.
+    """
     began = monotonic()
     while not call.wait(INTERRUPT_CHECK_INTERVAL if sleep is None else 0.0):
         waited = monotonic() - began
@@ -124,14 +135,14 @@ def wait_at_most(call: Call[Any], seconds: float, sleep: Callable[[float], objec
             return False
         _threads.read_unless_readers_run()
         if sleep is not None:
-            # The call cannot end this sleep. So we begin with short ones, which keep a quick call
-            # quick, and lengthen them so that a long wait costs little processor time.
+            # The call can't interrupt this sleep. Start with short sleeps to keep latency low for quick calls, then
+            # back off so that a long wait uses little CPU.
             sleep(min(max(waited / 10, MIN_GREENLET_SLEEP), MAX_GREENLET_SLEEP))
     return True
 
 
 def end_of(call: Call[Any]) -> asyncio.Future[None]:
-    """Begin `call` in the background. The future is done when the call is over."""
+    """Start `call` in the background, and return a future for its completion."""
     import asyncio
 
     loop = asyncio.get_running_loop()
@@ -142,8 +153,9 @@ def end_of(call: Call[Any]) -> asyncio.Future[None]:
             unless_completed.clear()
             _set_result(future, None)
 
-        # A closed loop drops `complete` without calling it. The task will never go on, and must not keep a
-        # lease, so this weak reference then cancels the call. Calling `complete` destroys the reference first.
+        # A closed loop drops `complete` without calling it. The task will then never resume and must not keep a lease,
+        # so the weak reference's callback cancels the call. If `complete` does run, it destroys the weak reference
+        # first.
         unless_completed = [weakref.ref(complete, lambda _: call.cancel())]
         _call_in_loop(loop, complete)
 
@@ -159,7 +171,10 @@ def _poll_until_done(future: asyncio.Future[None]) -> None:
 
 
 async def call_in_thread(function: Callable[[T], R], argument: T) -> R:
-    """Await `function` on a new thread. With `asyncio.to_thread`, it could wait for a place in a pool."""
+    """Run `function` on a new thread and await its result.
+
+    `asyncio.to_thread` could leave it waiting for a free thread in the pool.
+    """
     import asyncio
 
     loop = asyncio.get_running_loop()
@@ -181,10 +196,10 @@ async def call_in_thread(function: Callable[[T], R], argument: T) -> R:
 
 @public
 class Items(Iterator["T"], AsyncIterator["T"]):
-    """An iterator for `for` and for `async for`."""
+    """An iterator that supports both `for` and `async for`."""
 
-    # Cancelling a call puts its item back for the next reader. An error is an item too, and must not
-    # be put back, so it is raised outside of the `try`. It does not end the iterator.
+    # Cancelling a call puts its item back for the next reader. Errors are items too, but must not be put back, so
+    # they're raised outside the `try`. An error doesn't end the iterator.
 
     __slots__ = ("__weakref__", "_handle")
 
@@ -222,7 +237,7 @@ class Items(Iterator["T"], AsyncIterator["T"]):
 def _call_in_loop(loop: asyncio.AbstractEventLoop, function: Callable[..., None], *arguments: Any) -> None:
     try:
         loop.call_soon_threadsafe(function, *arguments)
-    except RuntimeError:  # The loop is closed, so nobody is left to be told.
+    except RuntimeError:  # The loop is closed, so there's nobody to notify.
         pass
 
 

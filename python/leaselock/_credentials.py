@@ -1,7 +1,8 @@
-"""Calls the program's `credential_provider`, and brings its answer into one form.
+"""Calls the user's `credential_provider` and normalises its result.
 
-The function may have been written for boto3, polars or obstore, each of which has its own form. The
-library decides when it needs new credentials, and the function is then called on a thread of its own.
+The provider may have been written for boto3, polars or obstore, which each
+use a different format. The Rust library decides when it needs new
+credentials, and the provider is then called on its own thread.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
     from ._leaselock import Question
 
-#: Our name for each name that a function may return, as `_short_name` spells it.
+#: Maps each field name that a provider may return, as normalised by `_short_name`, to our name for it.
 NAMES = {
     "accesskeyid": "access_key_id",
     "secretaccesskey": "secret_access_key",
@@ -32,7 +33,11 @@ NAMES = {
 
 
 def listen_for_credentials(provider: Any) -> tuple[str, int]:
-    """Return an id of `provider`, and the number of a listener that calls it. Stores with one id share their credentials."""
+    """Register a listener that calls `provider`.
+
+    Returns an id for the provider, and the listener's number. Stores with the
+    same provider id share credentials.
+    """
     from types import MethodType
 
     def answer(question: Question) -> None:
@@ -41,13 +46,16 @@ def listen_for_credentials(provider: Any) -> tuple[str, int]:
         except BaseException as error:
             question.reply(False, describe(error))
 
-    # Python makes a new method object each time that it evaluates `session.get_credentials`.
+    # Python creates a new bound method each time it evaluates `session.get_credentials`, so use the ids of its parts.
     parts = (provider.__self__, provider.__func__) if isinstance(provider, MethodType) else (provider,)
     return str([id(part) for part in parts]), _threads.add_answerer(answer)
 
 
 def _fetch(provider: Any) -> tuple[dict[str, Any], float | None]:
-    """Call `provider`, and return a `Secret` of `src/handles/credentials.rs`, and its expiry in seconds since 1970."""
+    """Call `provider`. Return the credentials and their expiry in Unix time.
+
+    The credentials have the format of `Secret` in `src/handles/credentials.rs`.
+    """
     from urllib.parse import quote, urlencode
 
     given, expires = _call(provider)
@@ -60,7 +68,7 @@ def _fetch(provider: Any) -> tuple[dict[str, Any], float | None]:
         if value is not None and value != "":
             values[NAMES[short]] = value
 
-    # obstore has Azure's shared access signature as pairs of names and values.
+    # obstore represents an Azure shared access signature as name-value pairs.
     signature = values.pop("sas_token", None)
     if signature:
         values["sas_token"] = signature if isinstance(signature, str) else urlencode(signature, quote_via=quote)
@@ -80,10 +88,12 @@ def _fetch(provider: Any) -> tuple[dict[str, Any], float | None]:
 
 
 def check_picklable(provider: Any) -> None:
-    """Raise a `TypeError` that says what to do, if the store that is being pickled has a `provider` that cannot be.
+    """Raise a `TypeError` with advice if a store's `provider` can't be pickled.
 
-    A pickler does not tell an object that one of its parts has failed, so we have to try beforehand. cloudpickle and
-    dill can pickle more than `pickle` can, such as lambdas. Only the stack shows that one of them is at work.
+    A pickler doesn't tell an object when one of its parts fails, so we try
+    pickling the provider first. cloudpickle and dill support more than `pickle`
+    does, such as lambdas. The only way to tell that one of them is running is
+    to inspect the stack.
     """
     import pickle
     import sys
@@ -107,19 +117,18 @@ def check_picklable(provider: Any) -> None:
 
 
 def _call(provider: Any) -> tuple[Any, Any]:
-    """The credentials as a mapping, and their expiry if the function returns that beside them."""
+    """Return a mapping of credentials, and their expiry if returned separately."""
     given = provider()
     if hasattr(given, "__await__"):
         import asyncio
 
-        # `asyncio.run` takes only coroutines. `wait_for` makes one from any awaitable.
+        # `asyncio.run` only takes coroutines, and `wait_for` wraps any awaitable in one.
         given = asyncio.run(asyncio.wait_for(given, None))
 
-    # botocore's credentials can refresh themselves between the reads of two attributes. The frozen
-    # form has a key and a secret that belong together.
+    # botocore credentials can refresh between two attribute reads. Freeze them so that the key and secret match.
     if hasattr(given, "get_frozen_credentials"):
         given = given.get_frozen_credentials()
-    # That form is a named tuple, so it has to be recognised before the tuple of polars.
+    # Frozen credentials are a named tuple, so check for them before checking for polars's tuple.
     if hasattr(given, "secret_key"):
         return {"access_key_id": given.access_key, "secret_access_key": given.secret_key, "token": given.token}, None
     if isinstance(given, tuple):
@@ -129,7 +138,11 @@ def _call(provider: Any) -> tuple[Any, Any]:
 
 
 def _short_name(name: str) -> str:
-    """One spelling for `AccessKeyId`, `access_key_id` and `aws_access_key_id`: `accesskeyid`."""
+    """Normalise the spelling of a field name.
+
+    `AccessKeyId`, `access_key_id` and `aws_access_key_id` all become
+    `accesskeyid`.
+    """
     short: str = name.lower().replace("_", "")
     for prefix in ("aws", "azurestorage", "azure", "google"):
         short = short.removeprefix(prefix)
@@ -137,14 +150,20 @@ def _short_name(name: str) -> str:
 
 
 def _is_like_a_name(text: str) -> bool:
-    """Whether `text` is like `region_name`, `AccountId` or `AWS_REGION`, and so is no secret in the place of a name."""
+    """Return whether `text` looks like a field name, not a misplaced secret.
+
+    Matches names such as `region_name`, `AccountId` and `AWS_REGION`.
+    """
     import re
 
     return len(text) <= 24 and re.fullmatch("[A-Z]?[a-z]+([A-Z_][a-z]+)*|[A-Z]+(_[A-Z]+)+", text) is not None
 
 
 def _timestamp(expires: Any) -> float | None:
-    """`expires` is None, seconds since 1970, a `datetime`, or its text in ISO 8601."""
+    """Convert an expiry to Unix time.
+
+    Accepts None, seconds since 1970, a `datetime` or an ISO 8601 string.
+    """
     from datetime import datetime
 
     if expires is None:
@@ -154,7 +173,7 @@ def _timestamp(expires: Any) -> float | None:
             expires = datetime.fromisoformat(expires)
         return expires.timestamp() if isinstance(expires, datetime) else float(expires)
     except (TypeError, ValueError):
-        # Python's own message would quote the value, which may be a token in the wrong place.
+        # Hide Python's own message, because it quotes the value, which may be a misplaced token.
         raise ValueError(
             "the credential provider returned an expiry that is not a time: expected a datetime, "
             "an ISO 8601 string, Unix time (seconds since 1970), or None"

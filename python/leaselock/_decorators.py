@@ -1,8 +1,9 @@
-"""What `Lock` and `Once` share as decorators.
+"""Decorator support shared by `Lock` and `Once`.
 
-A decorator holds a lease while the function is called. That protects the function's body only if
-the body runs during the call, which is not so for a generator, or for a coroutine that nobody
-awaits. We refuse those when we decorate, and `_unfinished.py` does when it sees the result.
+A decorator holds a lease for the duration of a call. That only protects the
+function's body if the body runs during the call, which isn't true of a
+generator or an unawaited coroutine. This module rejects generator functions
+at decoration time, and `_unfinished.py` checks the return value.
 """
 
 from __future__ import annotations
@@ -23,10 +24,12 @@ if TYPE_CHECKING:
     T_co = TypeVar("T_co", covariant=True)
 
     class TakesGuardFirst(Protocol[P, T_co]):
-        """A function whose other parameters keep their types when it is decorated.
+        """A function whose first parameter is `guard`.
 
-        Type checkers can remove only a first parameter from a signature. Nor can they tell that a
-        function has no `guard` at all, so all other functions lose the types of their parameters.
+        Its other parameters keep their types when it's decorated. All other
+        functions lose their parameter types, because type checkers can only
+        remove the first parameter from a signature, and can't tell that a
+        function has no `guard` at all.
         """
 
         def __call__(self, guard: Any, *arguments: P.args, **named: P.kwargs) -> T_co: ...
@@ -35,16 +38,16 @@ if TYPE_CHECKING:
 class Decorated:
     """A function that runs under a lease.
 
-    If it has a parameter `guard`, it gets the lease there. Its callers see a signature without that
-    parameter, and their arguments are matched against that one.
+    If the function has a `guard` parameter, it's passed the lease. Callers see
+    a signature without `guard`, and their arguments are bound to that
+    signature.
     """
 
     def __init__(self, work: Callable[..., Any]) -> None:
         refuse_generator(work)
         self._work = work
         self._signature = signature_of(work)
-        # Airflow, Prefect, Dagster and FastAPI pass every argument that they find, so they must not
-        # find `guard`.
+        # Hide `guard`, because Airflow, Prefect, Dagster and FastAPI pass an argument for every parameter they find.
         self._public_signature = without_parameter(self._signature, "guard")
         self._wants_guard = "guard" in self._signature.parameters
         self._has_unknown_wrapper = has_unknown_wrapper(work)
@@ -52,13 +55,13 @@ class Decorated:
         self.is_async = inspect.iscoroutinefunction(work)
 
     def template(self, text: str) -> Template:
-        """A name whose fields are arguments of this function."""
+        """Parse a name template whose fields are this function's parameters."""
         return Template(text, self._public_signature.parameters, self._name())
 
     def fill(
         self, templates: list[Template], arguments: Any, named: Any, check: Callable[[str], None] | None = None
     ) -> list[str]:
-        """The names for one call, as `Template.fill` makes them."""
+        """Return the names for one call, by applying `Template.fill` to each."""
         values = self.values(arguments, named)
         doubtful = self._doubtful_parameters(arguments, named)
         for template in templates:
@@ -68,32 +71,35 @@ class Decorated:
         return [template.fill(values, check) for template in templates]
 
     def refuse_doubtful_fingerprint(self, arguments: Any, named: Any) -> None:
-        """We cannot see which arguments a fingerprint uses, so it counts as a name that has them all."""
+        """Raise `TypeError` if an inner decorator could shift any argument.
+
+        We can't see which arguments a fingerprint uses, so assume it uses all.
+        """
         if self._doubtful_parameters(arguments, named):
             raise self._refusal("which ones the fingerprint should get", "pass the arguments by name")
 
     def values(self, arguments: Any, named: Any) -> dict[str, Any]:
-        """The arguments of a call by their names, with the defaults."""
+        """Return a call's arguments by name, including defaults."""
         bound = self._public_signature.bind(*arguments, **named)
         bound.apply_defaults()
         return bound.arguments
 
     def with_defaults(self, arguments: Any, named: Any) -> tuple[Any, Any]:
-        """The arguments of a call, with those that it has left to their defaults."""
+        """Return a call's positional and keyword arguments, including defaults."""
         bound = self._public_signature.bind(*arguments, **named)
         bound.apply_defaults()
         return bound.args, bound.kwargs
 
     def bind(self, guard: Leased, arguments: Any, named: Any) -> Callable[[], Any]:
-        """The function with the caller's arguments, and with `guard` if it takes one."""
+        """Bind the function to the caller's arguments, and `guard` if it takes it."""
         if not self._wants_guard:
             return functools.partial(self._work, *arguments, **named)
-        # `guard` can stand anywhere among the parameters, so we place all arguments by name.
+        # `guard` can be at any position in the signature, so match all arguments by name.
         bound = inspect.BoundArguments(self._signature, {**self.values(arguments, named), "guard": guard})
         return functools.partial(self._work, *bound.args, **bound.kwargs)
 
     def wrap(self, wrapper: Any) -> Any:
-        """Give `wrapper` the function's name, docstring and signature, without `guard`."""
+        """Give `wrapper` the function's name, docstring and public signature."""
         functools.update_wrapper(wrapper, self._work)
         if self._wants_guard:
             hide_parameter(wrapper, self._work, "guard")
@@ -103,10 +109,12 @@ class Decorated:
         return getattr(self._work, "__name__", repr(self._work))
 
     def _doubtful_parameters(self, arguments: Any, named: Any) -> list[str]:
-        """The parameters whose values we would get wrong in this call if a decorator below ours added an argument.
+        """Return the parameters we'd misread if an inner decorator added one.
 
-        Such a decorator may pass a session first, so that `pay(7, 500)` calls `pay(session, order=7, cents=500)`.
-        We would take 500 for the order, and the default for the cents.
+        For example, a decorator below ours may insert a session as the first
+        argument, so that `pay(7, 500)` calls
+        `pay(session, order=7, cents=500)`. We would read 500 as `order`, and
+        use the default for `cents`.
         """
         if not self._has_unknown_wrapper:
             return []
@@ -116,13 +124,13 @@ class Decorated:
             for name, parameter in self._public_signature.parameters.items()
             if parameter.kind not in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD)
         ]
-        # A decorator for methods leaves the object in the first place, and no caller could pass it by name.
+        # Skip `self` or `cls`. Method decorators keep it in first position, and callers can't pass it by name.
         if positional and positional[0] in ("self", "cls"):
             del positional[0]
             arguments = arguments[1:]
         unnamed = [name for name in positional if name not in named]
 
-        # Only an argument that is passed by position can shift, and only if a parameter is left over for it.
+        # Only positional arguments can shift, and only if there's a spare parameter to shift into.
         can_shift = 0 < len(arguments) < len(unnamed)
         return unnamed if can_shift else []
 
@@ -136,6 +144,6 @@ class Decorated:
 
 
 def refuse_generator(work: Callable[..., Any]) -> None:
-    """Refuse a generator function, whose call returns before its body has begun."""
+    """Reject a generator function, since its call returns before its body runs."""
     if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
         raise TypeError("a generator runs after its call, without the lease: use a with block in it")

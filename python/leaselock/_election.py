@@ -1,4 +1,4 @@
-"""The class `Election`. It is a `Lock`, so acquiring it is the campaign."""
+"""`Election`, a subclass of `Lock`. Candidates campaign by acquiring it."""
 
 from __future__ import annotations
 
@@ -24,33 +24,39 @@ if TYPE_CHECKING:
 @public
 @created_by("an Election", "call store.election(name)", LockSpec)
 class Election(Lock):
-    """Leader election among several processes, the candidates. Created by
-    `Store.election`. It is a `Lock` whose holder is the leader, so
-    `with election as guard:` waits until this process is the leader.
-    `guard.token` is its term, a number that increases with each new leader.
+    """Elects a leader from several candidate processes.
+
+    Created by `Store.election`. An election is a `Lock` whose holder is the
+    leader, so `with election as guard:` waits until this process is elected.
+    `guard.token` is the leader's term, a number that increases with each new
+    leader.
     """
 
     __slots__ = ()
 
     def leader(self) -> Leader | None:
-        """Reads the current leader from the store. Returns None if there is none,
-        and otherwise a dict with the leader's `term` (its fencing token), `id`,
-        `owner` and `payload`. `since` is the time of its election. Owners and
-        timestamps have the same format as in `inspect`.
+        """Read the current leader from the store.
+
+        Returns None if there's no leader. Otherwise returns a dict with the
+        leader's `term` (its fencing token), `id`, `owner`, `payload` and
+        `since` (when it was elected). Owners and timestamps have the same
+        format as in `inspect`.
         """
         return wait(self._spec.handle().leader())
 
     def leader_async(self) -> Coroutine[Any, Any, Leader | None]:
-        """`leader` as a coroutine."""
+        """Async version of `leader`."""
         return wait_async(self._spec.handle().leader())
 
     def observe(self) -> Items[Leader | None]:
-        """Returns an iterator that reports who the leader is, for use with `for`
-        or `async for`. It yields the current leader, and yields again whenever
-        the leader changes. Each item is a dict or None, like the result of
-        `leader`. The iterator raises `Unavailable` if the store does not
-        respond for 30 s. If you catch that exception, you can keep using the
-        same iterator.
+        """Watch for changes of leader, using `for` or `async for`.
+
+        The returned iterator yields the current leader, and yields again
+        whenever the leader changes. Each item is a dict or None, as returned by
+        `leader`.
+
+        The iterator raises `Unavailable` if the store doesn't respond for 30 s.
+        You can catch the exception and keep using the same iterator.
         """
         return Items(self._spec.handle().observe())
 
@@ -64,20 +70,21 @@ class Election(Lock):
     async def lead_async(self, work: Callable[[Guard], Awaitable[T]], *, stop: Event | None = None) -> T | None:
         """Become the leader, await `work(guard)`, and return its result.
 
-        If this process loses the leadership, `work` is cancelled. The call then
-        waits to be elected again, and restarts `work`. The wait to be
-        elected has no time limit, whatever the election's `timeout` is.
+        If this process loses leadership, `work` is cancelled. The call then
+        waits to be re-elected, and restarts `work`. It waits indefinitely to be
+        elected, ignoring the election's `timeout`.
 
-        To shut down gracefully, pass an `asyncio.Event` as `stop`, and set it.
-        A call that waits to be elected then returns None. A leader's `work` is
-        not cancelled: it should check the event, finish what it has started and
-        return. The call then resigns. If the leadership is lost meanwhile, it
-        raises `Lost`.
+        To shut down gracefully, pass an `asyncio.Event` as `stop`, and set it:
+        - If the call is waiting to be elected, it returns None.
+        - If it's the leader, `work` isn't cancelled. `work` should check the
+          event, finish what it has started and return, after which the call
+          resigns. If leadership is lost in the meantime, the call raises
+          `Lost`.
 
-        If the store goes down while the call waits to be elected, the call
-        keeps waiting. It logs a warning every 30 to 45 s, depending on `ttl`.
-        But if the store has never responded, its address may be wrong.
-        In that case the call raises `Unavailable` instead of the first warning.
+        If the store goes down while the call is waiting to be elected, it keeps
+        waiting and logs a warning every 30 to 45 s, depending on `ttl`. But if
+        the store has never responded, its address may be wrong, so the call
+        raises `Unavailable` instead of logging the first warning.
         """
         while True:
             guard = await self._campaign(stop)
@@ -88,19 +95,19 @@ class Election(Lock):
                 result = await guard.run_async(work(guard))
             except BaseException as error:
                 guard._note_exception(error)
-                if isinstance(error, GeneratorExit):  # The event loop has ended, so nothing can be awaited.
+                if isinstance(error, GeneratorExit):  # The event loop has ended, so we can't await anything.
                     guard._abandon()
                     raise
                 await wait_async(guard._exit_block(raised=True))
-                # The work can also raise `Lost` for another lock. That is its own error, and must not
-                # start a new term. Nor can there be one after a shutdown or a stop.
+                # Only campaign again if we lost this election's lease. A `Lost` from another lock is just an error in
+                # the work. Don't campaign after a shutdown or a stop either.
                 is_own_loss = isinstance(error, Lost) and error.reason != "released" and guard.loss is not None
                 if is_own_loss and not (stop and stop.is_set()):
                     continue
                 raise
 
-            # The work was protected until its end, so an error of the release must not cost its result.
-            # `raised=True` suppresses that error.
+            # The work was protected until it ended, so a failed release must not discard its result. `raised=True`
+            # suppresses the release's error.
             await wait_async(guard._exit_block(raised=True))
             return result
 
@@ -128,10 +135,10 @@ class Election(Lock):
             except asyncio.CancelledError:
                 await cancel_and_wait(campaign, Cancellation())
                 raise
-            # A cancelled campaign undoes what it has written, so the process can exit afterwards.
+            # A cancelled campaign undoes its writes. Wait for that, so the process can exit afterwards.
             await cancel_and_wait(campaign, Cancellation())
         except BaseException:
-            acquisition.cancel()  # The campaign may have won just then.
+            acquisition.cancel()  # The campaign may have just won.
             campaign.cancel()
             raise
         finally:

@@ -1,4 +1,4 @@
-"""What happens when the interpreter exits: all locks are released, and successes of `once` are recorded."""
+"""At interpreter exit, releases all locks and records `once` successes."""
 
 from __future__ import annotations
 
@@ -13,27 +13,28 @@ from ._calls import wait_at_most
 from ._lease import all_held
 from ._public_names import keep_first_namespace
 
-#: How long the exit waits for the stores, and then again for callbacks, in seconds.
+#: How long to wait at exit for the stores, and then again for callbacks, in seconds.
 EXIT_TIMEOUT = 5
-#: How much longer it waits for a success of `once`. Together that is as long as `Store.shutdown` waits.
+#: How much longer to wait for a `once` success to be recorded. The two add up to the timeout of `Store.shutdown`.
 RECORDING_TIMEOUT = 25
 
-#: The runs whose callers have not learned whether their success is recorded. The library goes on recording after
-#: a caller is cancelled. If the interpreter exited meanwhile, the next caller would repeat the work, and nobody
-#: would know why. So the exit waits for these, and names those that it has to give up.
+#: Runs whose callers haven't yet learned whether their success was recorded. Recording continues after a caller is
+#: cancelled. If the interpreter exited in the meantime, the next caller would repeat the work with no explanation. So
+#: we wait for these runs at exit, and report any that we have to give up on.
 RECORDINGS: dict[_leaselock.RunHandle, None] = {}
 
-#: A cancelled caller leaves its entry behind. After this many runs, we remove those that are settled.
+#: A cancelled caller leaves its run in `RECORDINGS`. Settled runs are swept out once per this many runs.
 SWEEP_INTERVAL = 256
 FINISHED_RUNS = itertools.count(1)
 
 
 class ExitHandler:
-    """Releases all locks after the last handler of `atexit`.
+    """Releases all locks after the last `atexit` handler has run.
 
-    An ordinary handler would be too early. `atexit` calls its handlers in reverse order, so those
-    that were registered before our import would run without their locks. But it drops the handlers
-    only when all have run, and the interpreter still works then. So we release in `__del__`.
+    An ordinary handler would run too early: `atexit` calls handlers in reverse
+    order, so any registered before our import would run without their locks.
+    Instead we release in `__del__`. `atexit` only drops its handlers after all
+    of them have run, and the interpreter still works at that point.
     """
 
     has_begun = False
@@ -42,14 +43,13 @@ class ExitHandler:
         self.has_begun = True
 
     def __del__(self) -> None:
-        # The handlers can also be dropped without an exit, by `atexit._clear()`. The program goes
-        # on then, and still needs its locks.
+        # `atexit._clear()` also drops the handlers. In that case the program keeps running and still needs its locks.
         if not self.has_begun:
             return
         try:
             _release_everything()
         finally:
-            # This comes last, because a release may need a reader for new credentials.
+            # Stop the reader threads last, because a release may need one to fetch new credentials.
             _threads.stop_readers(EXIT_TIMEOUT)
 
 
@@ -61,14 +61,14 @@ def sweep_recordings() -> None:
 
 
 def _release_everything() -> None:
-    """If a store does not respond in time, its leases are left to expire."""
+    """Release all locks. If a store times out, its leases are left to expire."""
     _leaselock.begin_exit()
     stores = [reference() for reference in list(REAL_STORES)]
     handles = [store._handle_if_open() for store in stores if store is not None]
     shutdown = _leaselock.StoreHandle.shutdown([handle for handle in handles if handle is not None])
 
-    # We block the whole thread even under gevent. Other greenlets would otherwise go on with their work
-    # after their locks have been released.
+    # Block the whole thread, even under gevent. Otherwise other greenlets would keep working after their locks were
+    # released.
     try:
         try:
             _mark_held_locks()
@@ -78,7 +78,7 @@ def _release_everything() -> None:
         for run in list(RECORDINGS):
             wait_at_most(run.recorded(), deadline - monotonic(), sleep=None)
     finally:
-        # Also after a Ctrl-C, which ends the waits. `logging` has shut down by now.
+        # Warn even if Ctrl-C interrupted the waits. Write to stderr, because `logging` has already shut down.
         for run in filter(_is_unconfirmed, list(RECORDINGS)):
             _threads.write_to_stderr(
                 f"the work of {_leaselock.quoted(run.key)} was done, but this process exits before the store has "
@@ -87,20 +87,25 @@ def _release_everything() -> None:
 
 
 def _mark_held_locks() -> None:
-    """Note for the history that the process exits while it holds these locks.
+    """Mark each held lock, so its history shows that the process exited.
 
-    Even without an exception we cannot call the work a success, because exit handlers do not learn the exit code.
+    We can't record a success even if there was no exception, because exit
+    handlers aren't told the exit code.
     """
-    # An interactive session, which has a prompt, goes on after an exception.
+    # Ignore the last exception in an interactive session (one with a prompt), since it didn't cause the exit.
     uncaught = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
     main = Caller()
     for leased in all_held():
-        # That exception says nothing about the work of other threads.
+        # The uncaught exception only applies to this thread's work.
         leased._note_interpreter_exit(uncaught if leased._holding_caller().thread == main.thread else None)
 
 
 def _is_unconfirmed(run: _leaselock.RunHandle) -> bool:
-    """Whether its success is neither recorded, nor replaced by another run, nor a matter of the parent process."""
+    """Return whether the run's success still needs to be recorded.
+
+    It doesn't if it's already recorded, if another run has replaced it, or if
+    the run belongs to the parent process.
+    """
     call = run.recorded()
     if not call.wait(0.0):
         return True

@@ -1,4 +1,4 @@
-"""The class `Guard`, which is one acquisition of a lock of any kind, and `LockSpec`, which says of which lock."""
+"""`Guard`, one acquisition of any kind of lock, and the lock's `LockSpec`."""
 
 from __future__ import annotations
 
@@ -30,12 +30,11 @@ if TYPE_CHECKING:
 @public
 @created_by("a Guard", "write `with lock as guard`, or call lock.acquire()", GuardHandle)
 class Guard(Leased):
-    """Your hold on a lock, which `with lock as guard` and `Lock.acquire` give
-    you.
+    """A held lock, returned by `with lock as guard` and `Lock.acquire`.
 
-    The lock is held as a lease, which leaselock renews in the background.
-    The lease can still be lost, for example in a long store outage. So read
-    `is_held`, or call `check`, before each step of your work.
+    The lock is held as a lease, which leaselock renews in the background. The
+    lease can still be lost, for example during a long store outage, so read
+    `is_held` or call `check` before each step of your work.
     """
 
     __slots__ = ("_block_at", "_given_up_at", "_handle", "_spec")
@@ -44,24 +43,25 @@ class Guard(Leased):
         super().__init__(handle.lease, spec.stores[0], spec.names)
         self._handle = handle
         self._spec = spec
-        #: Where its first block has begun, be it `with lock:` or `with guard:`. The hold belongs to that block.
+        #: Where this guard's first `with lock:` or `with guard:` block began. That block owns the hold.
         self._block_at: Place | None = None
-        #: Where the program has released or detached it. A block that ends anywhere else did not know of that.
+        #: Where the user released or detached this guard. A block that ends anywhere else is unaware of the release.
         self._given_up_at: Place | None = None
 
     @property
     def name(self) -> str:
-        """The name of the lock. For a guard from `Store.lock_all`, this has all of
-        the names, separated by commas.
+        """The lock's name.
+
+        For a guard from `Store.lock_all`, all the names, separated by commas.
         """
         return self._spec.name
 
     @property
     def token(self) -> int:
-        """The fencing token: a number that is larger than that of every earlier
-        holder of this lock. Send it with your writes, so that a database can
-        refuse the writes of a former holder. For a guard from `lock_all`, use
-        `tokens`.
+        """The fencing token, which is higher than every earlier holder's.
+
+        Send it with your writes, so that a database can reject writes from a
+        former holder of this lock. For a guard from `lock_all`, use `tokens`.
         """
         if self._spec.kind == "lock_all":
             raise AttributeError("a guard for several locks has no single token: use tokens")
@@ -70,157 +70,173 @@ class Guard(Leased):
 
     @property
     def tokens(self) -> dict[str, int]:
-        """A dict from the name of each lock that this guard holds to its fencing
-        token (see `token`). A guard from `Store.lock_all` holds several.
+        """A dict that maps each held lock's name to its fencing token.
+
+        A guard from `Store.lock_all` holds several locks. See also `token`.
         """
         return self._handle.tokens
 
     @property
     def id(self) -> str | None:
-        """A UUID that identifies this acquisition of the lock. It is None for a
-        guard from `Store.lock_all`, which holds several locks.
+        """A UUID that identifies this acquisition of the lock.
+
+        None for a guard from `Store.lock_all`, which holds several locks.
         """
         return None if self._spec.kind == "lock_all" else self._handle.id
 
     @property
     def is_at_risk(self) -> bool:
-        """Whether renewals are failing, and half of the lease's TTL has
-        passed since the last successful renewal. You still hold the lock, but
-        may lose it soon, so do not start work that you could not stop.
+        """Whether the lease is at risk of being lost.
+
+        True if renewals are failing and half the TTL has passed since the last
+        successful one. You still hold the lock but may lose it soon, so don't
+        start work that you can't stop.
         """
         return self._lease.is_at_risk
 
     @property
     def remaining(self) -> float:
-        """The seconds until the lease expires if nothing renews it. 0 if the lock
-        is not held.
-        """
+        """Seconds until the lease expires, unless renewed. 0 if it isn't held."""
         return self._handle.remaining
 
     def check(self) -> None:
-        """Raises `Lost` unless the lock is still held. It sends no request, so you
-        can call it before each step of your work.
+        """Raise `Lost` unless the lock is still held.
 
-        Some writers, such as those of s3fs, publish half a file if an exception
-        leaves their block. So write under a new name, `confirm`, and publish.
+        This sends no request, so you can call it before each step of your work.
+
+        Some file writers, such as those in s3fs, publish a partial file if an
+        exception escapes their `with` block. To avoid that, write under a new
+        name, call `confirm`, and then publish the file.
         """
-        # The lease can still be held while a release is about to be sent.
+        # Not `is_held`, which can still be true while a release is about to be sent.
         if not self._lease.is_in_use:
             raise exception_for(self._lease.not_held())
 
     def mark_failed(self, reason: str) -> None:
-        """Marks your work as failed. This sends no request, and the lock
-        stays held. The release then records "failed" and `reason` in the lock's
-        history, and in the next holder's `previous`.
+        """Mark your work as failed.
 
-        A `with` block or a decorated function that raises an exception does
-        this automatically, with the exception's class as the reason, unless you
-        have marked the guard. If you mark it several times, the last mark wins.
-        After the release or the loss of the lease, a mark has no effect.
+        This sends no request, and the lock stays held. When you release it,
+        "failed" and `reason` are recorded in the lock's history and in the next
+        holder's `previous`. The reason is truncated to 1,024 bytes, and is
+        visible to anyone who can read the store.
 
-        Everybody who can read the store can read the reason. It is truncated to
-        1,024 bytes.
+        If a `with` block or decorated function raises an exception and you
+        haven't marked the guard, it's marked automatically, with the
+        exception's class as the reason. If you mark a guard more than once, the
+        last mark wins. Marking has no effect once the lease is released or
+        lost.
         """
         self._handle.mark(True, reason, by_default=False)
 
     def mark_interrupted(self, reason: str) -> None:
-        """Like `mark_failed`, for work that was stopped before it finished. The
-        history says "interrupted". A `with` block does this automatically after
-        an exception such as `KeyboardInterrupt` or `asyncio.CancelledError`.
+        """Mark your work as stopped before it finished.
+
+        Like `mark_failed`, but the history says "interrupted". A `with` block
+        does this automatically after an exception such as `KeyboardInterrupt`
+        or `asyncio.CancelledError`.
         """
         self._handle.mark(False, reason, by_default=False)
 
     @property
     def previous(self) -> dict[str, Any] | None:
-        """Who held the lock before you and how that ended, as a dict like those in
-        `Lock.inspect()["history"]`. None if you are the first holder.
+        """Who held the lock before you, and how their hold ended.
 
-        That holder may have left its work half done if the dict's `ended` is
+        A dict like those in `Lock.inspect()["history"]`, or None if you're the
+        first holder.
+
+        The previous holder may have left its work half done if `ended` is
         "failed" or "interrupted" (see `mark_failed`), "expired" (it stopped
-        renewing) or "broken" (somebody took the lock away). `reason` says more,
-        such as the class of an exception.
+        renewing) or "broken" (someone took the lock away). `reason` has
+        details, such as an exception's class.
 
-        It describes only one hold, so a reader or the holder of another permit
-        can hide a failure. If you have to know, take a plain lock inside this
-        one, and read its guard's `previous`.
+        Only one hold is described, so a reader or another permit holder can
+        hide an earlier failure. If you need to know about failures, acquire a
+        plain lock inside this one and read `previous` on that lock's guard.
         """
         previous: dict[str, Any] | None = from_json(self._handle.previous)
         return previous
 
     @property
     def wanted_since(self) -> datetime | None:
-        """When another process began to wait for the lock, as a `datetime` in UTC,
-        or None if no waiter is known. Use it to decide whether to release the
-        lock early. Reading it sends no request. leaselock learns of waiters
-        when it renews the lease, so a new waiter shows up only after the next
-        renewal.
+        """When another process started waiting for the lock.
+
+        A `datetime` in UTC, or None if there's no known waiter. Use it to
+        decide whether to release the lock early.
+
+        This sends no request. Waiters are discovered when the lease is renewed,
+        so a new waiter only shows up after the next renewal.
         """
         return _to_datetime(self._handle.wanted_since)
 
     def wanted_async(self) -> Coroutine[Any, Any, datetime | None]:
-        """Waits until another process waits for the lock, and returns
-        `wanted_since`. Returns None if the lease has ended.
+        """Wait until another process wants the lock, and return `wanted_since`.
+
+        Returns None if the lease has ended.
         """
         return wait_and_convert(self._handle.wanted(), _to_datetime)
 
     def confirm(self) -> None:
-        """Asks the store whether this guard still holds the lock, with one read.
-        Unlike `check`, it does not rely on any clock. If the call raises no
-        exception, everything that you wrote before the call was written under
-        the lock. So call `confirm` before you tell somebody that a write has
-        succeeded.
+        """Ask the store whether this guard still holds the lock.
+
+        This costs one read and, unlike `check`, doesn't rely on any clock. If
+        it returns normally, everything you wrote before the call was written
+        under the lock. Call it before telling anyone that a write succeeded.
 
         Raises `Lost` if the guard no longer holds the lock. After any other
-        exception, you do not know whether it does.
+        exception, you can't tell whether the lock is still held.
         """
         wait(self._held_handle().confirm())
 
     def confirm_async(self) -> Coroutine[Any, Any, None]:
-        """`confirm` as a coroutine."""
+        """Async version of `confirm`."""
         return wait_async(self._held_handle().confirm())
 
     def confirm_at_each_renewal(self) -> None:
-        """Makes leaselock call `confirm` in the background after each renewal,
-        where that is needed to notice that somebody has deleted the lock from
-        the store. That applies to one of many readers or permit holders. Other
-        guards notice it anyway.
+        """Call `confirm` in the background after each renewal, if needed.
+
+        A guard that's one of many readers or permit holders needs this to
+        notice that the lock was deleted from the store. Other guards notice
+        without it.
         """
         _threads.watch(self._held_handle().confirm_at_each_renewal(), when_over=lambda _: None)
 
     def renew(self) -> None:
-        """Renews the lease now, with one write to the store. You need this only
-        with `auto_renew=False`, because leaselock otherwise renews in the
-        background.
+        """Renew the lease now, with one write to the store.
+
+        You only need this with `auto_renew=False`. Otherwise the lease is
+        renewed in the background.
         """
         wait(self._single_handle("renew").renew())
 
     def renew_async(self) -> Coroutine[Any, Any, None]:
-        """`renew` as a coroutine."""
+        """Async version of `renew`."""
         return wait_async(self._single_handle("renew").renew())
 
     def set_payload(self, payload: Any) -> None:
-        """Attaches a JSON value to the lock, such as your progress or your
-        address, which others can read with `Lock.inspect`. It takes one write,
+        """Attach a JSON value to the lock, such as your progress or address.
+
+        Other callers can read it with `Lock.inspect`. This costs one write,
         which also renews the lease.
         """
         wait(self._single_handle("set_payload").set_payload(to_json(payload)))
 
     def set_payload_async(self, payload: Any) -> Coroutine[Any, Any, None]:
-        """`set_payload` as a coroutine."""
+        """Async version of `set_payload`."""
         return wait_async(self._single_handle("set_payload").set_payload(to_json(payload)))
 
     def release(self) -> bool:
-        """Releases the lock, with one write to the store. Returns True if the
-        store has confirmed that. If it returns False, others may have to wait
-        until the lease expires. It is safe to release twice, and the second
-        call has the same result.
+        """Release the lock, with one write to the store.
 
-        Raises `Lost` if the lock was no longer yours, which means that part of
-        your work may have run without it. That happens if the lease was lost,
-        or if `Store.shutdown` was called.
+        Returns True if the store confirmed the release. If it returns False,
+        waiters may have to wait until the lease expires. It's safe to release
+        twice: the second call has the same result.
 
-        Any thread or task may call this. If the guard is in use by a `with`
-        block in another thread or task, that block raises `Lost` at its end.
+        Any thread or task may call this. If a `with` block in another thread or
+        task is using the guard, that block raises `Lost` when it ends.
+
+        Raises `Lost` if you no longer held the lock, because the lease was lost
+        or `Store.shutdown` was called. Part of your work may then have run
+        without the lock.
         """
         try:
             return wait(self._release())
@@ -229,12 +245,13 @@ class Guard(Leased):
             raise
 
     def release_async(self) -> Coroutine[Any, Any, bool]:
-        """`release` as a coroutine."""
+        """Async version of `release`."""
         return wait_async(self._release())
 
     def at_risk_async(self) -> Coroutine[Any, Any, bool]:
-        """Waits until `is_at_risk` is true, and returns True. Returns False if the
-        lease has ended.
+        """Wait until `is_at_risk` is true, then return True.
+
+        Returns False if the lease has ended.
         """
         return wait_async(self._lease.at_risk())
 
@@ -242,11 +259,11 @@ class Guard(Leased):
         """Await `work` and return its result.
 
         If the lease is lost or the store is shut down in the meantime, this
-        cancels `work` and raises `Lost`. If you give up the guard yourself,
-        with `release` or `detach`, `work` is not cancelled and runs to
-        completion.
+        cancels `work` and raises `Lost`. If you give up the guard yourself with
+        `release` or `detach`, `work` isn't cancelled and runs to completion.
 
-        A cancelled upload can publish half a file, so write under a new name.
+        A cancelled upload can publish a partial file, so write under a new
+        name.
         """
         return await run_under(self, work, Cancellation(), may_outlive_release=True)
 
@@ -258,22 +275,25 @@ class Guard(Leased):
         headers: dict[str, str] | None = None,
         metadata: dict[str, str] | None = None,
     ) -> Fence:
-        """Returns a `Fence`, through which you write objects so that a former
-        holder of the lock cannot overwrite them.
+        """Return a `Fence` for writing objects under this lock.
 
-        - objects: by default, the fence writes to the lock's own store. To
-          write to another store, pass `other_store.objects()`.
-        - name: the lock whose fencing token (`Guard.token`) the fence should
-          use. You need this only for a guard from `Store.lock_all`, which holds
-          several locks, each with its own token.
-        - headers, metadata: the HTTP headers and the metadata for objects that
-          the fence creates, such as `headers={"Content-Type": "text/csv"}`.
-          Existing objects keep theirs.
+        A former holder of the lock can't overwrite objects that you write
+        through the fence.
+
+        Args:
+        - `objects`: where to write. Defaults to the lock's own store. To write
+          to another store, pass `other_store.objects()`.
+        - `name`: the lock whose fencing token (`Guard.token`) to use. Only
+          needed for a guard from `Store.lock_all`, which holds several locks,
+          each with its own token.
+        - `headers`, `metadata`: HTTP headers and metadata for objects that the
+          fence creates, such as `headers={"Content-Type": "text/csv"}`.
+          Existing objects keep their own.
         """
         from ._objects import Fence, destination_of_fence
 
         self.check()
-        # Tokens of different locks cannot be compared, so we never guess which lock is meant.
+        # Tokens from different locks aren't comparable, so never guess which lock the user means.
         if name is None and self._spec.kind != "lock_all":
             [name] = self.tokens
         if name is None or to_text(name) not in self.tokens:
@@ -281,38 +301,45 @@ class Guard(Leased):
         return Fence(self._handle.fence(name, destination_of_fence(self._store, objects, headers, metadata)))
 
     def downgrade(self) -> Guard:
-        """Turns this write lock into a read lock, without letting another writer
-        in between. It returns the same guard, whose `with` block still releases
-        the lock.
+        """Turn this write lock into a read lock.
 
-        Raises `InvalidOptions` if this guard was never a writer's, and `Lost`
-        if the lease has ended. If the call raises any other
-        exception or is cancelled, you must stop writing too. The downgrade may
-        have happened despite the error, so other readers may already hold the
-        lock.
+        No other writer can get in between. Returns the same guard, whose `with`
+        block still releases the lock.
+
+        If the call is cancelled or raises an exception not listed below, you
+        must also stop writing. The downgrade may have happened anyway, so other
+        readers may already hold the lock.
+
+        Raises:
+        - `InvalidOptions`: this guard never held a write lock.
+        - `Lost`: the lease has ended.
         """
         wait(self._single_handle("downgrade").downgrade())
         return self
 
     def downgrade_async(self) -> Coroutine[Any, Any, Guard]:
-        """`downgrade` as a coroutine."""
+        """Async version of `downgrade`."""
         return wait_and_convert(self._single_handle("downgrade").downgrade(), lambda _: self)
 
     def detach(self) -> DetachedLease:
-        """Gives up this guard without releasing the lock, so that another process
-        can continue the lease with `Lock.resume`. The other process must call
-        `resume` before the lease expires, because nothing renews the lease in
-        the meantime.
+        """Give up this guard without releasing the lock.
 
-        Returns a dict. `holder` is the id that you pass to `resume`. `name` is
-        the lock's name, `token` its fencing token, and `ttl_ms` the lease's TTL
-        in milliseconds. `expires_at` is when the lease ends by this host's
-        clock, as an RFC 3339 string.
+        Another process can then continue the lease with `Lock.resume`. It must
+        call `resume` before the lease expires, because nothing renews the lease
+        in the meantime.
+
+        Returns a dict with these keys:
+        - `holder`: the id to pass to `resume`.
+        - `name`: the lock's name.
+        - `token`: the fencing token.
+        - `ttl_ms`: the lease's TTL in milliseconds.
+        - `expires_at`: when the lease ends by this host's clock, as an RFC 3339
+          string.
         """
         return wait(self._detach())
 
     def detach_async(self) -> Coroutine[Any, Any, DetachedLease]:
-        """`detach` as a coroutine."""
+        """Async version of `detach`."""
         return wait_async(self._detach())
 
     def __repr__(self) -> str:
@@ -325,7 +352,7 @@ class Guard(Leased):
         return self._handle
 
     def _single_handle(self, method: str) -> GuardHandle:
-        """The handle, for a `method` that the guard of several locks does not have."""
+        """Return the handle, for a `method` that `lock_all` guards don't support."""
         self.check()
         if self._spec.kind == "lock_all":
             raise TypeError(f"{method}() needs the guard of one lock, not of several")
@@ -338,7 +365,10 @@ class Guard(Leased):
         return self._handle.release(quietly=False)
 
     def _finish_interrupted_release(self) -> None:
-        """Begin the release if Ctrl-C has come while we prepared it, because the program will not call again."""
+        """Start the release if Ctrl-C arrived while we were preparing it.
+
+        The user won't call `release` again.
+        """
         if self._lease.is_held:
             self._release().cancel()
 
@@ -357,24 +387,31 @@ class Guard(Leased):
         return call
 
     def _needs_release(self) -> bool:
-        """Whether neither the program nor a shutdown has released it. The release of a lost lease reports the loss."""
+        """Return True unless the user or a shutdown has released this guard.
+
+        A lost lease still needs a release, which is what reports the loss.
+        """
         return not (self._lease.is_given_up or self._lease.is_released)
 
     def _has_had_block(self) -> bool:
         return self._block_at is not None
 
     def _owner(self) -> Place:
-        """To whom the hold belongs: to its first block, or else to the code that has acquired it."""
+        """Return the hold's owner: its first block, or else where it was acquired."""
         return self._block_at or self._place
 
     def _deliver_to(self, place: Place, is_in_block: bool) -> None:
-        """Note that the caller at `place` has the guard. From now on, dropping it gives a warning."""
+        """Record that the caller at `place` has the guard.
+
+        From now on, dropping the guard triggers a warning.
+        """
         if is_in_block and self._block_at is None:
             self._block_at = place
         lease, name = self._lease, self._spec.name
 
         def warn() -> None:
-            # The collector calls this before it closes a generator, which then ends its block in good order.
+            # Don't warn about a block in a generator. The garbage collector calls this before it closes the generator,
+            # which then exits the block normally.
             if lease.is_in_use and not (is_in_block and place.generator):
                 import warnings
 
@@ -400,38 +437,38 @@ class Guard(Leased):
                 "let the block end first"
             )
         self._remove_from_held()
-        # A child that was forked inside the block leaves it too, usually by `sys.exit()`. The lock is
-        # not the child's to release, and with `raised` no `Forked` replaces its exit code.
+        # A child forked inside the block also exits the block, usually through `sys.exit()`. The child doesn't own the
+        # lock, and `quietly=raised` stops a `Forked` error from replacing its exit code.
         return self._handle.release(quietly=raised)
 
     def _is_given_up_elsewhere(self) -> bool:
-        """Whether code other than the block that is ending has released the guard."""
+        """Return whether code other than the exiting block released the guard."""
         there = self._given_up_at
-        # A lease that was lost before that has a better reason to report.
+        # If the lease was lost before that release, the loss is the more useful error to report.
         if there is None or not (self._lease.is_held or self._lease.is_released):
             return False
         here = Place()
         return here.caller.id != there.caller.id and not here.is_in_generator_of(there)
 
     def _abandon(self) -> None:
-        self._handle.release(quietly=True).cancel()  # This begins the release, and does not wait for it.
+        self._handle.release(quietly=True).cancel()  # Starts the release without waiting for it.
         self._remove_from_held()
 
 
 class LockSpec:
     """Describes a lock as plain data.
 
-    A `Lock` does not keep the library's lock, because that is tied to the threads of one process. It keeps a
-    `LockSpec`, and builds a handle anew for each call, which sends no request. The same object therefore works
-    in a forked child, and can be pickled.
+    A native lock handle is tied to one process's threads, so `Lock` stores a
+    `LockSpec` instead and builds a new handle for each call. Building one sends
+    no request. This lets a `Lock` be pickled, or used in a forked child.
     """
 
     def __init__(self, kind: str, stores: list[BaseStore], names: list[str], options: Options, limit: int = 0) -> None:
-        #: The method of `Store` that makes such a lock, such as "read_lock", or else "quorum".
+        #: The name of the `Store` method that creates this kind of lock, such as "read_lock", or else "quorum".
         self.kind = kind
-        #: Only a quorum has several. The first is where `guard.fence()` writes by default.
+        #: Only a quorum has more than one store. `guard.fence()` writes to the first by default.
         self.stores = stores
-        #: Only `lock_all` has several.
+        #: Only `lock_all` has more than one name.
         self.names = names
         self.name = ", ".join(names)
         self.options = options
@@ -446,7 +483,7 @@ class LockSpec:
         return checked(LockHandle.build(self.kind, stores, self.names, self.limit, *self.options.for_core()))
 
     def single_handle(self, method: str, *, allow_quorum: bool = False) -> LockHandle:
-        """The handle, for a `method` that would cover only a part of a lock with several records."""
+        """Return a handle, for a `method` that only works on a single record."""
         if self.kind == "lock_all" or (self.kind == "quorum" and not allow_quorum):
             raise TypeError(f"{method}() needs one lock on one store: call it for each")
         return self.handle()
@@ -463,7 +500,7 @@ def _describe_phase(lease: LeaseHandle) -> str:
 
 
 def _to_datetime(microseconds: int | None) -> datetime | None:
-    """A time that is counted from 1970."""
+    """Convert microseconds since 1970 to a `datetime` in UTC."""
     from datetime import datetime, timedelta, timezone
 
     return (

@@ -1,8 +1,9 @@
-"""The keyword arguments of locks, keys and batches, such as `ttl=30`.
+"""Keyword arguments for locks, keys and batches, such as `ttl=30`.
 
-Every kind of lock takes the same ones, and the library refuses those that do not apply to it. An option
-that is absent or None keeps its default, so the defaults and the valid ranges exist only in the library.
-`Store.lock`, `Store.once` and `Store.each` have the docstrings.
+Every kind of lock takes the same options, and the Rust library rejects any
+that don't apply. An option that's absent or None keeps its default, so
+defaults and valid ranges are only defined in the Rust library. The options
+are documented on `Store.lock`, `Store.once` and `Store.each`.
 """
 
 from __future__ import annotations
@@ -73,23 +74,25 @@ if TYPE_CHECKING:
         keep_output: bool
 
 
-#: How long a coroutine of the option `dead_if` may run, in seconds.
+#: The timeout for a `dead_if` coroutine, in seconds.
 DEAD_IF_TIMEOUT = 30
 
 
 @public
 class Polling:
-    """How often a waiter polls a busy lock, that is, reads it from the store. Pass
-    this as a lock's `polling` option.
+    """How often a waiter polls a busy lock by reading it from the store.
 
-    - min_interval, max_interval: the bounds of the polling interval, by default
-      0.005 and 5 seconds. The interval is short when a wait begins, and grows
-      while the lock stays busy.
+    Pass this as a lock's `polling` option. The interval starts short, and grows
+    while the lock stays busy.
 
     The first waiter in a lock's queue polls at least twice a second, unless
-    `min_interval` forbids that or `max_interval` is above 5 seconds. Every
-    waiter in the queue polls at least three times per TTL, and every 20
+    `min_interval` prevents it or `max_interval` is above 5 seconds. Every
+    queued waiter polls at least three times per TTL, and at least once every 20
     seconds.
+
+    Args:
+    - `min_interval`: the shortest polling interval. Defaults to 0.005 seconds.
+    - `max_interval`: the longest polling interval. Defaults to 5 seconds.
     """
 
     __slots__ = ("__weakref__", "_bounds")
@@ -103,8 +106,10 @@ class Polling:
 
     @classmethod
     def fast(cls) -> Polling:
-        """For locks that are held for milliseconds. A waiter notices a release
-        within about 3 ms, at the cost of about 200 reads a second.
+        """Return settings for locks that are only held for milliseconds.
+
+        A waiter notices a release within about 3 ms, at a cost of about 200
+        reads per second.
         """
         min_interval, max_interval = _leaselock.polling_bounds(True)
         return cls(min_interval=min_interval, max_interval=max_interval)
@@ -131,8 +136,8 @@ def _to_function(value: object) -> object:
 
 
 def _to_limit(name: str, value: Any) -> int:
-    """A number of attempts."""
-    # A bool is a number to Python, so `max_attempts=True` would silently mean one.
+    """Validate and convert a limit such as `max_attempts`."""
+    # Python treats bools as numbers, so `max_attempts=True` would silently mean one.
     if isinstance(value, bool):
         raise TypeError(f"{name} must be a number, not a bool")
     limit = int(operator.index(value))
@@ -141,7 +146,7 @@ def _to_limit(name: str, value: Any) -> int:
     return limit
 
 
-#: The options of every kind of lock, each with the function that checks and converts its value.
+#: The options shared by every kind of lock, each mapped to the function that validates and converts its value.
 COMMON_OPTIONS: dict[str, Callable[[Any], object]] = {
     "ttl": to_seconds,
     "renew_every": to_seconds,
@@ -175,24 +180,28 @@ ONCE_OPTIONS = {
 }
 EACH_OPTIONS = {**COMMON_OPTIONS, "max_failures": lambda value: _to_limit("max_failures", value), **ATTEMPT_OPTIONS}
 
-#: The options that our Python code uses. All others are attributes of `OptionsHandle` in `src/handles/options.rs`.
+#: The options handled in Python. The rest are attributes of `OptionsHandle` in `src/handles/options.rs`.
 PYTHON_OPTIONS = {"timeout", "dead_if", "fingerprint", "encode", "decode", "trust_key", "keep_output"}
 
-#: The default of the option `owner`, once it is known.
+#: Caches the default value of the `owner` option.
 DEFAULT_OWNER: list[str] = []
 
 
 class Options:
-    """Keyword arguments that have been checked. They are used much later, when the program could not be told."""
+    """Validated keyword arguments.
+
+    We validate them up front because they're used much later, when we could no
+    longer report an error to the user.
+    """
 
     def __init__(self, given: Mapping[str, Any], accepted: Mapping[str, Callable[[Any], object]]) -> None:
-        #: The arguments as they were given, for pickles.
+        #: The original arguments, kept for pickling.
         self.given = dict(given)
         self._converted: dict[str, Any] = {}
         self._handle = _leaselock.OptionsHandle()
 
         for name, value in given.items():
-            # Python does not check the names in `**options`, so a misspelt one would be ignored.
+            # Python doesn't check the names in `**options`, so a misspelt one would otherwise be ignored.
             if name not in accepted:
                 raise TypeError(f"unknown option {_leaselock.quoted(name)}: expected one of {', '.join(accepted)}")
             if value is None:
@@ -206,14 +215,15 @@ class Options:
                 raise
 
     def get(self, name: str) -> Any:
-        """The converted value of an option, or None."""
+        """Return an option's converted value, or None if it isn't set."""
         return self._converted.get(name)
 
     def for_core(self) -> tuple[_leaselock.OptionsHandle, int | None]:
-        """The options for one call, and the number of the listener that answers for `dead_if`.
+        """Return the options for one call, and the `dead_if` listener's number.
 
-        Call this on the thread that acquires, because a `dead_if` that is a coroutine function will run in
-        the event loop that is running now. It may use connections that belong to that loop.
+        Call this on the acquiring thread. An async `dead_if` will run on the
+        event loop that's running now, because it may use connections that
+        belong to that loop.
         """
         if "owner" not in self._converted:
             self._handle.owner = _default_owner()
@@ -226,9 +236,11 @@ class Options:
 
 
 def _answer_whether_dead(question: _leaselock.Question, dead_if: Callable[[Any], Any], loop: Any) -> None:
-    """Ask `dead_if`. "Dead" ends the holder's lease at once, so a wrong "dead" gives the lock two holders.
+    """Call `dead_if`, and reply to `question` with its answer.
 
-    Only True therefore counts. Any other value, or an exception, means "alive".
+    Only True means "dead". Any other value, or an exception, means "alive".
+    That's because "dead" ends the holder's lease immediately, so a false
+    positive gives the lock two holders.
     """
 
     def ask() -> None:
@@ -237,7 +249,7 @@ def _answer_whether_dead(question: _leaselock.Question, dead_if: Callable[[Any],
             import asyncio
 
             limited = asyncio.wait_for(answer, DEAD_IF_TIMEOUT)
-            # The second limit is for a loop that is blocked, and so never starts the first.
+            # The second timeout covers a blocked event loop, which would never start the first.
             answer = (
                 asyncio.run_coroutine_threadsafe(limited, loop).result(2 * DEAD_IF_TIMEOUT)
                 if loop
@@ -251,9 +263,11 @@ def _answer_whether_dead(question: _leaselock.Question, dead_if: Callable[[Any],
 
 
 def _default_owner() -> str:
-    """The user and the program, such as `ana:report.py`, by which an operator knows a holder.
+    """Return the user and program name, such as `ana:report.py`.
 
-    The arguments stay out of the store, because they may contain secrets.
+    Operators use this to identify a holder. Command-line arguments are left
+    out, because they may contain secrets and this value is written to the
+    store.
     """
     if not DEFAULT_OWNER:
         users = [os.environ[name] for name in ("USER", "LOGNAME", "USERNAME") if os.environ.get(name)]
@@ -263,14 +277,14 @@ def _default_owner() -> str:
 
 
 def _name_of_program() -> str:
-    # An embedded interpreter may have no `argv`, and a program may have put anything there.
+    # An embedded interpreter may have no `argv`, and a program can set it to anything.
     arguments = getattr(sys, "argv", None)
     first = arguments[0] if isinstance(arguments, (list, tuple)) and arguments else ""
     folder, name = os.path.split(os.path.normpath(first if isinstance(first, (str, os.PathLike)) else ""))
-    # `python -m package` runs this file of the package's folder.
+    # For `python -m package`, use the name of the package's directory.
     if name == "__main__.py":
         name = os.path.basename(folder)
-    # Without a file, it is empty or an option such as `-c`.
+    # If there's no script file, the name is empty or an option such as `-c`.
     return "python" if name in ("", ".", "..") or name.startswith("-") else name
 
 

@@ -1,4 +1,4 @@
-"""The native core in `python/src`, which is private. Its Rust files say what these do."""
+"""Type stubs for the private native core. See `python/src` for its docs."""
 
 import builtins
 from collections.abc import Sequence
@@ -33,7 +33,7 @@ def quoted(name: str) -> str: ...
 def set_log_level(level: int) -> None: ...
 
 class Call(Generic[_T]):
-    """The parameter is the type that `_calls.wait` returns."""
+    """A call into the core. The type parameter is what `_calls.wait` returns."""
 
     def wait(self, limit: float) -> bool: ...
     def wait_with_gil(self, limit: float) -> bool: ...
@@ -103,13 +103,13 @@ class LockHandle:
 class LeaseHandle:
     description: str
     is_of_parent: bool
-    #: It may still be true while the program's release is about to be sent.
+    #: May still be true while the user's release is about to be sent.
     is_held: bool
     is_at_risk: bool
     is_released: bool
-    #: The program has released, detached or dropped it. In a forked child, this is always true.
+    #: Whether the user has released, detached or dropped the lease. Always true in a forked child.
     is_given_up: bool
-    #: It is held, and not given up.
+    #: Whether the lease is held and hasn't been given up.
     is_in_use: bool
     loss: str | None
     def not_held(self) -> Failure: ...

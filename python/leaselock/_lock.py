@@ -1,7 +1,8 @@
-"""Acquiring and releasing: the class `Lock`, which stands for every kind of lock that Python can acquire.
+"""`Lock`, which represents every kind of lock that Python can acquire.
 
-Its `Acquisition` waits for the guard, and its `GuardRegistry` keeps that until it is released. `_lease.py` explains
-the methods of a `with` block, and `_calls.py` why each acquisition is cancelled after any exception.
+An `Acquisition` waits for a guard, and the lock's `GuardRegistry` keeps the
+guard until it's released. See `_lease.py` for how the `with` methods work,
+and `_calls.py` for why an acquisition is cancelled on any exception.
 """
 
 from __future__ import annotations
@@ -28,31 +29,32 @@ if TYPE_CHECKING:
     P = ParamSpec("P")
     T = TypeVar("T")
 
-#: How long a caller waits for a lock that it holds itself before it gets a warning, in seconds. It is not
-#: an error, because another thread may still release the lock.
+#: How long a caller can wait for a lock it already holds before we warn, in seconds. This isn't an error, because
+#: another thread may still release the lock.
 SELF_WAIT_WARNING_DELAY = 1
 
-#: What to do about a wait for a lock that the same thread holds.
+#: Advice for a thread that's waiting for a lock it already holds.
 SELF_WAIT_ADVICE = "call release() of the earlier guard, or restart the program (or the notebook's kernel)"
-#: The same, if another task of the thread holds it. That may also be an earlier cell of a notebook.
+#: Advice for when another task on the same thread holds the lock. That task may be an earlier notebook cell.
 BLOCKED_LOOP_ADVICE = (
     "in a coroutine, write `async with` or `await acquire_async()`, because this call blocks the event loop and "
     "with it the task that has the lock; if that task has ended, call release() of its guard"
 )
 
-#: The value of `if_busy` with which a lock that stays busy raises `Timeout`.
+#: The `if_busy` value that means "raise `Timeout` if the lock stays busy".
 RAISE = "raise"
 
-#: How many failed attempts a lock remembers before it first forgets those of callers that have ended.
+#: How many failed attempts a lock tracks before it first sweeps out those whose callers have ended.
 FIRST_SWEEP = 8
 
 
 @public
 @created_by("a Lock", "call store.lock(name)", LockSpec)
 class Lock:
-    """`Store.lock`, `Store.semaphore` and similar methods return an object of
-    this class. You can use such a lock in a `with` block, with
-    `acquire` and `release`, or as a decorator:
+    """A lock, as returned by `Store.lock`, `Store.semaphore` and similar.
+
+    You can use it in a `with` block, with `acquire` and `release`, or as a
+    decorator:
 
         with store.lock("etl/nightly") as guard:
             print(guard.token)
@@ -71,23 +73,27 @@ class Lock:
 
     def __init__(self, spec: LockSpec, maker: Callable[..., Lock]) -> None:
         self._spec = spec
-        #: The method of a `Store` or a `Quorum` that has made this lock, for pickles.
+        #: The `Store` or `Quorum` method that created this lock, kept for pickling.
         self._maker = maker
         self._guards = GuardRegistry()
 
     @property
     def name(self) -> str:
-        """The name of the lock. For a lock from `Store.lock_all`, this has all of
-        its names, separated by commas.
+        """The lock's name.
+
+        For a lock from `Store.lock_all`, all the names, separated by commas.
         """
         return self._spec.name
 
     @property
     def is_held(self) -> bool:
-        """Whether the calling thread, task or greenlet holds the lock through this
-        object, so that `release` would end its hold. This sends no request. To
-        watch one hold from anywhere, use `Guard.is_held`. To ask whether
-        anybody holds the lock, use `locked`.
+        """Whether the caller holds the lock through this object.
+
+        The caller is the current thread, task or greenlet. If this is True,
+        `release` would end its hold. This sends no request.
+
+        To watch a particular hold from anywhere, use `Guard.is_held`. To check
+        whether anyone holds the lock, use `locked`.
         """
         guard = self._guards.guard_of_caller()
         return guard is not None and guard._is_in_use()
@@ -100,28 +106,38 @@ class Lock:
         def acquire(self, blocking: bool, timeout: Seconds | None = None) -> Guard | Literal[False]: ...
 
     def acquire(self, blocking: bool = True, timeout: Seconds | None = None) -> Guard | Literal[False]:
-        """Acquires the lock and returns a `Guard`, which is truthy. The lock stays
-        held until `release`, as long as you keep this object or the guard. If
-        the lock is busy, the call waits, unless you pass `blocking=False`.
+        """Acquire the lock and return a `Guard`, which is truthy.
+
+        If the lock is busy, this waits unless you pass `blocking=False`. The
+        lock stays held until you call `release`, as long as you keep a
+        reference to this object or the guard.
 
             if lock.acquire(blocking=False): ...  # False if the lock is busy
             with lock.acquire(timeout=5): ...     # or raises Timeout
 
-        `timeout` is in seconds, and -1 waits without a limit. The default is
-        the `timeout` with which you created the lock. A wait that times out
-        raises `Timeout`, where `threading.Lock` would return False, so that no
-        program continues without the lock by mistake.
-
-        A wait without a limit raises `Deadlock` inside a block or a function
-        that holds this name, even if both only read. For a semaphore, it does
-        so if the permits of both exceed the limit. These deadlocks are not
-        detected: a wait after a plain `acquire`, in another thread or task, or
-        for permits that fit but never come, because their holders wait too or
-        an earlier waiter needs yours.
-
-        Ctrl-C ends the wait within about 50 ms, and does not leave the lock
-        held. The same is true if a framework such as Temporal cancels your
+        Ctrl-C interrupts the wait within about 50 ms, without leaving the lock
+        held. The same applies if a framework such as Temporal cancels your
         thread by raising an exception in it.
+
+        Args:
+        - `blocking`: if False, return False instead of waiting for a busy lock.
+        - `timeout`: how long to wait in seconds, or -1 to wait forever.
+          Defaults to the `timeout` that you created the lock with.
+
+        Raises:
+        - `Timeout`: the wait timed out. Unlike `threading.Lock`, this doesn't
+          return False, so a program can't continue without the lock by mistake.
+        - `Deadlock`: you waited without a timeout inside a block or function
+          that holds the same name, even if both are read locks. For a
+          semaphore, this is raised if the held and requested permits together
+          exceed the limit.
+
+        These deadlocks aren't detected:
+        - Waiting for a lock that you got from a plain `acquire`.
+        - Waiting in another thread or task.
+        - Waiting for permits that fit within the limit but never become
+          available, because their holders are waiting too or an earlier waiter
+          needs yours.
         """
         acquisition = self._acquire(blocking, timeout)
         try:
@@ -145,15 +161,16 @@ class Lock:
     def acquire_async(
         self, blocking: bool = True, timeout: Seconds | None = None
     ) -> Coroutine[Any, Any, Guard | Literal[False]]:
-        """`acquire` as a coroutine."""
+        """Async version of `acquire`."""
         return self._acquire(blocking, timeout).wait_async()
 
     def try_acquire(self) -> Guard | None:
-        """Acquires the lock if it is free, and returns a `Guard`. Returns None
-        otherwise. The lock stays held as after `acquire`.
+        """Acquire the lock if it's free, and return a `Guard`, or else None.
 
-        When several processes are busy with one read-write lock or semaphore,
-        a reader or permit can be refused despite free capacity.
+        The lock stays held in the same way as after `acquire`.
+
+        If several processes are contending for a read-write lock or semaphore,
+        a read lock or permit can be refused even though there's free capacity.
         """
         acquisition = self._acquisition(0.0, if_busy=None)
         try:
@@ -164,75 +181,84 @@ class Lock:
             raise
 
     def try_acquire_async(self) -> Coroutine[Any, Any, Guard | None]:
-        """`try_acquire` as a coroutine."""
+        """Async version of `try_acquire`."""
         return self._acquisition(0.0, if_busy=None).wait_async()
 
     def release(self) -> bool:
-        """Undoes the latest `acquire` of this object by the calling thread, task
-        or greenlet, or by a task of this thread that has finished. A generator
-        can undo its own on any thread. To release a lock anywhere else, pass
-        the `Guard` there, and release that.
+        """Undo the caller's latest `acquire` on this object.
 
-        Returns True if the store has confirmed the release. If it returns
-        False, others may have to wait until the lease expires. Raises `NotHeld`
-        if the caller has nothing to release, and `Lost` if the lock was no
-        longer yours, as `Guard.release` does.
+        That `acquire` must have been made by the calling thread, task or
+        greenlet, or by a finished task on this thread. A generator can undo its
+        own `acquire` on any thread. To release from anywhere else, pass the
+        `Guard` there and release the guard.
+
+        Returns True if the store confirmed the release. If it returns False,
+        waiters may have to wait until the lease expires.
+
+        Raises:
+        - `NotHeld`: the caller has nothing to release.
+        - `Lost`: you no longer held the lock, as with `Guard.release`.
         """
         guard = None
         try:
             guard = self._guards.guard_of_caller()
             return wait(self._release(guard))
         except BaseException:
-            # Ctrl-C may have come before we had found the guard.
+            # Ctrl-C may have arrived before we found the guard.
             guard = guard or self._guards.guard_of_caller()
             if guard is not None:
                 guard._finish_interrupted_release()
             raise
 
     def release_async(self) -> Coroutine[Any, Any, bool]:
-        """`release` as a coroutine."""
+        """Async version of `release`."""
         return wait_async(self._release(self._guards.guard_of_caller()))
 
     def locked(self) -> bool:
-        """Whether any process holds the lock right now. This sends a request to
-        the store. To ask whether you hold it, use `is_held`.
+        """Return whether any process currently holds the lock.
+
+        This sends a request to the store. To check whether you hold the lock,
+        use `is_held`.
         """
         return _may_be_held(wait(self._inspect("locked")))
 
     def locked_async(self) -> Coroutine[Any, Any, bool]:
-        """`locked` as a coroutine."""
+        """Async version of `locked`."""
         return wait_and_convert(self._inspect("locked"), _may_be_held)
 
     def inspect(self) -> dict[str, Any]:
-        """Reads the lock from the store. Returns a dict with keys such as `state`,
-        `holders`, `waiters` and `history`, the same as `leaselock show --json`
-        prints.
+        """Read the lock's state from the store.
 
-        A lock from a `Quorum` is kept in several stores, so its dict differs.
-        It has `name`, `state`, `token` and `holder` for the lock as a whole,
-        and each store's response in `members`.
+        Returns the same dict that `leaselock show --json` prints, with keys
+        such as `state`, `holders`, `waiters` and `history`.
+
+        A `Quorum` lock spans several stores, so its dict is different. It has
+        `name`, `state`, `token` and `holder` for the lock as a whole, and each
+        store's response in `members`.
         """
         return wait(self._inspect("inspect"))
 
     def inspect_async(self) -> Coroutine[Any, Any, dict[str, Any]]:
-        """`inspect` as a coroutine."""
+        """Async version of `inspect`."""
         return wait_async(self._inspect("inspect"))
 
     def resize(self, limit: int) -> None:
-        """Changes the limit of a semaphore. Current holders keep their permits.
-        Processes that still pass one of the last eight limits to
-        `Store.semaphore` work under the new one, with a warning.
+        """Change a semaphore's limit.
+
+        Current holders keep their permits. A process that still passes one of
+        the last eight limits to `Store.semaphore` gets a warning and uses the
+        new limit.
         """
         wait(self._resize(limit))
 
     def resize_async(self, limit: int) -> Coroutine[Any, Any, None]:
-        """`resize` as a coroutine."""
+        """Async version of `resize`."""
         return wait_async(self._resize(limit))
 
     def resume(self, holder: str) -> Guard:
-        """Takes over a held lock from another process, and returns a `Guard` for
-        it. Pass the "holder" entry of the dict that `Guard.detach` returned
-        there.
+        """Continue a lease that another process detached, and return a `Guard`.
+
+        `holder` is the "holder" value in the dict that `Guard.detach` returned.
         """
         acquisition = self._resume(holder)
         try:
@@ -243,18 +269,19 @@ class Lock:
             raise
 
     def resume_async(self, holder: str) -> Coroutine[Any, Any, Guard]:
-        """`resume` as a coroutine."""
+        """Async version of `resume`."""
         return self._resume(holder).wait_async()
 
     def release_detached(self, holder: str) -> None:
-        """Releases a lock that another process has left held with `Guard.detach`.
-        Pass the "holder" entry of the dict that `detach` returned. You need not
-        call `resume` first, and it is safe to repeat the call.
+        """Release a lock that another process left held with `Guard.detach`.
+
+        `holder` is the "holder" value in the dict that `detach` returned. You
+        don't need to call `resume` first, and it's safe to repeat the call.
         """
         wait(self._spec.single_handle("release_detached").release_detached(holder))
 
     def release_detached_async(self, holder: str) -> Coroutine[Any, Any, None]:
-        """`release_detached` as a coroutine."""
+        """Async version of `release_detached`."""
         return wait_async(self._spec.single_handle("release_detached").release_detached(holder))
 
     def break_lease(
@@ -266,26 +293,30 @@ class Lock:
         reason: str | None = None,
         by: str | None = None,
     ) -> BreakOutcome:
-        """Takes the lock away from its holder, for example because the job hangs.
-        This is called breaking the lease. The holder learns of it at its next
-        renewal. So that two holders never overlap, the lock stays busy until
-        that holder has released it or the lease has expired.
+        """Take the lock away from its holder, for example if its job has hung.
+
+        The holder finds out that its lease is broken at its next renewal. To
+        prevent two holders from overlapping, the lock stays busy until the
+        holder releases it or the lease expires.
 
         Break a busy lock from another process, such as the CLI. If other
-        threads or tasks of this process keep acquiring it, their writes can
-        make the break fail with `Unavailable`.
+        threads or tasks in this process keep acquiring the lock, their writes
+        can make the break fail with `Unavailable`.
 
-        - expect: the fencing token (`Guard.token`) of the holder that you mean.
+        Args:
+        - `expect`: the fencing token (`Guard.token`) of the holder to remove.
           If a different holder has the lock by now, nothing is changed.
-        - force: take the lock from whoever holds it. You must pass either this
-          or `expect`.
-        - now: free the lock immediately. Use it only if the holder is dead.
-        - reason, by: why you do this and who you are, for the lock's history.
+        - `force`: take the lock from whoever holds it. You must pass either
+          `force` or `expect`.
+        - `now`: free the lock immediately. Only use this if the holder is dead.
+        - `reason`, `by`: why you're breaking the lease and who you are, for the
+          lock's history.
 
-        Returns a dict. `token` is the lock's fencing token, and `holder`
-        describes the former holder as `inspect` does. `pending_ms` tells you
-        whether that holder still blocks the lock. If so, it is the TTL of its
-        lease, in milliseconds. Otherwise it is None.
+        Returns a dict with these keys:
+        - `token`: the lock's fencing token.
+        - `holder`: the former holder, in the same format as in `inspect`.
+        - `pending_ms`: if that holder still blocks the lock, its lease's TTL in
+          milliseconds. Otherwise None.
         """
         request = operator_request("holder", expect, force, reason, by)
         return wait(self._spec.single_handle("break_lease").break_lease(request, now))
@@ -299,7 +330,7 @@ class Lock:
         reason: str | None = None,
         by: str | None = None,
     ) -> Coroutine[Any, Any, BreakOutcome]:
-        """`break_lease` as a coroutine."""
+        """Async version of `break_lease`."""
         request = operator_request("holder", expect, force, reason, by)
         return wait_async(self._spec.single_handle("break_lease").break_lease(request, now))
 
@@ -311,21 +342,24 @@ class Lock:
         def __call__(self, work: Callable[..., T]) -> Callable[..., T]: ...  # type: ignore[overload-cannot-match]
 
     def __call__(self, work: Callable[..., Any]) -> Callable[..., Any]:
-        """Decorate a function or a coroutine function: it runs under the lock.
+        """Decorate a function or coroutine function to run under the lock.
 
-        `{user}` in the lock's name stands for the call's `user` argument, with
-        the rules of `Once.__call__`. If `work` has a `guard` parameter, it
-        receives the `Guard`, and the decorated function does not have that
-        parameter. If the lease is lost, a coroutine is cancelled, and a
-        function raises `Lost` at its end.
+        A field such as `{user}` in the lock's name is replaced with the call's
+        `user` argument, following the rules in `Once.__call__`. If `work` has a
+        `guard` parameter, it's passed the `Guard`, and the parameter is removed
+        from the decorated function.
 
-        The call raises `TypeError` if `work` returns something that would run
-        after the release, even inside a collection: a future, task, thread or
-        process that has not ended, a generator, or an iterator from `map`,
-        `filter` or `itertools`. To return such a thing on purpose, use a `with`
-        block. So that a large result does not delay the release, only the first
-        and the last 100 members of each collection are examined, and at most
-        5,000 values in all.
+        If the lease is lost, a coroutine is cancelled, and a regular function
+        raises `Lost` when it ends.
+
+        The decorated function raises `TypeError` if `work` returns something
+        that would run after the release, even inside a collection. That means
+        an unfinished future, task, thread or process, a generator, or an
+        iterator from `map`, `filter` or `itertools`. To return one of these on
+        purpose, use a `with` block.
+
+        To keep large results from delaying the release, only the first and last
+        100 members of each collection are checked, up to 5,000 values in total.
         """
         from ._decorators import Decorated
         from ._unfinished import refuse_running
@@ -388,23 +422,24 @@ class Lock:
         return self._guards.take_guard_of_block(progress)._aexit([], arguments)
 
     def _exit_cut_short(self, progress: list[Guard], arguments: tuple[Any, ...]) -> None:
-        # The block ends all the same, and nothing else would release its guard.
+        # The block is ending regardless, and nothing else would release its guard.
         self._guards.take_guard_of_block(progress)._exit_cut_short([], arguments)
 
     def _check_spec(self) -> None:
-        """Raise now what the first acquisition would raise about the name, the stores or the options."""
+        """Validate the name, stores and options now, not at the first acquisition."""
         self._spec.handle()
 
     def _acquire(self, blocking: object = True, timeout: object = None) -> Acquisition:
-        """The arguments follow `threading.Lock.acquire`."""
-        # With `acquire(5)`, filelock waits for 5 s and `threading` waits forever. Either guess would surprise someone.
+        """Start an acquisition, with `threading.Lock.acquire`-style arguments."""
+        # Reject `acquire(5)`: filelock waits for 5 s and `threading` waits forever, so either guess would surprise
+        # someone.
         if not is_bool(blocking):
             raise TypeError(f"blocking must be True or False, not {blocking!r}: pass a time by name, such as timeout=5")
         if blocking:
             return self._acquisition(
                 self._spec.options.get("timeout") if timeout is None else to_timeout(timeout), RAISE
             )
-        # -1 is the default of `threading`, so code that passes its arguments on says `acquire(False, -1)`.
+        # Allow `acquire(False, -1)`. `threading` defaults to -1, so code that forwards its arguments passes that.
         if timeout is not None and to_timeout(timeout) is not None:
             raise ValueError("blocking=False does not wait, so it cannot have a timeout")
         return self._acquisition(0.0, if_busy=False)
@@ -438,10 +473,11 @@ class Lock:
 
 
 class Acquisition:
-    """One call of `acquire` or a similar method.
+    """One call to `acquire` or a similar method.
 
-    The hold belongs to the caller that makes this object, and not to the task that awaits it.
-    `wait_for`, `gather` and `shield` await a coroutine in a task of their own, which then ends.
+    The hold belongs to the caller that creates this object, not the task that
+    awaits it. That's because `wait_for`, `gather` and `shield` await a
+    coroutine in a temporary task of their own.
     """
 
     def __init__(
@@ -450,30 +486,35 @@ class Acquisition:
         self._spec = spec
         self._registry = registry
         self._if_busy = if_busy
-        # This comes first, because an attempt has also failed if its call cannot even be made.
+        # Record the attempt first, so that it also counts as failed if `begin` raises.
         self._place = registry.note_attempt()
         self._call = begin()
         self._kept_leases = kept_while_waiting(holders_of(spec.names))
         self._guard: Guard | None = None
 
     def wait(self, is_for_block: bool = False) -> Any:
-        """Return the guard, or `if_busy`. After any exception, the caller must `cancel`."""
+        """Block, then return the guard or `if_busy`.
+
+        The caller must call `cancel` on any exception.
+        """
         hold_during(self._call, self._kept_leases)
         if not wait_at_most(self._call, SELF_WAIT_WARNING_DELAY, sleep_of_hub()):
             self._warn_if_thread_waits_for_itself()
         return self._keep(outcome_of(self._call), is_for_block)
 
     async def wait_async(self, is_for_block: bool = False) -> Any:
-        """`wait` as a coroutine, which cancels by itself.
+        """Async version of `wait`. Calls `cancel` itself on any exception.
 
-        It keeps the guard and returns it without an `await` in between. A task that awaited a future for the
-        guard could be cancelled after the lock has kept that, and would never receive it.
+        There's no `await` between registering the guard and returning it. If
+        the task awaited a future for the guard, it could be cancelled after the
+        guard was registered, and would never receive it.
         """
         import asyncio
 
         try:
             waiter = Caller()
-            # In `create_task(lock.acquire_async())`, the caller may go on and release its locks.
+            # Only check for deadlock if the caller is blocked. After `create_task(lock.acquire_async())`, it may carry
+            # on and release its locks.
             if self._place.caller.encloses(waiter):
                 hold_during(self._call, self._kept_leases)
             warning = asyncio.get_running_loop().call_later(
@@ -489,7 +530,10 @@ class Acquisition:
             raise
 
     def cancel(self) -> None:
-        """Stop waiting, or release the lock as unused. The program does not get the guard, so nothing else would."""
+        """Stop waiting, or release the lock as unused if we already have it.
+
+        The user never receives the guard, so nothing else would release it.
+        """
         self._call.cancel()
         if self._guard is not None:
             self._registry.remove(self._guard)
@@ -508,19 +552,19 @@ class Acquisition:
         return [holder for holder in holders if holder.thread == waiter.thread]
 
     def _warn_if_thread_waits_for_itself(self) -> None:
-        # We block the whole thread, so none of its tasks could release the lock either.
+        # We're blocking the whole thread, so none of its tasks can release the lock either.
         waiter = self._place.caller
         holders = self._holders_on_thread_of(waiter)
         if holders:
             is_other_task = waiter.task is not None and any(
                 [holder.task not in (None, waiter.task) for holder in holders]
             )
-            # The program has called a method of `Lock`, which has called `wait`.
+            # `stacklevel` skips `wait` and the `Lock` method that called it, to point at the user's code.
             self._warn(BLOCKED_LOOP_ADVICE if is_other_task else SELF_WAIT_ADVICE, stacklevel=5)
 
     def _warn_if_task_waits_for_itself(self, waiter: Caller) -> None:
-        # Another task that is still running can release the lock. What remains on this thread is the waiting
-        # task, tasks that have finished, and code outside of the event loop.
+        # Another running task can still release the lock. So only warn if the holder on this thread is the waiting task
+        # itself, a finished task, or code outside the event loop.
         holders = self._holders_on_thread_of(waiter)
         if any([holder.id == waiter.id or not holder.is_task or holder.is_finished_task() for holder in holders]):
             self._warn(SELF_WAIT_ADVICE, stacklevel=1)
@@ -533,29 +577,36 @@ class Acquisition:
 
 
 class GuardRegistry:
-    """The guards that one `Lock` object has handed out. It decides which `lock.release()` or the end of `with lock:` ends.
+    """The guards that one `Lock` object has handed out.
 
-    Python programmers write `lock.acquire()` without keeping the result, and `lock.release()` later. A dropped
-    guard releases its lock, so the `Lock` has to keep each guard alive, and to find the right one again. There
-    can be several at once, because threads share the object, and a read lock or a semaphore has many holders. A
-    caller only ever finds its own guards. One whose attempt has failed would otherwise end the hold of another,
-    by the usual `finally: lock.release()`.
+    Decides which guard to release on `lock.release()`, or at the end of
+    `with lock:`.
 
-    As in the table of `_lease.py`, each change is one operation of a dict, and readers make a copy.
+    Python programmers call `lock.acquire()`, discard the result, and call
+    `lock.release()` later. Dropping a guard releases its lock, so the `Lock`
+    has to keep each guard alive and find the right one later. There can be
+    several at once, because threads share the object, and read locks and
+    semaphores have many holders.
+
+    A caller only ever finds its own guards. Otherwise, after a failed attempt,
+    the usual `finally: lock.release()` would end another caller's hold.
+
+    As with `HELD` in `_lease.py`, each change is a single dict operation, and
+    readers work on a copy.
     """
 
     def __init__(self) -> None:
-        #: In the order of acquisition, each with whether `with lock:` has acquired it. Such a guard stays
-        #: until its block ends, even if it is released earlier. `__exit__` would otherwise take that of another.
+        #: Maps each guard, in acquisition order, to whether `with lock:` acquired it. Such a guard stays until its
+        #: block ends, even if it's released earlier. Otherwise `__exit__` would take another block's guard.
         self._guards: dict[Guard, bool] = {}
-        #: The latest attempt of each caller, unless it has succeeded.
+        #: Each caller's latest attempt, unless it succeeded.
         self._failed_attempts: dict[object, Place] = {}
         self._next_sweep = FIRST_SWEEP
 
     def note_attempt(self) -> Place:
-        """Note that the caller begins an acquisition. It counts as failed until its guard is added."""
+        """Record the start of an attempt. It counts as failed until `add`."""
         place = Place()
-        # Sweeping only when the dict has doubled keeps the average cost constant.
+        # Only sweep when the dict has doubled in size, to keep the amortised cost constant.
         if len(self._failed_attempts) >= self._next_sweep:
             for earlier in list(self._failed_attempts.values()):
                 if earlier.caller.is_gone():
@@ -566,7 +617,8 @@ class GuardRegistry:
 
     def add(self, guard: Guard, is_for_block: bool) -> None:
         self._failed_attempts.pop(guard._holding_caller().id, None)
-        # `guard.release()` does not tell us. Without this sweep, the dict would grow with every acquisition.
+        # `guard.release()` doesn't notify us, so sweep out released guards. Otherwise the dict would grow with every
+        # acquisition.
         for earlier, has_block in self._guards.copy().items():
             if not has_block and not earlier._needs_release():
                 self.remove(earlier)
@@ -583,23 +635,24 @@ class GuardRegistry:
         return any([guard._is_in_use() for guard in list(self._guards)])
 
     def guard_of_caller(self) -> Guard | None:
-        """The guard that `lock.release()` ends, and that `lock.is_held` describes."""
+        """Return the guard that `lock.release()` and `lock.is_held` refer to."""
         here = Place()
-        # A `release()` after a failed attempt is probably in its `finally`, and so has nothing to release.
+        # A `release()` after a failed attempt is probably in that attempt's `finally`, so it has nothing to release.
         failed_at = self._failed_attempts.get(here.caller.id)
         return _latest(
             list(self._guards),
             lambda guard: _belongs_to(guard, here, failed_at) and guard._needs_release(),
             lambda guard: failed_at is None and _is_left_to(guard, here) and guard._needs_release(),
-            # A guard that has ended already tells the caller how, for example by a shutdown.
+            # Fall back to a guard that has already ended, so the caller learns how it ended (a shutdown, for example).
             lambda guard: _belongs_to(guard, here, failed_at),
         )
 
     def take_guard_of_block(self, progress: list[Guard]) -> Guard:
-        """Remove the guard of the `with lock:` block that is ending.
+        """Remove and return the guard of the `with lock:` block that's ending.
 
-        It goes into `progress` first. A call that is repeated after a cancellation then finds the same guard,
-        where it would otherwise end a second block.
+        The guard is added to `progress` first. If the call is repeated after a
+        cancellation, it then finds the same guard instead of ending a second
+        block.
         """
         while not progress:
             guard = self._guard_of_block(Place())
@@ -607,7 +660,7 @@ class GuardRegistry:
                 raise RuntimeError("this block has not been entered")
             progress.append(guard)
             if self._guards.pop(guard, None) is None:
-                progress.clear()  # Another thread has had to guess, and has taken it.
+                progress.clear()  # Another thread had to guess its guard, and took this one.
         self.remove(progress[0])
         return progress[0]
 
@@ -617,9 +670,9 @@ class GuardRegistry:
             list(places),
             lambda guard: places[guard].is_in_generator_of(here),
             lambda guard: places[guard].caller.id == here.caller.id and places[guard].generator == here.generator,
-            # The program has passed the block on, for example in an `ExitStack`, so we have to guess. A hold
-            # that has ended comes first. If that is wrong, a lock stays held for too long, whereas the
-            # opposite mistake would free it under a block that is still running.
+            # The user has moved the block elsewhere, for example with an `ExitStack`, so we have to guess. Prefer an
+            # ended hold to one that's still in use. If that's wrong, a lock stays held too long, whereas the opposite
+            # mistake would release a lock while its block is still running.
             lambda guard: places[guard].caller.id == here.caller.id,
             lambda guard: not guard._is_in_use(),
             lambda guard: True,
@@ -627,7 +680,7 @@ class GuardRegistry:
 
 
 def _latest(guards: list[Guard], *rules: Callable[[Guard], bool]) -> Guard | None:
-    """The latest guard that the first rule accepts, or else the second, and so on."""
+    """Return the latest guard that matches a rule, trying the rules in order."""
     for accepts in rules:
         for guard in reversed(guards):
             if accepts(guard):
@@ -636,24 +689,25 @@ def _latest(guards: list[Guard], *rules: Callable[[Guard], bool]) -> Guard | Non
 
 
 def _belongs_to(guard: Guard, here: Place, failed_at: Place | None) -> bool:
-    """Whether the code at `here` has made this hold, or has begun its block."""
+    """Return whether the code at `here` acquired this guard or began its block."""
     owner = guard._owner()
 
     def is_owner(place: Place) -> bool:
-        # While a generator is suspended, its thread may serve another request.
+        # Match on the generator if there is one. While it's suspended, its thread may serve another request.
         return owner.caller.id == place.caller.id if owner.generator is None else owner.is_in_generator_of(place)
 
-    # Inside `with lock:`, a function may try the same lock, fail, and release it in a `finally`. A block
-    # releases its hold by itself, so it is safe to refuse that. Without a block we cannot refuse: a
-    # program may well acquire permits until that fails, and then release them.
+    # Inside `with lock:`, a function may try the same lock, fail, and release it in a `finally`. It's safe to refuse
+    # that release, because the block releases its own hold. Without a block we can't refuse: a program may well acquire
+    # permits until an attempt fails, and then release them.
     is_refused = guard._has_had_block() and failed_at is not None and is_owner(failed_at)
     return is_owner(here) and not is_refused
 
 
 def _is_left_to(guard: Guard, here: Place) -> bool:
-    """Whether a generator or a finished task may have acquired this hold for the code at `here`.
+    """Return whether this guard may have been acquired on behalf of `here`.
 
-    A fixture does that for a test, and one cell of a notebook for the next.
+    The acquirer would be a generator or a finished task. For example, a fixture
+    acquires a lock for a test, or one notebook cell for the next.
     """
     owner = guard._owner()
     if guard._has_had_block() or (owner.generator is not None and here.generator is not None):
@@ -663,7 +717,7 @@ def _is_left_to(guard: Guard, here: Place) -> bool:
 
 
 def _may_be_held(info: dict[str, Any]) -> bool:
-    # We say "free" only if we know it. A corrupt record may hide a holder, and so may a quorum whose state is unknown.
+    # Only report "free" if we're sure. A corrupt record may hide a holder, and so may a quorum whose state is unknown.
     return info["state"] in ("held", "unreadable", None)
 
 

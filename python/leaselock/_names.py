@@ -1,10 +1,15 @@
-"""Makes the names of locks, and the keys and fingerprints of `Once`, from a program's values.
+"""Builds lock names, and `Once` keys and fingerprints, from user values.
 
-A key decides whether work is skipped, so two mistakes are costly. If different calls get the same
-key, the second customer receives the receipt of the first and is never charged. If equal calls get
-different keys, a retry charges twice. Python turns any value into text without complaint, including
-`None` and objects that print their memory address. So this module accepts only values whose text
-identifies them, in every process, and refuses the others before any work runs.
+A key decides whether work is skipped, so two mistakes are costly:
+
+- If different calls get the same key, a second customer receives the first
+  customer's receipt and is never charged.
+- If equal calls get different keys, a retry charges twice.
+
+Python will convert any value to a string, including `None` and objects that
+print their memory address. This module only accepts values whose string
+form identifies them in every process. It rejects anything else before any
+work runs.
 """
 
 from __future__ import annotations
@@ -19,35 +24,35 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable, Collection, Mapping
 
-#: How Python prints an object that has no text of its own: `<shop.Order object at 0x7f3a…>`.
+#: Matches Python's default `repr` for objects, such as `<shop.Order object at 0x7f3a…>`.
 MEMORY_ADDRESS = r"<.* at 0x[0-9a-fA-F]+.*>"
 
 
 @without_annotations
 def escape(text: str | bytes) -> str:
-    """Escape any string into a valid part of a lock's name or a key.
+    """Escape any string for use as one part of a lock name or key.
 
-    A name is a path whose parts are separated by slashes. Use this for a part
-    that comes from user input, such as an email address or a URL. Different
-    strings never give the same part. An empty string raises `InvalidName`,
-    because it usually stands for a missing value, which many callers would
-    share.
+    A name is a path of slash-separated parts. Use this for any part that comes
+    from user input, such as an email address or a URL. Different strings never
+    give the same result. An empty string raises `InvalidName`, because it
+    usually means a missing value, and many callers would end up sharing the
+    name.
 
     >>> "pages/" + escape("https://example.com/a b")
     'pages/https=3A=2F=2Fexample.com=2Fa=20b'
 
-    The result has at most 150 bytes, because a long string is replaced by its
-    beginning and its SHA-256 digest. The Rust library and `leaselock escape`
-    give the same result.
+    The result is at most 150 bytes: a long string is replaced with a prefix of
+    it plus its SHA-256 digest. The Rust library and `leaselock escape` give the
+    same result.
 
     If a name has two escaped parts, put a slash between them. Otherwise "ab"
     and "c" would give the same name as "a" and "bc".
 
-    If you use a lock as a decorator, write `{url:escape}` in the lock's name to
+    When using a lock as a decorator, write `{url:escape}` in the lock's name to
     escape the function's `url` argument.
     """
     if isinstance(text, str):
-        # Python's text can contain lone surrogates, for example in file names.
+        # Python strings can contain lone surrogates, for example in file names.
         text = text.encode("utf-8", "surrogatepass")
     if not isinstance(text, bytes):
         raise TypeError(f"expected str or bytes, not {type(text).__name__}")
@@ -55,19 +60,20 @@ def escape(text: str | bytes) -> str:
 
 
 def refuse_missing_value(key: str) -> None:
-    """Raise `InvalidName` if the key has a word such as "None"."""
+    """Raise `InvalidName` if the key contains a word such as "None"."""
     checked(_leaselock.check_key(key))
 
 
 def check_key(key: str) -> None:
-    """Refuse a key that the program has built wrongly.
+    """Raise `InvalidName` if the key looks like it was built incorrectly.
 
-    We see only the finished text here, so we look for the traces of three mistakes: a field that
-    was never filled in, a missing value, and an object that has no text of its own.
+    We only see the final string, so we look for signs of three mistakes: a
+    template field that was never filled in, a missing value, and an object's
+    default `repr`.
     """
     import re
 
-    # Few keys have these brackets, and compiling a pattern takes longer than a payment.
+    # Check for the bracket first. Few keys have one, and compiling a regex takes longer than running a payment.
     if "{" in key and re.search(r"\{[A-Za-z_][^{}]*\}", key):
         raise InvalidName(f"only a decorator fills in {key!r}, so all callers would share one result: use an f-string")
     refuse_missing_value(key)
@@ -76,21 +82,22 @@ def check_key(key: str) -> None:
 
 
 class Template:
-    """A name or key with fields such as `{order}`, filled from a decorated function's arguments.
+    """A name or key with fields such as `{order}`.
 
-    It is stricter than `str.format`, because two different calls must never get the same key by
-    accident.
+    Fields are filled in from a decorated function's arguments. The rules are
+    stricter than `str.format`'s, because two different calls must never get the
+    same key by accident.
     """
 
     def __init__(self, text: str, parameters: Collection[str], function: str) -> None:
         import string
 
         self.text = text
-        # Each piece is a literal text, and the field after it with its format and conversion.
+        # Each piece is a tuple of (literal text, following field, format spec, conversion).
         self._pieces = list(string.Formatter().parse(text))
         self.fields = fields_of(text)
 
-        # Both mistakes are reported when the function is decorated, and not at its first call.
+        # Report both of these mistakes at decoration time, rather than on the first call.
         for name in self.fields:
             if name not in parameters:
                 raise ValueError(f"{text!r} names {name!r}, which is not an argument of {function}")
@@ -99,10 +106,12 @@ class Template:
                 raise ValueError(f"{text!r} needs a '/' between its fields: 1 and 23 would be the same as 12 and 3")
 
     def fill(self, arguments: Mapping[str, Any], check: Callable[[str], None] | None = None) -> str:
-        """The name for one call. Raises `InvalidName` if a value does not identify the work.
+        """Return the name for one call.
 
-        `check` gets the name without the texts that were escaped. Those come from users, who may
-        call themselves "None" or "j.null".
+        Raises `InvalidName` if a value doesn't identify the work.
+
+        `check` is passed the name with the escaped strings left out. Those come
+        from end users, who may call themselves "None" or "j.null".
         """
         import string
 
@@ -115,9 +124,9 @@ class Template:
             value, _ = string.Formatter().get_field(field, (), arguments)
             text = self._text_of(field, value, spec or "", conversion)
 
-            # In "{a}/{b}", the values ("x/y", "z") and ("x", "y/z") would give the same key. That
-            # cannot happen if each text ends where its separator first occurs. Numbers, dates and
-            # UUIDs end by their own form, and the last field ends with the key.
+            # In "{a}/{b}", the values ("x/y", "z") and ("x", "y/z") would give the same key. To prevent that, each
+            # value must end at the first occurrence of the separator that follows it. Numbers, dates and UUIDs are
+            # exempt because they're self-delimiting, and so is the last field, which ends with the key.
             later = self._pieces[index + 1 :]
             is_free_text = conversion or spec == "escape" or not has_fixed_form(value)
             if is_free_text and any(piece[1] is not None for piece in later):
@@ -132,7 +141,7 @@ class Template:
         return filled
 
     def _text_of(self, field: str, value: Any, spec: str, conversion: str | None) -> str:
-        """The text for one field, which is written `{field!conversion:spec}` in the template."""
+        """Format the value for one `{field!conversion:spec}` in the template."""
         import datetime
         import enum
         import pathlib
@@ -140,29 +149,29 @@ class Template:
         import string
 
         if isinstance(value, enum.Enum) and not conversion:
-            value = value.value  # The text of a member differs between versions of Python.
+            value = value.value  # A member's string form varies between Python versions.
         if value is None:
             raise self._refusal(field, "is None", "check for the missing value before the call")
         if spec == "escape" and isinstance(value, (str, bytes)) and value:
-            # Users may write anything, even "None". But JavaScript sends these for a missing value.
+            # End users may enter anything, even "None". But JavaScript clients send these strings for a missing value.
             whole = value.decode("latin-1") if isinstance(value, bytes) else value
             if whole in ("undefined", "null", "[object Object]"):
                 raise self._refusal(field, f"is {value!r}", "correct the client, which sends a missing value")
             return escape(value)
         if isinstance(value, datetime.datetime) and value.tzinfo and not (spec or conversion):
-            value = value.astimezone(datetime.timezone.utc)  # One instant has many texts.
+            value = value.astimezone(datetime.timezone.utc)  # The string form depends on the time zone.
         if isinstance(value, pathlib.PurePath) and not conversion:
-            value = value.as_posix()  # With backslashes, Windows would get another name than Linux.
+            value = value.as_posix()  # Backslashes would give Windows a different name from Linux.
         if conversion:
             value = string.Formatter().convert_field(value, conversion)
         elif not (has_fixed_form(value) or isinstance(value, (str, pathlib.PurePath))):
-            # The text of another type may differ for equal values, as with sets and floats, or be
-            # equal for different ones. With a conversion, the program has vouched for it.
+            # For other types, equal values may have different string forms (as with sets and floats), or different
+            # values may share one. An explicit conversion means that the user has vouched for the string form.
             advice = f"name its id, as in {{{field}.id}}, or write {{{field}!s}} if its str() is its id"
             raise self._refusal(field, f"is a {type(value).__name__}, whose string form may not identify it", advice)
 
         text = format(value, "" if spec == "escape" else spec)
-        # A missing value may have become text before it reached us.
+        # A missing value may have been converted to a string before it reached us.
         if text.strip() in ("", "None"):
             raise self._refusal(field, f"is {text!r}", "check for the missing value before the call")
         if re.search(MEMORY_ADDRESS, text):
@@ -174,7 +183,7 @@ class Template:
 
 
 def fields_of(text: str) -> list[str]:
-    """The arguments that a template names: `order` for `pay/{order.id}`."""
+    """Return the arguments a template uses, such as `order` for `pay/{order.id}`."""
     import string
 
     fields = [field for _, field, _, _ in string.Formatter().parse(text) if field is not None]
@@ -182,7 +191,10 @@ def fields_of(text: str) -> list[str]:
 
 
 def has_fixed_form(value: Any) -> bool:
-    """Whether it is an integer, a date or a UUID, whose text is the same in every process."""
+    """Return whether `value` is an integer, a date or a UUID.
+
+    These have the same string form in every process.
+    """
     import datetime
     import numbers
     import uuid
@@ -191,9 +203,10 @@ def has_fixed_form(value: Any) -> bool:
 
 
 def fingerprint_json(request: Any) -> str:
-    """A request as JSON, which the library makes canonical and digests.
+    """Return a request as JSON, for the Rust library to canonicalise and hash.
 
-    `json.dumps` alone would not do, because it cannot write a `Decimal` as a number.
+    We can't just use `json.dumps`, because it can't write a `Decimal` as a
+    number.
     """
     import decimal
     import json
@@ -204,7 +217,7 @@ def fingerprint_json(request: Any) -> str:
         for key, value in request.items():
             name = fingerprint_json(key)
             members.append((name if name.startswith('"') else json.dumps(name)) + ":" + fingerprint_json(value))
-        # The library sorts too, but not JSON that has no canonical form.
+        # The Rust library sorts members too, except in JSON that has no canonical form.
         return "{" + ",".join(sorted(members)) + "}"
     if isinstance(request, (list, tuple)):
         return "[" + ",".join(map(fingerprint_json, request)) + "]"
@@ -218,9 +231,10 @@ def fingerprint_json(request: Any) -> str:
 
 
 def _plain(value: Any) -> Any:
-    """What stands in a fingerprint for a value that JSON lacks.
+    """Convert a value that JSON doesn't support, for use in a fingerprint.
 
-    There is no fallback to `str` or `repr`, which could differ for equal requests.
+    There's no fallback to `str` or `repr`, which could differ for equal
+    requests.
     """
     import dataclasses
     import enum
@@ -228,13 +242,13 @@ def _plain(value: Any) -> Any:
 
     if isinstance(value, enum.Enum):
         return value.value
-    if isinstance(value, numbers.Integral):  # An integer of NumPy.
+    if isinstance(value, numbers.Integral):  # A NumPy integer.
         return int(value)
     if has_fixed_form(value):
         return str(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)
-    if hasattr(value, "model_dump"):  # A model of pydantic.
+    if hasattr(value, "model_dump"):  # A pydantic model.
         return value.model_dump()
     raise TypeError(
         f"a fingerprint cannot contain a {type(value).__name__}: use strings, numbers, dates, UUIDs, "

@@ -1,4 +1,4 @@
-"""The classes that read and write the program's own objects: `Objects` without a lock, `Fence` and `Claimed` under one."""
+"""Access to the user's own objects: `Objects` works without a lock, `Fence` and `Claimed` under one."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ if TYPE_CHECKING:
 @public
 @created_by("an Objects", "call store.objects()", BaseStore)
 class Objects:
-    """Reads and writes your own objects (files) in a store. Created by
-    `Store.objects`. A path is the object's key below the store's URL and
-    prefix, exactly as you write it. One that cannot be a key, such as `a//b`,
-    raises `InvalidName`. To write objects that a lock protects, use
+    """Reads and writes your own objects (files) in a store.
+
+    Created by `Store.objects`. To write objects that a lock protects, use
     `Guard.fence` instead.
+
+    A path is the object's key below the store's URL and prefix, and is used
+    exactly as given. A path that isn't a valid key, such as `a//b`, raises
+    `InvalidName`.
     """
 
     __slots__ = ("__weakref__", "_allow_padding", "_store")
@@ -33,41 +36,54 @@ class Objects:
         self._allow_padding = allow_padding
 
     def read(self, path: str) -> bytes | None:
-        """Reads an object. Returns bytes, or None if there is none."""
+        """Return an object's content as bytes, or None if it doesn't exist."""
         return wait(self._handle().read(path))
 
     def read_async(self, path: str) -> Coroutine[Any, Any, bytes | None]:
-        """`read` as a coroutine."""
+        """Async version of `read`."""
         return wait_async(self._handle().read(path))
 
     def put_new(self, path: str, data: Bytes) -> None:
-        """Creates an object, without a lock. Raises `AlreadyExists` if it exists."""
+        """Create an object without taking a lock.
+
+        Raises `AlreadyExists` if the object exists.
+        """
         wait(self._handle().put_new(path, to_bytes(data)))
 
     def put_new_async(self, path: str, data: Bytes) -> Coroutine[Any, Any, None]:
-        """`put_new` as a coroutine."""
+        """Async version of `put_new`."""
         return wait_async(self._handle().put_new(path, to_bytes(data)))
 
     def update(self, path: str, change: Callable[[bytes | None], Bytes | None]) -> bytes | None:
-        """Updates an object with optimistic concurrency, without a lock. It calls
-        `change` with the content (bytes, or None if there is no object), and
-        writes the bytes that `change` returns. If another process has written
-        in between, it retries, so `change` may be called several times. If
-        `change` returns None, nothing is written. On S3 the content must be
-        JSON, as for a `Fence`.
+        """Update an object using optimistic concurrency instead of a lock.
 
-        Returns what was written. Raises `Conflict` if other processes keep
-        changing the object before this call can write it. After `Unconfirmed`
-        the change may have been applied, so do not repeat it blindly: a counter
-        could count twice. Do not use this method on objects that are also
-        written through a `Fence`.
+        Reads the object, passes its content to `change`, and writes the result.
+        If another process wrote the object in between, the update is retried,
+        so `change` may be called several times.
 
-        **If one writer changes an object with `update`, all must, or a change
-        can be applied twice.** Another client's write, even a conditional one,
-        erases the metadata by which `update` recognises its own, unless that
-        client passes on the metadata that it has read. The Node.js package has
-        no `update`, so if it writes the object too, use a lock and a fence in
-        all programs.
+        **If one writer uses `update` on an object, all writers must, or a
+        change can be applied twice.** `update` recognises its own write by the
+        object's metadata. Any other client's write, even a conditional one,
+        erases that metadata unless the client copies it from the version it
+        read. The Node.js package has no `update`, so if it also writes the
+        object, use a lock and a fence in every program.
+
+        Don't use this method on objects that are also written through a
+        `Fence`.
+
+        Args:
+        - `path`: the object to update.
+        - `change`: takes the current content (bytes, or None if the object
+          doesn't exist). Returns the bytes to write, or None to write nothing.
+          On S3 the content must be JSON, as for a `Fence`.
+
+        Returns the content that was written.
+
+        Raises:
+        - `Conflict`: other processes kept changing the object before this call
+          could write it.
+        - `Unconfirmed`: the change may have been applied. Don't retry blindly,
+          or a counter could be incremented twice.
         """
         step = wait(self._handle().update(path))
         while isinstance(step, PausedUpdate):
@@ -77,8 +93,9 @@ class Objects:
     def update_async(
         self, path: str, change: Callable[[bytes | None], Bytes | None]
     ) -> Coroutine[Any, Any, bytes | None]:
-        """`update` as a coroutine. It calls `change`, an ordinary function, on
-        another thread.
+        """Async version of `update`.
+
+        `change` is still an ordinary function, and runs on another thread.
         """
         first_call = self._handle().update(path)
 
@@ -103,7 +120,7 @@ def _resume(update: PausedUpdate, new: Bytes | None) -> Call[PausedUpdate | byte
 
 
 def destination_of_fence(own_store: BaseStore, objects: object, headers: Any, metadata: Any) -> Any:
-    """The arguments of `Guard.fence`, as the native core takes them."""
+    """Convert the arguments of `Guard.fence` to the form that the Rust core expects."""
     if objects is None:
         objects = Objects(own_store)
     if not isinstance(objects, Objects):
@@ -114,19 +131,20 @@ def destination_of_fence(own_store: BaseStore, objects: object, headers: Any, me
 @public
 @created_by("a Fence", "call guard.fence()", (FenceHandle, Failure))
 class Fence:
-    """Writes objects to a store in a way that is safe against former holders
-    of the lock. Created by `Guard.fence`.
+    """Writes objects so that a former lock holder can't overwrite them.
+
+    Created by `Guard.fence`.
 
     A process can freeze, lose its lock without noticing, and write when it
-    wakes up. A fence therefore marks each object with the guard's fencing
-    token, a number that increases with each new holder. It refuses to replace
-    an object that is marked with a larger token. An object is protected
-    only if every holder writes it through a fence.
+    wakes up. To prevent that, a fence marks each object with the guard's
+    fencing token, a number that increases with each new holder, and refuses to
+    replace an object marked with a larger token. An object is protected only if
+    every holder writes it through a fence.
 
-    On S3, `claim`, `put` and `put_fenced` add whitespace to the content. So
-    they raise `InvalidOptions` unless that is a JSON object or array, or JSON
-    Lines of them. Write other files under new names with `put_new`, or see
-    `allow_padding` in `Store.objects`.
+    On S3, `claim`, `put` and `put_fenced` pad the content with whitespace. They
+    therefore raise `InvalidOptions` unless the content is a JSON object or
+    array, or JSON Lines of those. For other formats, write each file under a
+    new name with `put_new`, or see `allow_padding` in `Store.objects`.
     """
 
     __slots__ = ("__weakref__", "_handle")
@@ -136,42 +154,44 @@ class Fence:
 
     @property
     def token(self) -> int:
-        """The fencing token with which this fence marks the objects that it
-        writes.
-        """
+        """The fencing token that this fence marks objects with."""
         return checked(self._handle.token)
 
     def put_new(self, path: str, data: Bytes) -> None:
-        """Creates an object. Raises `AlreadyExists` if it exists."""
+        """Create an object. Raises `AlreadyExists` if the object exists."""
         wait(self._handle.put_new(path, to_bytes(data)))
 
     def put_new_async(self, path: str, data: Bytes) -> Coroutine[Any, Any, None]:
-        """`put_new` as a coroutine."""
+        """Async version of `put_new`."""
         return wait_async(self._handle.put_new(path, to_bytes(data)))
 
     def put_fenced(self, path: str, data: Bytes) -> None:
-        """Writes an object, and replaces whatever you or an earlier holder of the
-        lock have written there. Raises `Fenced` and writes nothing if a later
-        holder has already written it. If the new content depends on the old,
-        use `claim` instead.
+        """Write an object, replacing what you or an earlier holder wrote.
+
+        If the new content depends on the old, use `claim` instead.
+
+        Raises `Fenced`, and writes nothing, if a later holder of the lock has
+        already written the object.
         """
         wait(self._handle.put_fenced(path, to_bytes(data)))
 
     def put_fenced_async(self, path: str, data: Bytes) -> Coroutine[Any, Any, None]:
-        """`put_fenced` as a coroutine."""
+        """Async version of `put_fenced`."""
         return wait_async(self._handle.put_fenced(path, to_bytes(data)))
 
     def claim(self, path: str) -> Claimed:
-        """Reads an object and marks it with this guard's token, so that earlier
-        holders can no longer write it. Returns a `Claimed` with its content.
-        Use `claim` when the new content depends on the old. A former holder
-        that is still running cannot change the object between your read and
-        your write.
+        """Read an object, and stop earlier holders from writing it.
+
+        Marks the object with this guard's token, and returns a `Claimed` with
+        its content.
+
+        Use this when the new content depends on the old. A former holder that's
+        still running can't change the object between your read and your write.
         """
         return Claimed(wait(self._handle.claim(path)))
 
     def claim_async(self, path: str) -> Coroutine[Any, Any, Claimed]:
-        """`claim` as a coroutine."""
+        """Async version of `claim`."""
         return wait_and_convert(self._handle.claim(path), Claimed)
 
     def __reduce__(self) -> NoReturn:
@@ -181,9 +201,10 @@ class Fence:
 @public
 @created_by("a Claimed", "call fence.claim(path)", ClaimedHandle)
 class Claimed:
-    """An object in the store that your guard has claimed with `Fence.claim`.
-    Read its content from `data`, and change it with `put`. Earlier holders
-    of the lock can no longer write it through their fences.
+    """An object that your guard has claimed with `Fence.claim`.
+
+    Read its content from `data`, and change it with `put`. Earlier holders of
+    the lock can no longer write the object through their fences.
     """
 
     __slots__ = ("__weakref__", "_handle")
@@ -203,23 +224,26 @@ class Claimed:
 
     @property
     def data(self) -> bytes | None:
-        """The object's content as bytes, or None if it has never been written.
+        """The object's content as bytes, or None if it was never written.
+
         Raises `RuntimeError` while a `put` is in progress.
         """
         return checked(self._handle.data)
 
     def put(self, data: Bytes) -> None:
-        """Replaces the object's content. Raises `Fenced` and writes nothing if a
-        later holder of the lock has claimed the object since.
+        """Replace the object's content.
 
-        After `Unconfirmed`, the content may have been written. In a bucket, you
-        also get that if another program has overwritten or deleted the object.
-        The message then says so, and you have to claim the object again.
+        Raises:
+        - `Fenced`: a later holder of the lock has since claimed the object.
+          Nothing was written.
+        - `Unconfirmed`: the content may have been written. In a bucket, this is
+          also raised if another program overwrote or deleted the object. In
+          that case the message says so, and you must claim the object again.
         """
         wait(self._handle.put(to_bytes(data)))
 
     def put_async(self, data: Bytes) -> Coroutine[Any, Any, None]:
-        """`put` as a coroutine."""
+        """Async version of `put`."""
         return wait_async(self._handle.put(to_bytes(data)))
 
     def __reduce__(self) -> NoReturn:
@@ -227,7 +251,7 @@ class Claimed:
 
 
 def _pickling_error(what: str) -> TypeError:
-    # A copy in another process would write with the same token, so the store could not tell the two apart.
+    # A copy in another process would write with the same token, so the store couldn't tell the two writers apart.
     return TypeError(
         f"{what} belongs to its process: let the tasks return their data and write it here, pass guard.token to "
         "them, or get a lease and a fence in each process"

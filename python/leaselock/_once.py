@@ -1,14 +1,15 @@
-"""The class `Once` of `Store.once` and `Store.once_per`: work that runs once for each key.
+"""`Once`, returned by `Store.once` and `Store.once_per`: work that runs once per key.
 
-A *claim* of the key returns either the recorded result, or a `Run` that holds the lease of the key.
-This module calls the program's work in between, by three rules:
+A call starts by *claiming* the key, which returns either the recorded result or a `Run` that holds the key's lease.
+Given a `Run`, this module calls the user's function, following three rules:
 
-- Work that has returned is recorded as done, even if the caller is cancelled at that moment.
-  Otherwise the next caller would, for example, charge a card again. Only in the microseconds in
-  which we look whether it has really finished does a Ctrl-C count as an interruption of the work.
-- Work that has raised, or may not have finished, is not recorded, and its caller gets an exception.
-  Its run ends at once, so that the next caller need not wait for the lease to expire.
-- Only work that was called is an attempt. So we prepare the call first, and then pass it to `Run._attempt`.
+- If the work returns, record it as done, even if the caller is cancelled at that moment. Otherwise the next caller
+  would repeat it, and might charge a card twice. The one gap is the few microseconds in which we check that the work
+  has really finished: a Ctrl-C there counts as interrupting the work.
+- If the work raises or may not have finished, don't record it as done, and raise an exception to the caller. End the
+  run immediately, so the next caller doesn't have to wait for the lease to expire.
+- Count an attempt only if the work was actually called. That's why we prepare the call first, and then pass it to
+  `Run._attempt`.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
 
 
 class EarlierSuccess(dict):  # type: ignore[type-arg]
-    """The dict that `Once.start` returns for work that is done. It explains why `with` refuses it."""
+    """The dict that `Once.start` returns if the work is already done. Raises a helpful error if used in `with`."""
 
     def __enter__(self, *_: object) -> None:
         raise TypeError(
@@ -59,9 +60,9 @@ class EarlierSuccess(dict):  # type: ignore[type-arg]
 class Once:
     """Work that runs once per key. Created by `Store.once` or `Store.once_per`.
 
-    Pass your function to `run`, or decorate the function with this object. The
-    first call that succeeds records its result in the store. Later calls with
-    the same key get that result without running the work.
+    Pass your function to `run`, or use this object as a decorator. The first
+    call that succeeds records its result in the store. Later calls with the
+    same key return that result without running the work.
     """
 
     def __init__(
@@ -69,32 +70,33 @@ class Once:
     ) -> None:
         self._store = store
         self._key = to_name(key)
-        # The arguments `schedule` and `timezone` of `Store.once_per`.
+        # The `schedule` and `timezone` arguments of `Store.once_per`.
         self._schedule = schedule
         self._options = Options(options, ONCE_OPTIONS)
         self._fingerprint = self._options.get("fingerprint")
-        # Whether the decorator has made the key from a template.
+        # True if the decorator built the key from a template.
         self._is_filled_in = False
 
-        # With only one of the two, results would not come back equal. The program would find that out
-        # only after its work has run.
+        # With only one of the two, results wouldn't round-trip. Fail now, or the user would find out only after the
+        # work had run.
         if (self._options.get("encode") is None) != (self._options.get("decode") is None):
             raise TypeError("pass both encode and decode, so that later callers get the same result")
 
     @property
     def key(self) -> str:
-        """The key of the work."""
+        """The key that identifies the work."""
         return self._key
 
     def inspect(self) -> dict[str, Any]:
-        """Reads from the store whether the work is running or done, and the
-        history of its runs. Returns a dict with the fields of
-        `leaselock show --json`.
+        """Read the key's current state and run history from the store.
+
+        Returns a dict with the same fields as `leaselock show --json`, which
+        show whether the work is running or done.
         """
         return wait(self._handle().inspect())
 
     def inspect_async(self) -> Coroutine[Any, Any, dict[str, Any]]:
-        """`inspect` as a coroutine."""
+        """Async version of `inspect`."""
         return wait_async(self._handle().inspect())
 
     def break_lease(
@@ -106,10 +108,13 @@ class Once:
         reason: str | None = None,
         by: str | None = None,
     ) -> BreakOutcome:
-        """Lets another caller run the work when the current run hangs. A run holds
-        a lock on its key, and this method takes that lock away. The parameters
-        are those of `Lock.break_lease`. This method never erases a success. If
-        the run has already finished, the method raises `NotHeld`.
+        """Break the lease of a hung run, so another caller can run the work.
+
+        A run holds a lock on its key, and this method takes that lock away. It
+        never erases a success. The parameters are the same as for
+        `Lock.break_lease`.
+
+        Raises `NotHeld` if the run has already finished.
         """
         return wait(self._handle().break_lease(operator_request("holder", expect, force, reason, by), now))
 
@@ -122,81 +127,86 @@ class Once:
         reason: str | None = None,
         by: str | None = None,
     ) -> Coroutine[Any, Any, BreakOutcome]:
-        """`break_lease` as a coroutine."""
+        """Async version of `break_lease`."""
         return wait_async(self._handle().break_lease(operator_request("holder", expect, force, reason, by), now))
 
     def forget(
         self, *, expect: int | None = None, force: bool = False, reason: str | None = None, by: str | None = None
     ) -> dict[str, Any]:
-        """Erases the recorded success, so that the next caller runs the work
-        again. As `expect`, pass the fencing token of the run that succeeded,
-        which `inspect` shows. Or pass `force=True` to erase any run's success.
-        `reason` and `by` record in the key's history why you do this and who
-        you are.
+        """Erase the recorded success, so the next caller runs the work again.
 
-        If the key has failed instead, this resets its attempt count, and
-        `expect` is the token of its last failure.
+        If the key has failed instead, this resets its attempt count.
 
-        Returns what was erased: the fields of `inspect()["done"]` for a
-        success, and the number of failed `attempts`. Raises `NotHeld` if there
-        is neither, or if the work is running.
+        Args:
+        - `expect`: the fencing token of the successful run, as shown by
+          `inspect`. For a failed key, the token of its last failure.
+        - `force`: pass True instead of `expect` to erase any run's success.
+        - `reason`, `by`: why you're doing this and who you are. Both are
+          recorded in the key's history.
+
+        Returns a dict describing what was erased: the fields of
+        `inspect()["done"]` for a success, and the number of failed `attempts`.
+
+        Raises `NotHeld` if the key has neither a success nor failed attempts,
+        or if the work is running.
         """
         return wait(self._handle().forget(operator_request("result", expect, force, reason, by)))
 
     def forget_async(
         self, *, expect: int | None = None, force: bool = False, reason: str | None = None, by: str | None = None
     ) -> Coroutine[Any, Any, dict[str, Any]]:
-        """`forget` as a coroutine."""
+        """Async version of `forget`."""
         return wait_async(self._handle().forget(operator_request("result", expect, force, reason, by)))
 
     def run(self, work: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
         """Call `work` with the arguments, unless it has already succeeded.
 
-        Returns the result of `work`, or the result that an earlier call with
-        this key has recorded.
+        Returns the result of `work`, or the result recorded by an earlier call
+        with this key.
 
         If `work` raises an exception, the next caller runs it again. If `work`
-        returns, it counts as done, even if its result cannot be stored. The
-        exception is a result that shows that the work may not have finished,
-        such as a future, a running process or a generator: it raises
-        `TypeError`. With the `encode` option, a generator or another lazy
-        iterator is consumed instead, as part of the work.
+        returns, it counts as done, even if its result can't be stored.
 
-        Commit inside `work`. If it writes into a database transaction that is
-        rolled back after this call, its writes are gone, but the key stays done
+        However, a result that shows the work may be unfinished, such as a
+        future, a running process or a generator, raises `TypeError` and doesn't
+        count as done. With the `encode` option, a generator or other lazy
+        iterator is instead consumed as part of the work.
+
+        Execution is at-least-once, as long as a caller retries: if this process
+        dies after the work but before the success is recorded, the next caller
+        runs the work again. So when you call a payment provider, for example,
+        pass the key as the idempotency key.
+
+        Commit inside `work`. If `work` writes to a database transaction that's
+        rolled back after this call, the writes are lost, but the key stays done
         and every retry gets the old result.
 
-        The result is stored as JSON of at most 64 KiB, and must be equal to
-        what a JSON round trip makes of it. A `Decimal`, for example, is not.
-        For such a result, pass `encode` and `decode` to `Store.once`. Without
-        them, `work` is refused with `TypeError` before it runs if its
-        annotation shows such a result. Later calls get plain types, such as a
-        `str` for a member of a `StrEnum`.
-
-        If this process dies after the work but before its success is recorded,
-        the next caller runs the work again, so execution is at-least-once, as
-        long as a caller retries. Pass the key to a payment provider, for
-        example, as the idempotency key.
+        The result is stored as at most 64 KiB of JSON, and must compare equal
+        after a JSON round trip. Later calls get plain types, such as a `str`
+        for a `StrEnum` member. For a result that doesn't round-trip, such as a
+        `Decimal`, pass `encode` and `decode` to `Store.once`. If you don't, and
+        the return annotation of `work` shows such a type, the call raises
+        `TypeError` before running the work.
 
         Raises:
-        - `ResultMissing`: the work is done, but its result was not stored,
-          or `decode` failed on it.
+        - `ResultMissing`: the work is done, but its result wasn't stored, or
+          `decode` failed on it.
         - `FingerprintMismatch`: the key has already succeeded with a different
           `fingerprint`.
-        - `Timeout`: another process is running the work, and has not finished
-          after you have waited for `timeout` seconds, or when the period ends.
-        - `GaveUp`: `max_attempts` attempts were unsuccessful.
-        - `Lost`: the lease was lost, and another run has taken its place.
-        - `Unconfirmed`: the work is done, but the store has not confirmed its
-          success within `record_timeout`. Call this key again through the same
-          `Store`, which records the result and returns it without running the
-          work. Until then, another process may run it.
-        - `Deadlock`: the call comes from the work of the same key while that
-          work holds its lease, or would wait forever for a lock with that name
-          which is held around it.
+        - `Timeout`: another process is still running the work after `timeout`
+          seconds, or when the period ends.
+        - `GaveUp`: the key has had `max_attempts` unsuccessful attempts.
+        - `Lost`: the lease was lost, and another run has taken over.
+        - `Unconfirmed`: the work is done, but the store didn't confirm the
+          success within `record_timeout`. Repeat the call with this key on the
+          same `Store`, which records and returns the result without running the
+          work. Until then, another process may run the work.
+        - `Deadlock`: called from this key's own work while that work holds its
+          lease, or the call would wait forever because the enclosing code holds
+          a lock with the same name.
 
-        If one of these is raised after `work` has returned, its `has_result` is
-        True, and its `result` is the value that `work` returned.
+        If one of these is raised after `work` has returned, the exception's
+        `has_result` is True, and its `result` is the return value of `work`.
         """
         import functools
 
@@ -207,16 +217,17 @@ class Once:
     async def run_async(
         self, work: Callable[P, Awaitable[T] | Future[T]], /, *arguments: P.args, **named: P.kwargs
     ) -> T:
-        """`run` for a coroutine function.
+        """Async version of `run`, for a coroutine function.
 
-        If the lease is lost, cancel `work` and raise `Lost`. Work that was
-        cancelled does not count as done, even if it catches the cancellation
-        and returns. If `work` returns an asyncio or `concurrent.futures`
-        future, the call waits for that too.
+        If the lease is lost, this cancels `work` and raises `Lost`. Cancelled
+        work doesn't count as done, even if it catches the cancellation and
+        returns. If `work` returns an asyncio or `concurrent.futures` future,
+        the call waits for that future too.
 
-        A cancellation does not stop a thread that `work` awaits, as with
-        `asyncio.to_thread`, so a retry can overlap with that thread. For
-        blocking work, write `await asyncio.to_thread(once.run, work)` instead.
+        Cancellation doesn't stop a thread that `work` is awaiting, for example
+        through `asyncio.to_thread`, so a retry can overlap with that thread.
+        For blocking work, use `await asyncio.to_thread(once.run, work)`
+        instead.
         """
         import functools
 
@@ -225,17 +236,21 @@ class Once:
         return await self._for_call(self.key, arguments, named)._run_async(lambda _: call)
 
     def start(self) -> Run | dict[str, Any]:
-        """Starts an attempt at the work. Use it instead of `run` if your work is
-        not a single function.
+        """Start an attempt at the work.
 
-        If the work is still to be done, this returns a `Run`: do the work, and
-        then call `Run.finish`. If the work has already succeeded, this returns
-        a dict about the run that succeeded: `result` is what that run returned,
-        `token` is its fencing token, and `at` is the time of the success, as an
-        RFC 3339 string.
+        Use this instead of `run` if your work isn't a single function.
+
+        If the work still needs doing, returns a `Run`. Do the work, then call
+        `Run.finish`.
+
+        If the work has already succeeded, returns a dict describing the
+        successful run:
+        - `result`: what that run returned.
+        - `token`: its fencing token.
+        - `at`: when it succeeded, as an RFC 3339 string.
 
         Raises `Timeout`, `FingerprintMismatch`, `GaveUp`, `ResultMissing` and
-        `Deadlock` as `run` does.
+        `Deadlock` in the same cases as `run`.
         """
         claim = self._claim()
         try:
@@ -245,7 +260,7 @@ class Once:
             raise
 
     async def start_async(self) -> Run | dict[str, Any]:
-        """`start` as a coroutine."""
+        """Async version of `start`."""
         from ._asyncio import await_turn
 
         claim = self._claim()
@@ -263,30 +278,38 @@ class Once:
         def __call__(self, work: Callable[..., T]) -> Callable[..., T]: ...  # type: ignore[overload-cannot-match]
 
     def __call__(self, work: Callable[..., T]) -> Callable[..., T]:
-        """Decorate a function or a coroutine function: it runs as in `run`.
+        """Decorate a function or coroutine function to behave as in `run`.
 
-        `{order}` in the key stands for the call's `order` argument. It must be
-        a string, an integer, a date, a UUID, a path or an enum member. None, an
-        empty string and other objects raise `InvalidName` before the work runs,
-        because different calls could share their key. `{order.id}` takes an
-        attribute, `{order!s}` trusts `str(order)`, and `{url:escape}` applies
-        `leaselock.escape`.
+        The key is a template, in which `{order}` stands for the call's `order`
+        argument. The argument must be a string, integer, date, UUID, path or
+        enum member. None, an empty string or any other object raises
+        `InvalidName` before the work runs, because different calls could end up
+        sharing a key. A field can also take these forms:
+        - `{order.id}` uses an attribute.
+        - `{order!s}` trusts `str(order)`.
+        - `{url:escape}` applies `leaselock.escape`.
 
-        Arguments that the key does not name are not compared, unless the
-        `fingerprint` function returns them. If the key names none of them and
-        there is no fingerprint, you get a `RuntimeWarning`. If `work` has a
-        `guard` parameter, it receives the `Run`, with its `key`, its `token`,
-        its `attempt` and `check()`. Put `guard` first, so that type checkers
-        keep the types of the other arguments.
+        Arguments that aren't in the key aren't compared between calls, unless
+        the `fingerprint` function returns them. If the key uses none of the
+        arguments and there's no fingerprint, you get a `RuntimeWarning`.
 
-        Put this decorator below one that registers the function, and above one
-        that checks its types, or commits, saves or flushes after it. One below
-        ours must not add or move arguments, or we would make the key from the
-        wrong ones. So unless it comes from `contextlib` or tenacity, a call
-        raises `TypeError` if it passes an argument besides `self` or `cls` by
-        position and leaves a positional parameter to its default. To avoid
-        that, pass the key's fields as keyword arguments, or all arguments if
-        there is a `fingerprint`.
+        If `work` has a `guard` parameter, it's passed the `Run`, which provides
+        `key`, `token`, `attempt` and `check()`. Put `guard` first, so that type
+        checkers keep the types of the other arguments.
+
+        Put this decorator below any decorator that registers the function. Put
+        it above any that checks the function's types, or that commits, saves or
+        flushes afterwards.
+
+        A decorator below this one must not add or move arguments, or the key
+        would be built from the wrong values. As a precaution, if that decorator
+        isn't from `contextlib` or tenacity, a call raises `TypeError` when it
+        does both of the following:
+        - passes an argument other than `self` or `cls` by position
+        - leaves a positional parameter at its default
+
+        To avoid the error, pass the key's fields as keyword arguments. With a
+        `fingerprint`, pass all arguments that way.
         """
         import warnings
 
@@ -296,7 +319,7 @@ class Once:
         self._check_result_type(work)
         template = decorated.template(self.key)
         fingerprint = self._fingerprint
-        # A fixed value would be the same for every call, and so could never tell two apart.
+        # A constant fingerprint would be the same for every call, so it could never detect a mismatch.
         if fingerprint is not None and not callable(fingerprint):
             raise TypeError(
                 "a decorator's fingerprint must be a function of the arguments, "
@@ -312,7 +335,7 @@ class Once:
         check = None if self._options.get("trust_key") else refuse_missing_value
 
         def once_for(arguments: Any, named: Any) -> Once:
-            # The annotation may name a class that did not exist yet when the function was decorated.
+            # Check again: the annotation may name a class that didn't exist yet when the function was decorated.
             self._check_result_type(work)
             [key] = decorated.fill([template], arguments, named, check)
             if fingerprint is not None:
@@ -333,30 +356,31 @@ class Once:
     def __reduce__(self) -> tuple[Any, ...]:
         import functools
 
-        # With `pickled_call`, the store would be an argument, which `deepcopy` copies. A store in memory refuses that.
+        # Don't use `pickled_call`: it would make the store an argument, which `deepcopy` copies, and an in-memory store
+        # can't be copied.
         return functools.partial(Once, self._store, self._key, self._schedule, **self._options.given), ()
 
     def __repr__(self) -> str:
         return f"<leaselock.Once {quoted(self._key)}>"
 
     def _for_call(self, key: str, arguments: Any, named: Any) -> Once:
-        """A copy for one call, with this key and the fingerprint of these arguments."""
+        """Return a copy for a single call, using `key` and the fingerprint of these arguments."""
         once = object.__new__(Once)
         vars(once).update(vars(self), _key=key)
         if callable(self._fingerprint):
             request = self._fingerprint(*arguments, **named)
-            # As an option, None would mean "no fingerprint", and match every request.
+            # Don't pass None through: it would mean "no fingerprint", which matches every request.
             once._fingerprint = "null" if request is None else request
         return once
 
     def _handle(self) -> OnceHandle:
-        """It is built anew for each call, so that this object works in a forked child."""
+        """Build the native handle. It isn't cached, so that this object keeps working in a forked child."""
         return checked(OnceHandle.build(self._store._handle(), self._key, self._schedule, *self._options.for_core()))
 
     def _claim(self) -> Call[Any]:
         """Check the key and the fingerprint, and return the call that claims the work."""
-        # The decorator has checked the values themselves, which is more exact. It allows an escaped
-        # user name "None", for example.
+        # Skip the check if the decorator built the key. It has already checked the individual values, which is more
+        # precise: for example, it allows an escaped user name "None".
         if not (self._is_filled_in or self._options.get("trust_key")):
             check_key(self._key)
 
@@ -369,12 +393,12 @@ class Once:
         return claim
 
     def _started(self, outcome: RunHandle | tuple[str, str | Failure] | Failure) -> Run | dict[str, Any]:
-        """What a claim has brought: a run, or a dict about the run that has succeeded."""
+        """Convert a claim's outcome to a new `Run`, or to a dict describing the earlier success."""
         if not isinstance(outcome, tuple):
             return new_run(checked(outcome), self._store, self._options)
         description, result = outcome
         success: dict[str, Any] = from_json(description)
-        # The result of a scheduled job may be missing. It is None then, and does not pass through `decode`.
+        # A scheduled job's result may be missing. In that case leave it as None, and don't call `decode`.
         if self._schedule is None or not isinstance(result, Failure):
             is_scheduled = self._schedule is not None
             success["result"] = decode_earlier_result(self._key, checked(result), self._options, is_scheduled)
@@ -384,22 +408,22 @@ class Once:
         started = self._started(outcome)
         if isinstance(started, dict):
             return EarlierSuccess(started)
-        outcome.has_begun = True  # It is the run's handle. The program will do the work itself.
+        outcome.has_begun = True  # `outcome` is the run's handle. Count the attempt now: the user calls the work.
         return started
 
     def _is_same_work(self, other: Once) -> bool:
-        """Whether both have the same key on the same store, so that one would wait for the other."""
+        """Return True if both use the same key on the same store, so that one would wait for the other."""
         return self._key == other._key and self._store._has_same_records(other._store)
 
     def _check_result_type(self, work: Callable[..., Any]) -> None:
-        # A scheduled job succeeds even if its result cannot be stored.
+        # Skip scheduled jobs, which succeed even if their result can't be stored.
         if self._schedule is None and self._options.get("encode") is None:
             refuse_unstorable(work)
 
     def _check_for_self_wait(self) -> None:
-        """Raise `Deadlock`, or warn, if the call comes from the work of this same key."""
+        """Raise `Deadlock`, or warn, if called from this key's own work."""
         for once, run, worker in ENCLOSING_RUNS.get():
-            # A task inherits the variable, and can outlive the run. That run is in nobody's way.
+            # A task inherits `ENCLOSING_RUNS` and can outlive a run in it. A run that has ended can't block us.
             if not (self._is_same_work(once) and run.is_held):
                 continue
             if worker.id == Caller().id:
@@ -410,17 +434,18 @@ class Once:
 
             import warnings
 
-            # The work has started this task or thread. We cannot know whether it also waits for it.
+            # The work started this task or thread. We can't tell whether the work also waits for it, so only warn.
             message = f"a task that the work of {self.key!r} has started waits for that key, and so perhaps for itself"
             warnings.warn(message, RuntimeWarning, stacklevel=4)
 
     def _add_to_enclosing_runs(self, run: Run) -> None:
-        # A task inherits the variable. If each run starts a task for the next key, the last would keep them all alive.
+        # Drop runs that are no longer held. Tasks inherit `ENCLOSING_RUNS`, so if each run started a task for the next
+        # key, the last task would otherwise keep every run alive.
         held = [(once, outer, worker) for once, outer, worker in ENCLOSING_RUNS.get() if outer.is_held]
         ENCLOSING_RUNS.set((*held, (self, run, Caller())))
 
     def _consumed(self, result: Any) -> Any:
-        """With `encode`, a lazy iterator is meant as the result, and running it is part of the work."""
+        """With `encode`, treat a lazy iterator as the intended result, and consume it as part of the work."""
         return result if self._options.get("encode") is None else run_to_end(result)
 
     def _run(self, prepare: Callable[[Run], Callable[[], T]]) -> T:
@@ -448,7 +473,7 @@ class Once:
             raise
 
     def _work(self, run: Run, prepare: Callable[[Run], Callable[[], T]]) -> T:
-        """Call the work that `prepare` returns under `run`, and end that in any case."""
+        """Call the function that `prepare` returns while holding `run`. Always ends the run."""
         outer_runs = ENCLOSING_RUNS.get()
         with run:
             try:
@@ -461,22 +486,22 @@ class Once:
         return result
 
     async def _work_async(self, run: Run, prepare: Callable[[Run], Callable[[], Awaitable[T] | Future[T]]]) -> T:
-        """`_work` for a coroutine function."""
+        """Async version of `_work`."""
         from ._asyncio import Cancellation, run_under
 
-        # The result goes here, and is not returned, because `run_under` can raise after the work
-        # has returned. We still need the result then.
+        # Pass the result out through this list rather than returning it. `run_under` can raise after the work has
+        # returned, and we still need the result in that case.
         results: list[T] = []
         cancellation = Cancellation()
 
         async def working() -> None:
-            # This is a task of its own, so the variable ends with it.
+            # This runs in its own task, so `ENCLOSING_RUNS` doesn't need resetting afterwards.
             self._add_to_enclosing_runs(run)
             results.append(await self._attempt_async(run, prepare(run), cancellation))
 
         try:
             await run_under(run, working(), cancellation, may_outlive_release=False)
-        except GeneratorExit:  # The event loop has ended. Our caller cancels the claim, which ends the run.
+        except GeneratorExit:  # The event loop is gone. Our caller cancels the claim, which ends the run.
             raise
         except BaseException as error:
             if not results:
@@ -484,10 +509,10 @@ class Once:
                 await wait_async(run._exit_block(raised=True))
                 raise
 
-            # The work has finished although this task was cancelled or its lease has ended. It must
-            # not run again, so we record it if that is still possible. A cancellation goes on
-            # afterwards, whatever came of that. `Lost` is dropped instead, and the `finish_async`
-            # at the end of this method records the work.
+            # The work finished even though this task was cancelled or its lease ended. It must not run again, so record
+            # the success if that's still possible:
+            # - After a cancellation, record it here, then re-raise the cancellation whether or not recording worked.
+            # - After `Lost`, drop the error and fall through to the `finish_async` at the end of this method.
             if not isinstance(error, Exception):
                 try:
                     await run.finish_async(results[0])
@@ -498,18 +523,18 @@ class Once:
         return results[0]
 
     async def _attempt_async(self, run: Run, work: Callable[[], Any], cancellation: Cancellation) -> Any:
-        """Call `work`, and await its result. This runs in the task of the work."""
+        """Call `work` and await its result. Runs in the work's own task."""
         return await finished_result(run._attempt(work), cancellation, self._consumed)
 
 
 def schedule_as_texts(schedule: object, zone: object) -> tuple[str, str | None]:
-    """The arguments of `Store.once_per`, as the library takes them."""
+    """Convert the schedule and time zone of `Store.once_per` to the strings that the Rust core expects."""
     import datetime
 
     if isinstance(schedule, datetime.timedelta):
         schedule = f"{schedule.total_seconds()}".removesuffix(".0") + "s"
     if isinstance(zone, datetime.tzinfo):
-        zone = str(zone)  # The library refuses a zone whose text is no name, such as a fixed offset.
+        zone = str(zone)  # The core rejects anything that isn't a zone name, such as a fixed offset.
     if not isinstance(schedule, str):
         raise TypeError(f'expected a schedule such as "30 1 * * *", "10m" or a timedelta, not {schedule!r}')
     if not (zone is None or isinstance(zone, str)):

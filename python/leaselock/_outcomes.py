@@ -1,32 +1,32 @@
-"""Turns the exception that has ended some work into what the lock's history says about it.
+"""Converts the exception that ended some work into an outcome for the lock's history.
 
-The history gets only the exception's class. Its message may contain secrets or personal data, and
-everybody who can read the store can read the history.
+The history records only the exception's class. The message may contain secrets or personal data, and anyone who can
+read the store can read the history.
 """
 
 from __future__ import annotations
 
 
 def mark_for(exception: object) -> tuple[bool, str]:
-    """Whether the work has failed, as opposed to being interrupted, and the reason."""
+    """Return `(failed, reason)`, where `failed` is False if the work was only interrupted."""
     # Code that calls `__exit__` itself sometimes passes only the class.
     kind = exception if isinstance(exception, type) else type(exception)
 
-    # Python derives the requests to stop, such as `KeyboardInterrupt`, `CancelledError` and
-    # `GeneratorExit`, directly from `BaseException`, so that `except Exception` lets them pass.
+    # Stop requests such as `KeyboardInterrupt`, `CancelledError` and `GeneratorExit` derive directly from
+    # `BaseException`, so that `except Exception` doesn't catch them. Only an `Exception` counts as a failure here.
     if not isinstance(exception, SystemExit):
         return issubclass(kind, Exception), kind.__name__
 
-    # Code 0 says nothing about the work. Many programs answer SIGTERM with `sys.exit(0)`.
+    # Exit code 0 says nothing about the work, because many programs handle SIGTERM with `sys.exit(0)`.
     if exception.code is None or exception.code == 0:
         return False, kind.__name__
-    # Python prints any other value, and exits with 1.
+    # If the code isn't an integer, Python prints it and exits with 1.
     code = int(exception.code) if isinstance(exception.code, int) else 1
     return True, f"{kind.__name__} with exit code {code}"
 
 
 def message_of(exception: object) -> str:
-    """The message as valid Unicode. It is empty if there is none, or if the exception cannot say it."""
+    """Return the exception's message as valid Unicode, or "" if it has none or `str()` fails."""
     try:
         return str(exception).encode(errors="replace").decode() if isinstance(exception, BaseException) else ""
     except Exception:
@@ -34,5 +34,5 @@ def message_of(exception: object) -> str:
 
 
 def describe(exception: BaseException) -> str:
-    """The class and the message, for the places where the program has asked for both."""
+    """Return the exception's class name and message."""
     return f"{type(exception).__name__}: {message_of(exception)}"

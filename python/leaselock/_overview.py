@@ -1,6 +1,7 @@
 """The result of `Store.status`.
 
-Pickles know the class by this file. It is also the only report that has code, which must not wait for the import of typing.
+Pickles refer to `Overview` by this module's name. It's also the only report type with runtime behaviour, so it can't
+live in `_types.py`, which pays for the slow import of `typing`.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ if TYPE_CHECKING:
 
 
 class Overview(dict[str, "Any"]):
-    """A dict that is false if a job needs attention. With a plain dict, `if store.status()` would always pass."""
+    """A dict that is falsy if a job needs attention. With a plain dict, `if store.status()` would always pass."""
 
-    # This is no `TypedDict`, because type checkers would conclude that it is never empty, and so never false.
+    # This can't be a `TypedDict`: type checkers would infer that it's never empty, and therefore never falsy.
     if TYPE_CHECKING:
 
         @overload  # type: ignore[override]

@@ -1,4 +1,4 @@
-"""Keeps the public classes as the program knows them: in `help()`, in pickles, and after `importlib.reload`."""
+"""Keeps the public classes looking the same to users in `help()`, in pickles and after `importlib.reload`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def without_annotations(class_or_function: T) -> T:
-    """Remove the annotations at runtime, where `help()` would show them as quoted texts."""
+    """Strip annotations at runtime, because `help()` would show them as quoted strings."""
     members: Any = vars(class_or_function).values() if isinstance(class_or_function, type) else [class_or_function]
     for member in members:
         function = getattr(member, "__func__", member)
@@ -22,16 +22,17 @@ def without_annotations(class_or_function: T) -> T:
 
 
 def public(kind: T) -> T:
-    """Also call the class `leaselock.Lock`, for example, so that no pickle depends on the file that defines it."""
+    """Give a class its public name, such as `leaselock.Lock`, so pickles don't depend on which file defines it."""
     kind.__module__ = "leaselock"
     return without_annotations(kind)
 
 
 def created_by(noun: str, advice: str, first_argument: type | tuple[type, ...]) -> Callable[[T], T]:
-    """Let a class give `advice` if a program calls it directly, as it would call the lock of another library.
+    """Make a class raise `TypeError` with `advice` if a user instantiates it directly.
 
-    Our own calls are told apart by the type of their first argument. Without this, the program would get an error
-    about our private parameters, or an object that fails only at its first use.
+    Users may try that because it's how other lock libraries work. Without this check they'd get an error about our
+    private parameters, or an object that fails only on first use. We recognise our own calls by the type of the first
+    argument.
     """
 
     def decorate(kind: Any) -> Any:
@@ -44,7 +45,7 @@ def created_by(noun: str, advice: str, first_argument: type | tuple[type, ...]) 
 
         __init__.__qualname__ = initialise.__qualname__
         __init__.__doc__ = f"Do not call this: {advice}."
-        # `inspect.signature` follows this, and so agrees with what type checkers see.
+        # `inspect.signature` follows `__wrapped__`, so it reports the same signature that type checkers see.
         vars(__init__)["__wrapped__"] = without_annotations(initialise)
         kind.__init__ = __init__
         return kind
@@ -53,13 +54,13 @@ def created_by(noun: str, advice: str, first_argument: type | tuple[type, ...]) 
 
 
 def keep_first_namespace(namespace: dict[str, object]) -> None:
-    """Replace all that a module defines by what its first run has defined.
+    """Make a module survive a reload, by restoring the definitions from its first import.
 
-    A reload makes new classes and tables, but the program and our other modules still have the old ones. An
-    `except` clause would then miss the new exceptions, and a new table would know of no lock that is held. So
-    the first ones are kept in `first_import`, a dict of the native core that no import can replace.
+    A reload creates new classes and tables, while user code and our other modules still refer to the old ones. An
+    `except` clause would then miss the new exception classes, and a new table wouldn't know which locks are held. We
+    therefore keep the originals in `first_import`, a dict in the Rust core that no import can replace.
 
-    Call this with `globals()`, at the end of each module that has a table, or a class that the program can name.
+    Call this with `globals()` at the end of every module that has a table, or a class that user code can refer to.
     """
     own = {name: value for name, value in namespace.items() if not name.startswith("__")}
     namespace.update(first_import.setdefault(str(namespace["__name__"]), own))

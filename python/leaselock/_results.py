@@ -1,14 +1,13 @@
-"""Converts the result of work that runs once to and from the JSON in its record.
+"""Converts the result of a `Once` to and from the JSON in its record.
 
-The first caller gets the value that the work returned, and later callers get what comes back from the record.
-If the two differed, a program would behave differently on a retry. So we store a result only after we have
-tried the way back, and found it the same. The options `encode` and `decode` are the program's own conversions
-for types that JSON lacks.
+The first caller gets the work's return value, and later callers get the value decoded from the record. If the two
+differed, a program would behave differently on a retry, so we store a result only after checking that it round-trips.
+For types that JSON lacks, users supply their own conversions with the `encode` and `decode` options.
 
-Few programs need the result of a scheduled job. So if that cannot be stored, the job succeeds all the same,
-and the later callers of its period get None.
+Few programs need a scheduled job's result. If it can't be stored, the job still succeeds, and later callers in the same
+period get None.
 
-The second half of this file, from `refuse_unstorable` on, looks at the work's annotation before the work runs.
+The second half of this file, starting at `refuse_unstorable`, checks the work's return annotation before it runs.
 """
 
 from __future__ import annotations
@@ -30,22 +29,22 @@ if TYPE_CHECKING:
 
     from ._lease_options import Options
 
-#: The classes that come back from JSON. An instance of a subclass is equal to what comes back.
+#: The classes that JSON decodes to. An instance of a subclass compares equal to its decoded value.
 JSON_CLASSES = (*DICTS, list, str, int, float, type(None))
 
-#: What the evaluation of an annotation raises, for example if only type checkers import its names.
-#: It is not `Exception`, which would swallow the exception with which another thread cancels this one.
+#: The errors that evaluating an annotation can raise, for example if its names are imported only for type checkers.
+#: Catching `Exception` instead would swallow an exception that another thread injects to cancel this one.
 UNRESOLVED = (AttributeError, ImportError, LookupError, NameError, SyntaxError, TypeError, ValueError)
 
-#: How many levels of a type we look into. It ends the search in a type that contains itself.
+#: How many levels of a nested type to examine. This stops the search in a recursive type.
 MAX_DEPTH = 8
 
 
 def encode_result(result: Any, options: Options) -> str:
-    """The JSON text to record.
+    """Return the JSON text to record for `result`.
 
-    It raises if later callers would not get an equal value. For example, JSON has no `Decimal`, and turns a
-    tuple into a list.
+    Raises if later callers wouldn't get an equal value. For example, JSON has no `Decimal`, and turns tuples into
+    lists.
     """
     encode = options.get("encode")
     written = to_json(result if encode is None else encode(result))
@@ -55,9 +54,9 @@ def encode_result(result: Any, options: Options) -> str:
             return written
         raise ValueError("it would not come back equal, as when JSON turns tuples into lists and keys into strings")
 
-    # `==` alone cannot tell. Many classes, such as Django's responses, compare by identity, and so does a
-    # list or a dataclass that contains one. So it is enough that `restored` is encoded as the result was,
-    # unless it has changed its class, as from a `Decimal` to a float.
+    # `==` alone is too strict. Many classes, such as Django's responses, compare by identity, which also breaks
+    # equality for a list or dataclass that contains one. So we also accept `restored` if it encodes to the same JSON as
+    # the result, unless its class has changed, say from `Decimal` to float.
     kind: Any = type(result)
     is_same_kind = type(restored) is kind or kind.__eq__ is object.__eq__
     if (is_same_kind and _canonical(to_json(encode(restored))) == _canonical(written)) or restored == result:
@@ -68,15 +67,16 @@ def encode_result(result: Any, options: Options) -> str:
 
 
 def decode_result(text: str, options: Options) -> Any:
-    """The value that a later caller gets if the record holds this JSON."""
+    """Return the value that a later caller gets if the record holds this JSON."""
     decode = options.get("decode")
     return from_json(text) if decode is None else decode(from_json(text))
 
 
 def decode_earlier_result(key: str, text: str, options: Options, is_scheduled: bool) -> Any:
-    """As `decode_result`, for the record of an earlier call, which may be from another version of the program.
+    """Like `decode_result`, but for a result recorded earlier, possibly by another version of the program.
 
-    The caller would take an exception of `decode` for a failure of the work, and might pay again under a new key.
+    If `decode` fails, raises `ResultMissing`, or for a scheduled job logs a warning and returns None. The caller would
+    mistake the original exception for a failure of the work, and might pay again under a new key.
     """
     try:
         return decode_result(text, options)
@@ -89,42 +89,42 @@ def decode_earlier_result(key: str, text: str, options: Options, is_scheduled: b
 
 
 def is_about_result(error: BaseException, options: Options) -> bool:
-    """Whether this error of `encode_result` only says that the result cannot be stored, and is no cancellation.
+    """Return True if `error`, raised by `encode_result`, means an unstorable result rather than a cancellation.
 
-    The program's own conversions can refuse a result with any `Exception`. So with the option `encode`, we
-    recognise a cancellation only if it is no `Exception`, as with `KeyboardInterrupt`.
+    The user's own conversions can reject a result with any `Exception`. With the `encode` option, we can therefore
+    recognise a cancellation only if it isn't an `Exception`, like `KeyboardInterrupt`.
     """
     return isinstance(error, (TypeError, ValueError, RecursionError) if options.get("encode") is None else Exception)
 
 
 def warn_of_mistake(key: str, result: Any, error: BaseException, options: Options) -> None:
-    """Warn if the `result` of a scheduled job could not be stored, and that looks like a mistake."""
+    """Log a warning if a scheduled job's unstorable `result` looks like a mistake."""
     import inspect
 
-    # Being callable is not enough, since a trained model or a response of Flask is that too.
+    # `callable()` would be too broad: trained models and Flask responses are callable too.
     if inspect.isroutine(result) or isinstance(result, functools.partial):
         mistake = "it returned a function: are the parentheses of a call missing?"
     elif options.get("encode") is not None:
         mistake = f"encode or decode failed, so its result is not stored: {describe(error)}"
     else:
         return
-    # A filter could turn a `RuntimeWarning` into an error.
+    # Log instead of issuing a `RuntimeWarning`, which a warnings filter could turn into an error.
     log(WARNING, f"{key}: the job counts as done, but {mistake}")
 
 
 def _canonical(text: str) -> str:
-    """Write the JSON again, so that the order of keys no longer matters."""
+    """Re-serialise JSON with sorted keys, so that key order doesn't affect comparisons."""
     import json
 
     return json.dumps(from_json(text), sort_keys=True)
 
 
 def refuse_unstorable(work: Callable[..., Any]) -> None:
-    """Raise `TypeError` if `work` is declared to return something that JSON cannot store.
+    """Raise `TypeError` if `work` is annotated as returning something that JSON can't store.
 
-    Such work would be done, and then raise `ResultMissing` to this caller and to every later one. It is
-    better to say so before the first payment. But a wrong refusal stops a program that works, so
-    whatever we cannot resolve or do not know counts as storable.
+    Such work would run, and then this caller and every later one would get `ResultMissing`. It's better to fail before
+    the first payment. A false positive would break a working program, though, so any type that we can't resolve or
+    don't recognise counts as storable.
     """
     function = _function_of(work)
     try:
@@ -142,8 +142,8 @@ def refuse_unstorable(work: Callable[..., Any]) -> None:
 
 
 def _function_of(work: Any) -> Any:
-    """The function whose annotation describes the result of `work`, or None."""
-    # The usual work is a plain function, and the import of inspect would double the time of a first call.
+    """Return the function whose annotation describes the result of `work`, or None."""
+    # Fast path: the work is usually a plain function, and importing `inspect` would double the first call's latency.
     if isinstance(work, types.FunctionType) and not hasattr(work, "__wrapped__"):
         return work
 
@@ -156,7 +156,8 @@ def _function_of(work: Any) -> Any:
     if inspect.ismethod(work):
         return _function_of(work.__func__)
     if hasattr(work, "__wrapped__"):
-        # A decorator copies the annotations even if it converts the result. Only that of a lock is known not to.
+        # A decorator copies the annotations even if it converts the result. Only our lock decorator is known to leave
+        # the result alone.
         is_lock = defining_module(work) == "leaselock._lock"
         return _function_of(work.__wrapped__) if is_lock else None
     call = inspect.getattr_static(type(work), "__call__", None)
@@ -164,8 +165,8 @@ def _function_of(work: Any) -> Any:
 
 
 def _declared_result(function: Any) -> Any:
-    """The annotation of the result, perhaps as a text, or None."""
-    # Since 3.14, Python compiles all annotations of a function into this one, which evaluates them on demand.
+    """Return the function's return annotation, which may be a string, or None."""
+    # Since Python 3.14, a function's annotations are compiled into `__annotate__`, which evaluates them on demand.
     annotate = getattr(function, "__annotate__", None)
     if sys.version_info >= (3, 14) and annotate is not None:
         return _text_of_result(annotate.__code__)
@@ -176,14 +177,18 @@ if sys.version_info >= (3, 14):
 
     @functools.lru_cache
     def _text_of_result(annotate: types.CodeType) -> str | None:
-        """The source of the result's annotation. Those of the parameters are not evaluated, for the reasons in `_signatures.py`."""
-        # The import of annotationlib would add much to the time of a first call.
+        """Return the source text of the return annotation.
+
+        Parameter annotations aren't evaluated. See `_signatures.py` for why.
+        """
+        # Return early if we can, because importing `annotationlib` would slow down the first call considerably.
         if "return" not in annotate.co_consts:
             return None
 
         from annotationlib import Format, call_annotate_function
 
-        # Even for this format, annotationlib first tries the real evaluation. So we give it a copy that knows no names.
+        # Even with `Format.STRING`, `annotationlib` first tries to evaluate the annotations. Prevent that by passing a
+        # copy of the function with empty globals and closure cells.
         empty_cells = tuple(types.CellType() for _ in annotate.co_freevars)
         return call_annotate_function(types.FunctionType(annotate, {}, closure=empty_cells), Format.STRING).get(
             "return"
@@ -191,22 +196,22 @@ if sys.version_info >= (3, 14):
 
 
 def _names_in(function: Any) -> dict[str, Any]:
-    """The names that the annotation of `function` can use, as far as they still exist."""
+    """Return the names that the annotations of `function` can refer to, if they still exist."""
     import contextlib
 
     names = dict(function.__globals__)
     for scope in filter(None, [function, getattr(function, "__annotate__", None)]):
         for name, cell in zip(scope.__code__.co_freevars, scope.__closure__ or (), strict=True):
-            names.pop(name, None)  # The variable hides a global one, even before it has a value.
+            names.pop(name, None)  # A closure variable shadows a global, even before it's assigned.
             with contextlib.suppress(ValueError):
                 names[name] = cell.cell_contents
-    # The deferred annotations of a method also see the names in its class.
+    # A method's deferred annotations can also see the names in its class.
     names.update(names.pop("__classdict__", {}))
     return names
 
 
 def _fields_of(typed_dict: type) -> dict[str, Any]:
-    """An unknown name in one field does not keep us from looking at the others."""
+    """Return a `TypedDict`'s field annotations. An unknown name in one field doesn't hide the other fields."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format, get_annotations
 
@@ -215,7 +220,7 @@ def _fields_of(typed_dict: type) -> dict[str, Any]:
 
 
 def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None:
-    """Describe the part of the type `kind` that cannot be stored. None if there may be no such part."""
+    """Describe the part of the type `kind` that can't be stored, or return None if all of it may be storable."""
     import collections.abc
     import typing
 
@@ -236,8 +241,8 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
     if origin is typing.Annotated:
         return first_of(arguments[:1])
     if origin in (typing.Union, types.UnionType):
-        # None is there for the rare case, as the empty list is in `list[Receipt]`. Any other
-        # alternative may be the one that the work always returns.
+        # Ignore None, which only covers the rare case, like an empty `list[Receipt]`. Any other member may be the one
+        # that the work always returns, so reject the union only if all of them are unstorable.
         culprits = [first_of([part]) for part in arguments if part is not type(None)]
         return culprits[0] if all(culprits) else None
     if hasattr(kind, "__supertype__"):  # A `NewType`.
@@ -249,7 +254,8 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
     if not isinstance(cls, type):
         return None
     if hasattr(cls, "__await__") or cls.__module__.startswith("concurrent.futures"):
-        # `run_async` waits for it, and stores its result. The standard classes have its type last.
+        # `run_async` awaits this and stores its result. In the standard classes, the last type argument is the result's
+        # type.
         is_standard = cls.__module__.startswith(("collections", "asyncio", "_asyncio", "concurrent"))
         return first_of(arguments[-1:]) if is_standard else None
     if issubclass(cls, dict) and hasattr(cls, "__total__"):  # A `TypedDict`.
@@ -259,7 +265,7 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
     if not (_may_be_instance_of(cls, JSON_CLASSES) or _is_number_of_numpy(cls)):
         return f"a value of type {cls.__name__}"
 
-    # The arguments of another generic class need not be the types of its items.
+    # For other generic classes, the type arguments aren't necessarily the item types.
     if cls.__module__ not in ("builtins", "collections", "collections.abc") or not arguments:
         return None
     if issubclass(cls, collections.abc.Mapping):
@@ -271,19 +277,19 @@ def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None
 
 
 def _is_number_of_numpy(cls: type) -> bool:
-    """Whether it is one of NumPy's scalars that are stored as a plain bool, int or float."""
+    """Return True if `cls` is a NumPy scalar type that is stored as a plain bool, int or float."""
     numpy = sys.modules.get("numpy")
-    # The first would lose its unit, and the second its last digits.
+    # A `timedelta64` would lose its unit, and a `longdouble` would lose precision.
     if numpy is None or issubclass(cls, (numpy.timedelta64, numpy.longdouble)):
         return False
     return issubclass(cls, (numpy.bool_, numpy.integer, numpy.floating))
 
 
 def _may_be_instance_of(cls: type, classes: tuple[type, ...]) -> bool:
-    """Whether a value that is annotated as `cls` may be an instance of one of `classes`."""
+    """Return True if a value annotated as `cls` could be an instance of one of `classes`."""
     import inspect
 
-    # These stand for other classes. For example, type checkers accept a float as a `complex`.
+    # These annotations also admit unrelated classes. For example, type checkers accept a float as a `complex`.
     is_interface = inspect.isabstract(cls) or getattr(cls, "_is_protocol", False)
     if is_interface or cls is complex or cls.__module__ in ("typing", "typing_extensions"):
         return True

@@ -1,9 +1,10 @@
-"""The class `Run`: one attempt at work that runs once.
+"""`Run`: one attempt at work that runs once.
 
-A run holds the lease of its key. `finish` records a success, after which the work never runs again. `fail` and
-`abandon` release the lease without a success, and so does dropping the run. Work that has returned has had its
-effects, such as a payment. So once `finish` has begun to encode the result, neither one that cannot be stored
-nor a cancellation may keep the success out of the record.
+A run holds the lease on its key. `finish` records a success, after which the work never runs again. Calling `fail` or
+`abandon`, or dropping the run, releases the lease without recording a success.
+
+By the time the work returns, its side effects, such as a payment, have happened. So once `finish` starts encoding the
+result, neither an unstorable result nor a cancellation may prevent the success from being recorded.
 """
 
 from __future__ import annotations
@@ -34,8 +35,10 @@ if TYPE_CHECKING:
 @public
 @created_by("a Period", "read run.period in the work of store.once_per", tuple)
 class Period:
-    """The time from one firing of a schedule to the next. You get it from
-    `Run.period`. Its `str()` is its start, in RFC 3339 format.
+    """The interval from one firing of a schedule to the next.
+
+    Available as `Run.period`. `str(period)` gives the start time in RFC 3339
+    format.
     """
 
     __slots__ = ("_end", "_start")
@@ -45,8 +48,10 @@ class Period:
 
     @property
     def start(self) -> datetime:
-        """The firing time with which the period begins, as a `datetime` with the
-        UTC offset that the schedule's time zone has then.
+        """The firing time that starts the period.
+
+        The `datetime` has the UTC offset of the schedule's time zone at that
+        moment.
         """
         from datetime import datetime
 
@@ -54,7 +59,7 @@ class Period:
 
     @property
     def end(self) -> datetime:
-        """The next firing time, which is no longer part of the period."""
+        """The next firing time, which isn't part of the period."""
         from datetime import datetime
 
         return datetime.fromisoformat(self._end)
@@ -69,9 +74,10 @@ class Period:
 @public
 @created_by("a Run", "call store.once(key).start()", RunHandle)
 class Run(Leased):
-    """One attempt at a piece of work that should run only once. You get a
-    `Run` from `Once.start`. Do the work, and then call `finish` or `fail`.
-    If you discard the `Run` instead, the next caller runs the work again.
+    """One attempt at work that should run only once. Returned by `Once.start`.
+
+    Do the work, then call `finish` or `fail`. If you discard the `Run` instead,
+    the next caller runs the work again.
     """
 
     __slots__ = ("_handle", "_options", "_output")
@@ -80,56 +86,58 @@ class Run(Leased):
         super().__init__(handle.lease, store, [handle.key])
         self._handle = handle
         self._options = options
-        #: With `keep_output`, the message of the exception that has ended the work.
+        #: With `keep_output`, the message of the exception that ended the work.
         self._output: str | None = None
 
     @property
     def period(self) -> Period | None:
-        """The `Period` for which the work runs, if it comes from `Store.once_per`.
-        Otherwise None.
-        """
+        """The run's `Period` if it's from `Store.once_per`, otherwise None."""
         return None
 
     @property
     def missed_periods(self) -> int:
-        """How many consecutive periods just before this one had no success.
-        It is 0 without a schedule.
+        """The number of consecutive unsuccessful periods just before this one.
+
+        Always 0 without a schedule.
         """
         return self._handle.missed_periods
 
     @property
     def key(self) -> str:
-        """The key of the work, which is the same in every attempt. Pass it as the
-        idempotency key to a service that recognises repeated requests, such as
-        a payment provider.
+        """The work's key, which is the same for every attempt.
+
+        Pass it as the idempotency key to a service that deduplicates requests,
+        such as a payment provider.
         """
         return self._handle.key
 
     @property
     def name(self) -> str:
-        """The same as `key`, so that code that expects a `Guard` also works with a
-        run.
-        """
+        """Alias of `key`, so that code written for a `Guard` accepts a run."""
         return self._handle.key
 
     @property
     def token(self) -> int:
-        """The fencing token of the run: a number that is larger for each new
-        attempt at this key. Use it as you would use `Guard.token`.
+        """The fencing token, which increases with each attempt at this key.
+
+        Use it as you would `Guard.token`.
         """
         return self._handle.token
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt: 1, plus the unsuccessful attempts since the
-        key's last success or `Once.forget`.
+        """This attempt's number, starting at 1.
+
+        It increases with each unsuccessful attempt, and resets after a success
+        or `Once.forget`.
         """
         return self._handle.attempt
 
     @property
     def previous(self) -> dict[str, Any] | None:
-        """How the previous run ended, in the format of `Guard.previous`.
-        None for the first run.
+        """How the previous run ended, or None if this is the first run.
+
+        The format is the same as for `Guard.previous`.
         """
         previous: dict[str, Any] | None = from_json(self._handle.previous)
         return previous
@@ -141,8 +149,9 @@ class Run(Leased):
         headers: dict[str, str] | None = None,
         metadata: dict[str, str] | None = None,
     ) -> Fence:
-        """Returns a `Fence`, through which you write objects so that an earlier
-        attempt cannot overwrite them. It has the parameters of `Guard.fence`.
+        """Return a `Fence`, whose writes an earlier attempt can't overwrite.
+
+        The parameters are the same as for `Guard.fence`.
         """
         from ._objects import Fence, destination_of_fence
 
@@ -150,24 +159,24 @@ class Run(Leased):
         return Fence(self._handle.fence(destination_of_fence(self._store, objects, headers, metadata)))
 
     def finish(self, result: Any) -> None:
-        """Records that the work is done, and stores `result` for later callers.
+        """Record that the work is done, and store `result` for later callers.
 
         Raises:
-        - `ResultMissing`: the success was recorded, but `result` could not be
-          stored with it. A `ScheduledRun` does not raise this.
-        - `Lost`: this run lost its lease, and another run has taken its place.
-        - `Unconfirmed`: the store did not confirm the success within
+        - `ResultMissing`: the success was recorded, but `result` couldn't be
+          stored with it. A `ScheduledRun` doesn't raise this.
+        - `Lost`: this run lost its lease, and another run has taken over.
+        - `Unconfirmed`: the store didn't confirm the success within
           `record_timeout`. Call `Once.start` again to record it.
 
-        Each of these exceptions has the value that you passed in its `result`
-        attribute.
+        In each case, the exception's `result` attribute holds the value you
+        passed.
         """
         encoding_error = self._record(result)
         self._conclude(outcome_of(self._handle.recorded()), result, encoding_error)
 
     def finish_async(self, result: Any) -> Coroutine[Any, Any, None]:
-        """`finish` as a coroutine."""
-        # This does not wait for the `await`, before which the task could be cancelled.
+        """Async version of `finish`."""
+        # Start recording now, because the task could be cancelled before it awaits the coroutine.
         encoding_error = self._record(result)
 
         async def finish() -> None:
@@ -176,39 +185,42 @@ class Run(Leased):
         return finish()
 
     def fail(self, reason: str) -> None:
-        """Ends the run as failed, so that the work can run again as far as
-        `retry_after` and `max_attempts` allow. The key's history shows
-        `reason`. If the run has already ended, this does nothing.
+        """End the run as failed, and record `reason` in the key's history.
+
+        The work can run again, subject to `retry_after` and `max_attempts`.
+        Does nothing if the run has already ended.
         """
         wait(self._end(failure=to_text(reason)))
 
     def fail_async(self, reason: str) -> Coroutine[Any, Any, None]:
-        """`fail` as a coroutine."""
+        """Async version of `fail`."""
         return wait_async(self._end(failure=to_text(reason)))
 
     def abandon(self) -> None:
-        """Ends the run without recording a success or a failure. The work can run
-        again immediately. If the run has already ended, this does nothing.
+        """End the run without recording a success or a failure.
+
+        The work can run again immediately. Does nothing if the run has already
+        ended.
         """
         wait(self._end(failure=None))
 
     def abandon_async(self) -> Coroutine[Any, Any, None]:
-        """`abandon` as a coroutine."""
+        """Async version of `abandon`."""
         return wait_async(self._end(failure=None))
 
     def __repr__(self) -> str:
         return f"<leaselock.Run {quoted(self.key)} token {self.token}>"
 
     def _attempt(self, work: Callable[[], T]) -> T:
-        """Count an attempt and call `work`, with no point in between at which Python could raise a cancellation."""
+        """Count an attempt and call `work`. Python can't raise a cancellation between these two steps."""
         self._handle.has_begun = True
         return work()
 
     def _record(self, result: Any) -> BaseException | None:
-        """Begin to record the success.
+        """Start recording the success.
 
-        An exception of the encoding is only returned, even Ctrl-C. The work is done, so we record the success
-        all the same, with the reason why its result is missing.
+        If encoding raises an exception, even Ctrl-C, return it instead of raising it. The work is done, so we still
+        record the success, along with the reason its result is missing.
         """
         if self._lease.is_given_up:
             raise exception_for(self._lease.not_held())
@@ -220,25 +232,25 @@ class Run(Leased):
         except BaseException as error:
             self._handle.finish(has_result=False, text=f"{describe(error)} (encode= and decode= store other types)")
             return error
-        raise exception_for(self._lease.not_held())  # Another thread has ended the run meanwhile.
+        raise exception_for(self._lease.not_held())  # Another thread ended the run in the meantime.
 
     def _conclude(self, failure: Failure | None, result: Any, encoding_error: BaseException | None) -> None:
-        """Tell the caller what has come of `_record`."""
+        """Report the outcome of `_record` to the caller, raising an exception if necessary."""
         _exit.RECORDINGS.pop(self._handle, None)
         _exit.sweep_recordings()
 
         if encoding_error is not None:
-            # If the result has been stored, the exception came just after the encoding, and is a cancellation.
+            # If the result was stored anyway, the exception arrived just after encoding, so it's a cancellation.
             is_cancellation = failure is None or not isinstance(encoding_error, Exception)
-            # It only had to wait until the success was recorded. Wrapped in one of our exceptions,
-            # `KeyboardInterrupt` and `SystemExit` would no longer stop the program.
+            # The cancellation was only deferred until the success was recorded. Re-raise it as is: wrapped in one of
+            # our exceptions, `KeyboardInterrupt` and `SystemExit` would no longer stop the program.
             if is_cancellation:
                 raise encoding_error
         if failure is None:
             return
 
         is_result_missing = failure.kind == "result_missing"
-        # A scheduled job succeeds without its result.
+        # A scheduled job succeeds even if its result wasn't stored.
         if is_result_missing and self.period is not None:
             if encoding_error is None:
                 return
@@ -246,23 +258,23 @@ class Run(Leased):
                 warn_of_mistake(self.key, result, encoding_error, self._options)
                 return
 
-        # The exception carries the result, which may be the only copy of something like a receipt.
+        # Attach the result to the exception. It may be the only copy of something like a receipt.
         exception = exception_for(failure)
         exception.result, exception.has_result = result, True
-        # Other errors, such as `Lost`, have nothing to do with the encoding.
+        # Chain the encoding error only to `ResultMissing`. Other errors, such as `Lost`, are unrelated to it.
         if is_result_missing and encoding_error is not None:
             raise exception from encoding_error
         raise exception
 
     def _end(self, failure: str | None, quietly: bool = False) -> Call[None]:
-        """Begin to release the lease without a success."""
+        """Start releasing the lease without recording a success."""
         call = self._handle.end(failure, self._output, quietly)
         call.wait(0.0)
         return call
 
     def _enter_block(self) -> None:
-        # This is only for the program's own `with run:`. `Once` enters its block before it sets `has_begun`,
-        # and notes the run in `ENCLOSING_RUNS`.
+        # Only track the user's own `with run:` blocks here. `Once` enters its block before setting `has_begun`, and
+        # tracks the run in `ENCLOSING_RUNS` instead.
         if self._handle.has_begun:
             self._add_to_held(Place(), is_in_block=True)
 
@@ -270,12 +282,12 @@ class Run(Leased):
         if exception is None:
             return
         self._handle.mark(*mark_for(exception))
-        # Without a message there is nothing to keep, since the history names the class.
+        # An empty message isn't worth keeping, because the history already records the exception's class.
         if self._options.get("keep_output") and self._output is None and (message := message_of(exception)):
             self._output = f"{type(exception).__name__}: {message}"
 
     def _exit_block(self, raised: bool) -> Call[None]:
-        # The run ends first, because the program may turn the warning into an exception.
+        # End the run before warning, because a warnings filter may turn the warning into an exception.
         is_unfinished = not self._lease.is_given_up
         call = self._end(failure=None, quietly=raised)
         if self._is_in_block:
@@ -297,15 +309,17 @@ class Run(Leased):
 @public
 @created_by("a ScheduledRun", "call store.once_per(key, schedule).start()", RunHandle)
 class ScheduledRun(Run):
-    """The `Run` that the work of `Store.once_per` gets. Declare your `guard`
-    with this type, so that type checkers know that it has a period.
+    """The `Run` passed to the work of `Store.once_per`.
+
+    Annotate your `guard` parameter with this type, so type checkers know that
+    `period` isn't None.
     """
 
     __slots__ = ()
 
     @property
     def period(self) -> Period:
-        """The `Period` for which the work runs."""
+        """The `Period` that this run belongs to."""
         assert self._handle.period is not None
         return Period(self._handle.period)
 

@@ -1,8 +1,8 @@
-"""Reads the signature of the program's work, and gives a decorated function its own.
+"""Reads the signature of the user's function, and sets the signature of a decorator's wrapper.
 
-Since 3.14, Python evaluates an annotation only when somebody asks for it. So it may name a class that
-does not exist yet, or that only type checkers import, and its evaluation may begin a lazy import. We
-need no annotation to match arguments to parameters, and leave them to whoever asks.
+Since Python 3.14, annotations are evaluated only on demand. An annotation may therefore name a class that doesn't exist
+yet or is imported only for type checkers, and evaluating it may trigger a lazy import. Matching arguments to parameters
+doesn't need annotations, so we leave them unevaluated until other code asks for them.
 """
 
 from __future__ import annotations
@@ -16,12 +16,13 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
-#: The packages whose decorators leave each argument with its parameter. Django's `atomic` gets its wrapper from contextlib.
+#: Packages whose decorators are known not to add or move arguments. This covers Django's `atomic`, whose wrapper comes
+#: from contextlib.
 TRUSTED_PACKAGES = ("contextlib", "leaselock", "tenacity")
 
 
 def signature_of(work: Callable[..., Any]) -> inspect.Signature:
-    """The signature for matching arguments. It may lack the annotations."""
+    """Return a signature for matching arguments to parameters. It may lack annotations."""
     if sys.version_info >= (3, 14):
         return _annotated_signature(_without_annotations(work))
     return inspect.signature(work)
@@ -32,7 +33,7 @@ def without_parameter(signature: inspect.Signature, name: str) -> inspect.Signat
 
 
 def hide_parameter(wrapper: Any, work: Callable[..., Any], name: str) -> None:
-    """Give `wrapper` the signature and the annotations of `work`, without the parameter `name`."""
+    """Give `wrapper` the signature and annotations of `work`, minus the parameter `name`."""
 
     def signature() -> inspect.Signature:
         return without_parameter(_annotated_signature(work), name)
@@ -44,7 +45,7 @@ def hide_parameter(wrapper: Any, work: Callable[..., Any], name: str) -> None:
         from annotationlib import Format, get_annotations
 
         def annotate(format: int) -> dict[str, Any]:
-            # `Format.VALUE` would raise for an unknown name, even in the annotation that we hide.
+            # Avoid `Format.VALUE`, which raises on an unknown name, even in the annotation that we're hiding.
             tolerant_format = Format.STRING if format == Format.STRING else Format.FORWARDREF
             return without_name(get_annotations(work, format=tolerant_format))
 
@@ -56,7 +57,10 @@ def hide_parameter(wrapper: Any, work: Callable[..., Any], name: str) -> None:
 
 
 def has_unknown_wrapper(work: Any) -> bool:
-    """Whether the signature is that of a function below an unknown decorator, which may pass it other arguments."""
+    """Return True if `work` is wrapped by an untrusted decorator.
+
+    Its signature is then that of the inner function, which the decorator may call with different arguments.
+    """
     if type(work) is MethodType:
         return has_unknown_wrapper(work.__func__)
     if hasattr(work, "__wrapped__"):
@@ -69,13 +73,13 @@ def has_unknown_wrapper(work: Any) -> bool:
 
 
 def defining_module(wrapper: Any) -> str | None:
-    """The module with the code of a function. Its `__module__` cannot tell, because a decorator copies that."""
-    # A proxy, as that of the package wrapt, would pass `isinstance`.
+    """Return the name of the module containing a function's code. `__module__` won't do, as decorators copy it."""
+    # Check the exact type, because a proxy like those from the wrapt package would pass `isinstance`.
     return wrapper.__globals__.get("__name__") if type(wrapper) is FunctionType else None
 
 
 class DeferredSignature(inspect.Signature):
-    """A signature that is filled in at its first use, because a function's `__signature__` cannot be a property."""
+    """A signature that is computed on first use. Needed because a function's `__signature__` can't be a property."""
 
     _make: Callable[[], inspect.Signature] | None = None
 
@@ -86,7 +90,7 @@ class DeferredSignature(inspect.Signature):
         return deferred
 
     def __getattr__(self, name: str) -> Any:
-        # Python calls this for an attribute that is missing, as all are until `__init__` has run.
+        # Python calls this only for missing attributes, and they're all missing until `__init__` has run.
         if self._make is not None:
             made = self._make()
             super().__init__(list(made.parameters.values()), return_annotation=made.return_annotation)
@@ -94,7 +98,7 @@ class DeferredSignature(inspect.Signature):
 
 
 def _annotated_signature(work: Callable[..., Any]) -> inspect.Signature:
-    """An annotation with an unknown name becomes a `ForwardRef`, instead of raising `NameError`."""
+    """Return the signature with annotations. An unknown name becomes a `ForwardRef` instead of raising `NameError`."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
@@ -103,9 +107,10 @@ def _annotated_signature(work: Callable[..., Any]) -> inspect.Signature:
 
 
 def _without_annotations(work: Any) -> Any:
-    """A stand-in with the parameters of `work`, because `inspect.signature` evaluates annotations in every format.
+    """Return a stand-in for `work` that has the same parameters but no annotations.
 
-    Classes, and whatever declares its own signature, are returned as they are.
+    We need one because `inspect.signature` evaluates annotations whatever format is requested. Classes, and objects
+    that declare their own signature, are returned unchanged.
     """
     if type(work) is MethodType:
         return MethodType(_without_annotations(work.__func__), work.__self__)

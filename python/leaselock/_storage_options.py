@@ -1,9 +1,8 @@
-"""Translates the options of a store from the names that other libraries use.
+"""Translates store options from the names that other libraries use.
 
-A program that works with object storage already has its settings in the form of s3fs, deltalake,
-polars, PyIceberg or obstore. This module turns the common ones into the names of the Rust library
-object_store, with text as values. It passes on a name that it does not know, so that the native core
-can refuse it, and then puts the user's own spelling back into that error.
+A program that uses object storage already has settings for s3fs, deltalake, polars, PyIceberg or obstore. This module
+maps the common ones to the names used by the Rust object_store crate, and converts the values to strings. Unknown names
+are passed through for the Rust core to reject, and we then restore the user's spelling in the error message.
 """
 
 from __future__ import annotations
@@ -14,8 +13,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Iterator, Mapping
 
-#: Our name for each name of s3fs, gcsfs, adlfs and PyIceberg, after ICEBERG_PREFIXES are removed.
-#: polars, deltalake and obstore already use the names of object_store.
+#: Maps the option names of s3fs, gcsfs, adlfs and PyIceberg to ours, after `ICEBERG_PREFIXES` are stripped. polars,
+#: deltalake and obstore already use object_store's names.
 NAMES = {
     "key": "aws_access_key_id",
     "secret": "aws_secret_access_key",
@@ -29,7 +28,7 @@ NAMES = {
     "oauth2.token": "google_bearer_token",
     "service.host": "google_base_url",
     "requester_pays": "aws_request_payer",
-    # Parameters of S3's requests, which s3fs takes in `s3_additional_kwargs`.
+    # S3 request parameters, which s3fs accepts in `s3_additional_kwargs`.
     "RequestPayer": "aws_request_payer",
     "ServerSideEncryption": "aws_server_side_encryption",
     "SSEKMSKeyId": "aws_sse_kms_key_id",
@@ -44,10 +43,10 @@ NAMES = {
 }
 ICEBERG_PREFIXES = ("s3.", "client.", "adls.", "gcs.")
 
-#: Options that show that the settings were written for s3fs.
+#: Options that identify the settings as written for s3fs.
 S3FS_NAMES = ("key", "secret", "client_kwargs", "s3_additional_kwargs")
 
-#: Options that do not concern locks: deltalake's own locking, and the caches of s3fs.
+#: Options that are irrelevant to our locks: deltalake's own locking, and s3fs's caches.
 IGNORED = (
     "aws_s3_allow_unsafe_rename",
     "aws_s3_locking_provider",
@@ -62,37 +61,37 @@ IGNORED = (
 
 
 def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
-    """The options with the names and texts that the native core knows."""
+    """Return the options with the names and string values that the Rust core expects."""
     options = {ours: text for _, ours, text in _renamed(url, given)}
     return dict(sorted(options.items()))
 
 
 def tolerates_http_endpoint(url: str, given: Mapping[str, object]) -> bool:
-    """Whether these are settings of s3fs or PyIceberg, which use an http:// endpoint without `allow_http`."""
+    """Return True for s3fs or PyIceberg settings. Those libraries accept an http:// endpoint without `allow_http`."""
     has_endpoint = not url.startswith(("file:", "memory:"))
     return has_endpoint and any(name in S3FS_NAMES or name.startswith(ICEBERG_PREFIXES) for name in given)
 
 
 def with_given_names(message: str, url: str, given: Mapping[str, object]) -> str:
-    """The `message` of the native core, with the options named as the user has written them."""
+    """Rewrite an error `message` from the Rust core to use the option names that the user wrote."""
     import re
 
     written = {ours: theirs for theirs, ours, _ in _renamed(url, given)}
-    # Only in these places does a message name an option. Elsewhere, `endpoint` is just a word.
+    # Messages name an option only after these phrases. Elsewhere, a name like `endpoint` is an ordinary word.
     before = r'(store option: "|remove "|store options? |store options \S+ and )'
     for ours, theirs in written.items():
-        # `re.sub` would take a backslash in the name for an escape.
+        # Double any backslash in the name, or `re.sub` would treat it as an escape.
         message = re.sub(f'{before}{re.escape(ours)}(?=[" ])', r"\g<1>" + theirs.replace("\\", r"\\"), message)
     return message
 
 
 def _renamed(url: str, given: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
-    """For each option its name as it was given, our name for it, and its text."""
+    """Yield `(given name, our name, string value)` for each option."""
     for name, value in given.items():
-        # Programs pass on options that are not set, which must not become the text "None".
+        # Programs often forward unset options as None, which must not become the string "None".
         if value is None or name.lower() in IGNORED:
             continue
-        if name in ("client_kwargs", "s3_additional_kwargs"):  # s3fs passes them to boto3.
+        if name in ("client_kwargs", "s3_additional_kwargs"):  # Nested options that s3fs passes to boto3.
             yield from _renamed(url, value)
         elif name == "use_ssl":
             yield name, "allow_http", _text(not to_bool(value))
@@ -104,7 +103,7 @@ def _our_name(url: str, name: str) -> str:
     for prefix in ICEBERG_PREFIXES:
         if name.startswith(prefix):
             name = name[len(prefix) :].replace("-", "_")
-    # To gcsfs, `token` is the path of a file with credentials, and not a token.
+    # In gcsfs, `token` is the path to a credentials file, not a token.
     if name == "token" and url.startswith("gs:"):
         return "google_application_credentials"
     return NAMES.get(name, name)
@@ -115,9 +114,9 @@ def _text(value: object) -> str:
 
 
 def from_obstore(store: Any) -> tuple[str, dict[str, Any], Any]:
-    """The URL, the options and the credential provider of a store of obstore.
+    """Return the URL, options and credential provider of an obstore store.
 
-    We recognise it by the name of its class, so that we need not depend on obstore.
+    We recognise the store by its class name, to avoid depending on obstore.
     """
     from urllib.parse import quote
 

@@ -1,9 +1,9 @@
-"""The classes `Store` and `Quorum`, which make all other objects.
+"""`Store` and `Quorum`, which create all the other objects.
 
-Most methods only check their options, and send no request. `leaselock.open` is in `__init__.py`.
+Most methods only validate their options and send no request. `leaselock.open` is in `__init__.py`.
 
-A method imports the module of its tool when it is called. Importing all of them would add half to the time
-of a cold start, and most programs use one or two.
+Each method imports the module it needs when it's called. Most programs use only one or two, and importing them all up
+front would make a cold start take half as long again.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class WholeStore(str):
-    """The default prefix of `Store.prune`, which must differ from an empty string that the program has passed."""
+    """Sentinel for the default prefix of `Store.prune`, to distinguish it from an explicit empty string."""
 
     def __repr__(self) -> str:
         return "WHOLE_STORE"
@@ -46,103 +46,117 @@ WHOLE_STORE = WholeStore()
 @public
 @created_by("a Store", "call leaselock.open(url)", tuple)
 class Store(BaseStore):
-    """A store of locks: a prefix in a bucket, or a directory. It works in
-    threads, in asyncio and in forked child processes.
+    """A place to keep locks: a prefix in a bucket, or a directory.
+
+    A store can be used from threads, asyncio and forked child processes.
     """
 
     __slots__ = ()
 
     @property
     def url(self) -> str:
-        """The URL with its `prefix`, and without credentials and options."""
+        """The store's URL, including `prefix` but not credentials or options."""
         return self._handle().url
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
-        """The lock `name`, such as "payments/42". This sends no request: use the
-        result in a `with` block, or call its `acquire`. Durations are seconds
-        or timedeltas.
+        """Return the lock called `name`, such as "payments/42".
 
-        Every other kind of lock takes the same options. If one of them cannot
-        work there, such as `payload` for a reader, the acquisition raises
-        `InvalidOptions` and says why.
+        This sends no request. To acquire the lock, use it in a `with` block or
+        call its `acquire` method.
 
-        - ttl: the lease's time to live (TTL), which is how long it lasts
-          without a renewal: 1 to 86,400 s, and 30 s by default. If the holder
-          crashes, others must wait about this long.
-        - timeout: how long to wait for a busy lock before `Timeout` is raised.
+        Every other kind of lock takes the same options. If an option doesn't
+        apply, such as `payload` for a reader, acquiring the lock raises
+        `InvalidOptions` with the reason. Durations are seconds or timedeltas.
+
+        Args:
+        - `ttl`: the lease's time to live (TTL), or how long it lasts without a
+          renewal. If the holder crashes, waiters are blocked for about this
+          long. Defaults to 30 s, and must be from 1 to 86,400 s.
+        - `timeout`: how long to wait for a busy lock before raising `Timeout`.
           None or -1 waits forever.
-        - renew_every: how often the lease is renewed; by default a third of
+        - `renew_every`: how often to renew the lease. Defaults to a third of
           `ttl`.
-        - auto_renew: renew in the background. With False, you must call
-          `Guard.renew` in time yourself.
-        - owner, note: who holds the lock and why, for people who look at it.
-          The default owner is your user name and the program's name.
-        - dead_if: a function or coroutine function that is called while you
-          wait, to ask whether the lock's holder is dead. Its argument describes
-          the holder, like a dict in `Lock.inspect()["holders"]`. If it returns
-          True, that holder's lease ends immediately.
-        - max_hold: the maximum time for which you can hold the lock. After that
-          time you lose the lease, so a job that hangs does not block others
-          forever.
-        - payload: a JSON value that others can read with `Lock.inspect`.
-        - fair: join the lock's queue as soon as another process is in your way,
-          so that waiters get the lock in FIFO order. Otherwise
-          you first only poll, and join the queue when you notice other waiters
-          or have waited for half of the `ttl`.
-        - local_handoff: if another thread or task of this process is waiting, a
-          release passes the lock straight to it, without a request to the
-          store.
-        - polling: a `Polling`, which says how often a waiter polls the lock.
-        - store_clock: how a waiter decides that the holder's lease has expired.
-          With True, the default, the waiter takes the lock immediately if both
-          the store's clock and its own host's clock say so. With False, the
-          waiter trusts neither clock, and first watches the lock for a whole
-          `ttl` to see that nobody renews the lease.
+        - `auto_renew`: whether to renew in the background. If False, you must
+          call `Guard.renew` in time yourself.
+        - `owner`, `note`: who holds the lock and why, shown to anyone who
+          inspects it. `owner` defaults to your user name and the program's
+          name.
+        - `dead_if`: a function or coroutine function, called while you wait,
+          that says whether the holder is dead. It's passed a dict like those in
+          `Lock.inspect()["holders"]`. If it returns True, that holder's lease
+          ends immediately.
+        - `max_hold`: the longest you can hold the lock. After that you lose the
+          lease, so a hung job can't block other processes forever.
+        - `payload`: a JSON value that other processes can read with
+          `Lock.inspect`.
+        - `fair`: if True, join the lock's queue as soon as another process
+          blocks you, so that waiters get the lock in FIFO order. Otherwise you
+          start by polling, and join the queue once you notice other waiters or
+          have waited for half of `ttl`.
+        - `local_handoff`: if True, a release passes the lock straight to a
+          waiting thread or task in this process, with no request to the store.
+        - `polling`: a `Polling` that sets how often a waiter polls the lock.
+        - `store_clock`: how a waiter decides that the holder's lease has
+          expired. If True (the default), the waiter takes over immediately when
+          both the store's clock and its own host's clock show that the lease
+          has expired. If False, it trusts neither clock, and first watches the
+          lock for a full `ttl` to confirm that the lease isn't renewed.
         """
         return _new_lock(self.lock, "lock", [self], [to_name(name)], Options(options, LOCK_OPTIONS))
 
-    # This spells the options out for `help()`. A test compares it with those that are accepted.
+    # Spell out the options for `help()`. A test checks this list against the options that are accepted.
     lock.__text_signature__ = (  # type: ignore[attr-defined]
         "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, note=None, max_hold=None, payload=None, "
         "fair=False, auto_renew=True, store_clock=True, local_handoff=True, polling=None, dead_if=None)"
     )
 
     def read_lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
-        """The read-write lock `name`, to be held as a reader. Many readers can
-        hold it at the same time, but not while a writer (`write_lock`) holds
-        it. `Store.lock` explains the options.
+        """Return the reader side of the read-write lock `name`.
+
+        Many readers can hold the lock at once, but not while a writer
+        (`write_lock`) holds it. See `Store.lock` for the options.
         """
         return _new_lock(self.read_lock, "read_lock", [self], [to_name(name)], Options(options, LOCK_OPTIONS))
 
     def write_lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
-        """The read-write lock `name`, to be held as the writer. While you hold it,
-        no other writer and no reader (`read_lock`) can get it. `Store.lock`
-        explains the options.
+        """Return the writer side of the read-write lock `name`.
+
+        A writer excludes all other writers and all readers (`read_lock`). See
+        `Store.lock` for the options.
         """
         return _new_lock(self.write_lock, "write_lock", [self], [to_name(name)], Options(options, LOCK_OPTIONS))
 
     def semaphore(self, name: str, limit: int, *, permits: int = 1, **options: Unpack[LockOptions]) -> Lock:
-        """A lock that several processes can hold at a time. It has `limit` permits
-        in total, and `permits` says how many of them you take. For example,
-        with a limit of 4 and one permit each, at most four jobs run
-        concurrently. All processes that use this name must pass the same limit,
-        or one that it had before a `Lock.resize`. `Store.lock` explains the
-        other options.
+        """Return a lock that several processes can hold at once.
+
+        For example, with a limit of 4 and one permit each, at most four jobs
+        run concurrently.
+
+        Args:
+        - `limit`: the total number of permits. Every process that uses this
+          name must pass the same limit, or one that the semaphore had before a
+          `Lock.resize`.
+        - `permits`: how many permits to take.
+
+        See `Store.lock` for the other options.
         """
         parsed = Options({"permits": permits, **options}, SEMAPHORE_OPTIONS)
         return _new_lock(self.semaphore, "semaphore", [self], [to_name(name)], parsed, to_count(limit))
 
     def lock_all(self, names: Sequence[str], **options: Unpack[LockOptions]) -> Lock:
-        """One `Lock` that stands for all of `names`: you get all of them or none.
-        leaselock waits for them in a fixed order, so two callers cannot
+        """Return a single `Lock` that acquires all of `names` or none of them.
+
+        leaselock waits for the locks in a fixed order, so two callers can't
         deadlock, even if they list the names in different orders.
         """
         texts = [to_text(name) for name in to_list(names)]
         return _new_lock(self.lock_all, "lock_all", [self], texts, Options(options, LOCK_OPTIONS))
 
     def election(self, name: str, **options: Unpack[LockOptions]) -> Election:
-        """The `Election` called `name`, which chooses one leader among the
-        processes that take part. `Store.lock` explains the options.
+        """Return the `Election` called `name`.
+
+        An election chooses one leader among the participating processes. See
+        `Store.lock` for the options.
         """
         from ._election import Election
         from ._guard import LockSpec
@@ -150,46 +164,51 @@ class Store(BaseStore):
         return Election(LockSpec("election", [self], [to_name(name)], Options(options, LOCK_OPTIONS)), self.election)
 
     def once(self, key: str, **options: Unpack[OnceOptions]) -> Once:
-        """Returns a `Once`, which runs some work only once for `key`, even if many
-        processes on many hosts try to run it. The key is an idempotency key:
-        your name for that piece of work. For example,
+        """Return a `Once`, which runs a piece of work only once for `key`.
+
+        This holds even if many processes on many hosts try to run it. `key` is
+        an idempotency key: your name for that piece of work. For example,
         `store.once("pay/42").run(pay)` calls `pay` unless it has already
         succeeded under that key.
 
-        You can also use it as a decorator. With `@store.once("pay/{order}")`, a
-        call with `order=42` has the key "pay/42".
+        The result also works as a decorator. With `@store.once("pay/{order}")`,
+        a call with `order=42` uses the key "pay/42".
 
-        Commit inside the work, as `Once.run` explains.
+        Commit database transactions inside the work. See `Once.run` for why.
 
-        - fingerprint: a value that describes the request, such as the amount of
-          a payment. If the key has already succeeded with a different
-          fingerprint, the call raises `FingerprintMismatch`. You can also pass
-          a function that computes the value from the work's arguments. Values
-          that are equal as JSON match, also between languages.
-        - encode, decode: two functions for results that are not
-          JSON-serializable. `encode` turns the result into a JSON value, and
-          `decode` turns that back into a value of the result's class.
-        - trust_key: accept a key with a word such as "None", "null" or
-          "undefined". By default it raises `InvalidName`, because it was
-          probably made from a missing value, so that unrelated calls share it.
-        - retention: for how many seconds after a success the work counts as
-          done. After that time, the next caller runs the work again. With None,
-          the default, the work counts as done forever. An expired result stays
-          in the store until `Store.prune` deletes it.
-        - max_attempts: after this many attempts have failed, crashed or been
-          stopped, a call raises `GaveUp` instead of running the work, until
-          `Once.forget`. With None, the default, there is no limit. Only the
-          count is stored, so a higher limit lets the work run again.
-        - retry_after: the minimum delay in seconds between the end of a failed
-          attempt and the next one. Until then a call waits, or raises
-          `Timeout`.
-        - record_timeout: if the store fails after the work returns, recording
-          the success is retried for one `ttl` plus this many seconds. The
-          default is 300.
-        - keep_output: if the work raises an exception, store its message, which
-          `leaselock show` then prints on any host. By default only its class is
-          stored, because a message can contain secrets.
-        - `Store.lock` explains the other options.
+        Args:
+        - `fingerprint`: a value that describes the request, such as a payment's
+          amount, or a function that computes one from the work's arguments. If
+          the key has already succeeded with a different fingerprint, the call
+          raises `FingerprintMismatch`. Fingerprints match if they're equal as
+          JSON, even across languages.
+        - `encode`, `decode`: a pair of functions for results that aren't
+          JSON-serializable. `encode` converts the result to a JSON value, and
+          `decode` converts that back to the result's class.
+        - `trust_key`: if True, accept a key containing a word such as "None",
+          "null" or "undefined". By default such a key raises `InvalidName`,
+          because it was probably built from a missing value, and unrelated
+          calls would share it.
+        - `retention`: how many seconds a success counts for. After that, the
+          next caller runs the work again. Defaults to None, which means
+          forever. An expired result stays in the store until `Store.prune`
+          deletes it.
+        - `max_attempts`: how many attempts may fail, crash or be stopped. After
+          that, calls raise `GaveUp` instead of running the work, until you call
+          `Once.forget`. Only the count is stored, so raising the limit also
+          lets the work run again. Defaults to None, which means no limit.
+        - `retry_after`: the minimum delay, in seconds, between the end of a
+          failed attempt and the next attempt. A call that comes sooner waits,
+          or raises `Timeout`.
+        - `record_timeout`: if the store fails after the work returns, keep
+          trying to record the success for one `ttl` plus this many seconds.
+          Defaults to 300.
+        - `keep_output`: if True, store the message of any exception the work
+          raises, so that `leaselock show` can print it on any host. By default
+          only the exception's class is stored, because a message can contain
+          secrets.
+
+        See `Store.lock` for the other options.
         """
         from ._once import Once
 
@@ -203,52 +222,64 @@ class Store(BaseStore):
         timezone: str | tzinfo | None = None,
         **options: Unpack[OnceOptions],
     ) -> Once:
-        """Returns a `Once` whose work succeeds once in each period of `schedule`.
-        A period lasts from one firing time to the next. leaselock starts
-        nothing: let your scheduler call `run`, on as many hosts as you like.
-        Runs never overlap, and each finds its period in `ScheduledRun.period`.
-        If your scheduler backfills missed runs, use `once` with the time of
-        the run in the key, because all those calls would fall into one period.
+        """Return a `Once` whose work succeeds once per period of `schedule`.
 
-        A call up to 30 seconds before a firing time, and within a tenth of the
-        period, waits for that time beyond its `timeout`. A call that is still
-        waiting when its period ends raises `Timeout`. If the clocks of the host
-        and the store are so skewed that they disagree about the period, the
-        call raises `UnfitStore`.
+        A period lasts from one firing time to the next. leaselock doesn't start
+        the job: have your scheduler call `run`, on as many hosts as you like.
+        Runs never overlap, and each run can read its period from
+        `ScheduledRun.period`.
 
-        A result that cannot be stored is not an error here, whatever the work's
-        annotation says. Its caller gets it, and later calls of that period get
-        None, which the types of `Once` do not show. A warning is logged if that
-        result is a function, or if `encode` fails.
+        If your scheduler backfills missed runs, those calls would all fall into
+        the same period. In that case use `once` instead, and put the run's time
+        in the key.
 
-        - schedule: a cron expression such as "30 1 * * *", a shorthand such as
-          "@daily", or a duration such as "10m" or a `timedelta`.
-        - timezone: your scheduler's time zone, such as "Europe/Berlin", "UTC"
-          or a `ZoneInfo`. Every schedule needs one, unless it has even
-          intervals of at most an hour, as "10m" has.
-        - `Store.once` explains the other options. Attempts count within a
-          period, and there is no `retention`.
+        A call that comes just before a firing time waits for that time, even
+        beyond its `timeout`. This applies if it's early by at most 30 seconds
+        and at most a tenth of the period. A call that's still waiting when its
+        period ends raises `Timeout`. If clock skew makes the host and the store
+        disagree about the period, the call raises `UnfitStore`.
+
+        Unlike with `once`, a result that can't be stored isn't an error,
+        regardless of the work's annotation. The call that ran the work returns
+        the result, and later calls in that period return None, although the
+        type hints of `Once` don't show this. A warning is logged if the result
+        is a function, or if `encode` fails.
+
+        Args:
+        - `schedule`: a cron expression such as "30 1 * * *", a shorthand such
+          as "@daily", or a duration such as "10m" or a `timedelta`.
+        - `timezone`: your scheduler's time zone, such as "Europe/Berlin", "UTC"
+          or a `ZoneInfo`. Required unless the schedule fires at even intervals
+          of at most an hour, like "10m".
+
+        See `Store.once` for the other options. Attempts are counted per period,
+        and `retention` isn't supported.
         """
         from ._once import Once, schedule_as_texts
 
         once = Once(self, key, schedule_as_texts(schedule, timezone), **options)
-        once._handle()  # A wrong schedule should raise here, and not at the first run.
+        once._handle()  # Reject an invalid schedule now, rather than on the first run.
         return once
 
     def each(self, prefix: str, **options: Unpack[EachOptions]) -> Each:
-        """Returns an `Each`, with which any number of workers share a list of
-        items: `store.each("import/2026-12-29").run(files, load)`. Each item
-        runs as a `Once`, whose key is `prefix`, a slash and the escaped item.
+        """Return an `Each`, which shares a list of items among workers.
 
-        - max_attempts: give up on an item after this many attempts across all
-          workers, crashes included. Later calls skip it too, unless they have a
-          higher limit or you `forget` its key. A worker whose attempts fail
-          leaves the last one to others. Without a limit, a failed item is tried
-          by each call whose items succeed, and then waits for a later call.
-        - max_failures: start no more items after this many unsuccessful
+        For example, any number of workers can call
+        `store.each("import/2026-12-29").run(files, load)`. Each item runs as a
+        `Once` whose key is `prefix`, a slash and the escaped item.
+
+        Args:
+        - `max_attempts`: give up on an item after this many attempts across all
+          workers, including crashes. Later calls skip the item too, unless they
+          have a higher limit or you `forget` its key. A worker whose attempts
+          are failing leaves an item's last attempt to the other workers.
+          Without a limit, each call that has had successes tries a failed item,
+          which is then left for a later call.
+        - `max_failures`: stop starting items after this many unsuccessful
           attempts in one call. The call then raises `ItemsFailed`.
-        - `Store.once` and `Store.lock` explain the other options. `trust_key`
-          applies only to the prefix, because items may contain any words.
+
+        See `Store.once` and `Store.lock` for the other options. `trust_key`
+        applies only to the prefix, because items may contain any words.
         """
         from ._each import Each
 
@@ -258,48 +289,54 @@ class Store(BaseStore):
         return Each(self, prefix, **options)
 
     def names(self, prefix: str = "", *, since: Seconds | None = None) -> Items[str]:
-        """Iterates over the names of all locks and keys that start with `prefix`,
-        in a `for` or `async for` loop. Unlike `list`, it does not read the
-        state of each, so one request yields about 1,000 names. `since` works as
+        """Iterate over all lock and key names that start with `prefix`.
+
+        Works with `for` and `async for`. Unlike `list`, this doesn't read each
+        lock's state, so one request yields about 1,000 names. `since` works as
         in `list`.
         """
         return Items(self._handle().names(prefix, to_optional_seconds(since)))
 
     def list(self, prefix: str = "", *, since: Seconds | None = None) -> Items[dict[str, Any]]:
-        """Iterates over all locks and keys whose name starts with `prefix`, in a
-        `for` or `async for` loop. Each item is a dict as `Lock.inspect` returns
-        it.
+        """Iterate over all locks and keys whose names start with `prefix`.
 
-        Each lock costs a request. With `since`, a number of seconds or a
-        `timedelta`, only the locks that were acquired, renewed or released
-        within that time are read and returned. That can leave out a lock that
-        has been held for longer, for example by one of many readers.
+        Works with `for` and `async for`. Each item is a dict in the format of
+        `Lock.inspect`, and costs one request.
+
+        Pass `since` (seconds or a `timedelta`) to read and return only the
+        locks that were acquired, renewed or released within that time. This can
+        omit a lock that has been held for longer, for example by one of many
+        readers.
         """
         return Items(self._handle().list(prefix, to_optional_seconds(since), only_keys=False))
 
     def list_once(self, prefix: str = "", *, since: Seconds | None = None) -> Items[dict[str, Any]]:
-        """Like `list`, but yields only the keys of `Store.once`. Each
-        lock still costs a request, because only its record tells what it is.
+        """Like `list`, but yield only the keys of `Store.once`.
+
+        Every lock still costs a request, because only its record shows whether
+        it's a key.
         """
         return Items(self._handle().list(prefix, to_optional_seconds(since), only_keys=True))
 
     def status(self, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None) -> Overview:
-        """The health of all `Store.once_per` jobs, or only of those in `names`,
-        which may be prefixes such as "etl/". The result is falsy if one of them
-        needs attention, or if there are none:
+        """Return the health of all `Store.once_per` jobs, or those in `names`.
+
+        The result is falsy if any job needs attention, or if there are no jobs:
 
             overview = store.status()
             if not overview:
                 alert([job["name"] for job in overview["jobs"] if not job["ok"]])
 
-        It is a dict with "ok" and "jobs". Each job has the fields of
-        `leaselock status --json`, such as "health" and "why". Their types are
-        in `leaselock.status`.
+        The result is a dict with the keys "ok" and "jobs". Each job has the
+        same fields as in `leaselock status --json`, such as "health" and "why".
+        `leaselock.status` has their types.
 
-        `grace` is how long after its scheduled time a job may start or end: by
-        default an hour, or half a period. With `succeeded_within`, only the age
-        of a named job's last success decides. A job without a schedule needs
-        it.
+        Args:
+        - `names`: job names, or prefixes such as "etl/".
+        - `grace`: how long after its scheduled time a job may start or end.
+          Defaults to an hour or half a period, whichever is shorter.
+        - `succeeded_within`: judge each named job only by the age of its last
+          success. Required for a job without a schedule.
         """
         from ._overview import Overview
 
@@ -308,62 +345,70 @@ class Store(BaseStore):
     async def status_async(
         self, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None
     ) -> Overview:
-        """`status` as a coroutine."""
+        """Async version of `status`."""
         from ._overview import Overview
 
         return Overview(await wait_async(self._status(names, grace, succeeded_within)))
 
     def retire(self, name: str) -> None:
-        """Removes a scheduled job from `Store.status` until it runs again. Raises
-        `NotHeld` if it is not listed there.
+        """Remove a scheduled job from `Store.status` until it runs again.
+
+        Raises `NotHeld` if the job isn't listed there.
         """
         wait(self._handle().retire(name))
 
     def retire_async(self, name: str) -> Coroutine[Any, Any, None]:
-        """`retire` as a coroutine."""
+        """Async version of `retire`."""
         return wait_async(self._handle().retire(name))
 
     def history(self, prefix: str = "", *, since: Seconds | None = None) -> dict[str, Any]:
-        """What has run and what has failed within `since`, a number of seconds or
-        a `timedelta`, under all locks and keys that start with `prefix`.
+        """Report what ran and what failed within the last `since`.
 
-        Returns a dict with the fields of `leaselock history --since --json`:
-        the lists "ended" and "current" contain the holds. A lock keeps 16,
-        among them its last failure and its last success, and "incomplete"
-        names the locks for which that does not reach back far enough. The
-        successes of a batch are folded into one entry of "batches".
+        Covers all locks and keys that start with `prefix`. `since` is a number
+        of seconds or a `timedelta`.
+
+        Returns a dict with the same fields as
+        `leaselock history --since --json`:
+        - "ended", "current": lists of past and current holds.
+        - "incomplete": the locks whose history doesn't go back far enough. A
+          lock keeps 16 holds, including its last failure and last success.
+        - "batches": each batch's successes, folded into one entry.
         """
         return wait(self._handle().history(prefix, to_optional_seconds(since)))
 
     def history_async(self, prefix: str = "", *, since: Seconds | None = None) -> Coroutine[Any, Any, dict[str, Any]]:
-        """`history` as a coroutine."""
+        """Async version of `history`."""
         return wait_async(self._handle().history(prefix, to_optional_seconds(since)))
 
     def waiters(self, prefix: str = "") -> builtins.list[dict[str, Any]]:
-        """The locks that start with `prefix` and have waiters in their queues, as
-        a list of dicts like that of `Lock.inspect`, sorted by name.
+        """Return the locks that start with `prefix` and have queued waiters.
 
-        A waiter that only polls is not seen. That applies to the callers of a
-        key, the candidates of an election, a quorum, and a plain lock for up to
-        half of its `ttl`. A waiter that was killed may still appear for about a
-        minute.
+        The result is a list of dicts in the format of `Lock.inspect`, sorted by
+        name. A waiter that was killed may still appear for about a minute.
+
+        Waiters that only poll aren't visible. These are callers waiting for a
+        key, election candidates, waiters for a quorum lock, and waiters for a
+        plain lock during up to half of its `ttl`.
         """
         return wait(self._handle().waiters(prefix))
 
     def waiters_async(self, prefix: str = "") -> Coroutine[Any, Any, builtins.list[dict[str, Any]]]:
-        """`waiters` as a coroutine."""
+        """Async version of `waiters`."""
         return wait_async(self._handle().waiters(prefix))
 
     def objects(self, *, allow_padding: bool = False) -> Objects:
-        """Returns `Objects`, with which you read and write your own data files
-        (objects) in this store. That includes those of `Guard.fence`.
+        """Return an `Objects` for reading and writing your own files here.
 
-        - allow_padding: on S3, a `Fence` and `Objects.update` have to add 64
-          spaces and tabs to an object, so they refuse everything but JSON
-          objects and arrays. With True, other content gets this padding at its
-          very end. Use it only if all readers ignore that, as pickle does. It
-          corrupts CSV, YAML and many binary formats. Pass the result to
-          `Guard.fence`. Reading needs no option.
+        This includes the objects that you write through `Guard.fence`.
+
+        Args:
+        - `allow_padding`: if True, allow padding at the very end of any
+          content. On S3, a `Fence` and `Objects.update` must pad an object with
+          64 spaces and tabs, so by default they accept only JSON objects and
+          arrays. Enable this only if every reader ignores the padding, as
+          pickle does: it corrupts CSV, YAML and many binary formats. To apply
+          it to a fence, pass the returned `Objects` to `Guard.fence`. Reading
+          doesn't need this option.
         """
         from ._objects import Objects
 
@@ -378,40 +423,44 @@ class Store(BaseStore):
         dry_run: bool = False,
         progress: PruneProgress | None = None,
     ) -> PruneReport:
-        """Deletes the locks and the keys of `Store.once` that start with `prefix`
-        and have not been used for a long time. Without a prefix, it prunes the
-        whole store, and also deletes what dead processes have left below
-        `.leaselock/`. An empty prefix raises `InvalidName`, and None raises
-        `TypeError`, because they probably come from a variable that is not set.
+        """Delete long-unused locks and `Store.once` keys.
 
-        You can call it while the locks are in use, because an object is only
-        deleted if it has not changed since it was read. A deleted name can be
-        used again, and its fencing tokens keep increasing. The result of a key
-        stays until its `retention` expires, and forever if it has none.
+        You can prune while the locks are in use, because an object is deleted
+        only if it hasn't changed since it was read. A deleted name can be
+        reused, and its fencing tokens keep increasing. A key's result is kept
+        until its `retention` expires, or forever if it has none.
 
-        - older_than: for how long a name must have been unused, in seconds or
-          as a timedelta: at least an hour, and 30 days by default.
-        - also: a list of what else to delete. "payloads" are locks with a
-          payload. "crashes" are locks and keys whose last holder crashed,
-          failed or was stopped. The next holder then does not learn of that,
-          and a key that was given up runs again.
-        - dry_run: only count what would be deleted.
-        - progress: a `PruneProgress`, which shows the counts while the call
-          runs, and after it has raised an exception.
-
-        Returns a dict with the fields of `leaselock prune --json`. "deleted"
-        counts the objects by kind, and "kept" by the reason why they stay.
-        "unknown" counts those for which the store gave no clear response.
-
-        Ctrl-C or a cancellation ends the call without harm. Call it again to
+        Each call starts by testing the store, which takes up to 15 s. It's safe
+        to interrupt the call with Ctrl-C or to cancel it. Call it again to
         delete the rest.
 
-        Each call begins with a test of the store, which takes up to 15 s. If
-        the store cannot delete safely, as MinIO cannot, the call deletes no
-        lock and no key, and raises `UnfitStore`. It raises that at its end too
-        if the store's timestamps did not show how old some object is. It skips
-        objects that it may not read or delete, and raises `PermissionDenied` at
-        its end.
+        Args:
+        - `prefix`: prune only the names that start with this. Omit it to prune
+          the whole store, and also delete what dead processes left below
+          `.leaselock/`.
+        - `older_than`: how long a name must have been unused, in seconds or as
+          a timedelta. Defaults to 30 days, and must be at least an hour.
+        - `also`: a list of extra categories to delete. "payloads" means locks
+          with a payload. "crashes" means locks and keys whose last holder
+          crashed, failed or was stopped. Deleting those hides the failure from
+          the next holder, and lets a key that was given up run again.
+        - `dry_run`: if True, only count what would be deleted.
+        - `progress`: a `PruneProgress`, for reading the counts while the call
+          runs or after it raises an exception.
+
+        Returns a dict with the same fields as `leaselock prune --json`.
+        "deleted" counts objects by kind, "kept" counts them by the reason they
+        were kept, and "unknown" counts those for which the store gave no clear
+        response.
+
+        Raises:
+        - `InvalidName`, `TypeError`: `prefix` is empty or None, respectively.
+          Either probably comes from an unset variable.
+        - `UnfitStore`: the store can't delete safely (MinIO, for example), so
+          no lock or key was deleted. Also raised at the end of the call if the
+          store's timestamps didn't show some object's age.
+        - `PermissionDenied`: the call wasn't allowed to read or delete some
+          objects. It skips them, and raises this at the end.
         """
         return wait(self._prune(prefix, older_than, also, dry_run, progress))
 
@@ -424,35 +473,37 @@ class Store(BaseStore):
         dry_run: bool = False,
         progress: PruneProgress | None = None,
     ) -> Coroutine[Any, Any, PruneReport]:
-        """`prune` as a coroutine."""
+        """Async version of `prune`."""
         return wait_async(self._prune(prefix, older_than, also, dry_run, progress))
 
     def diagnose(self) -> dict[str, Any]:
-        """Tests whether the store is safe for locks. Returns the report as a dict,
-        with the fields of `leaselock doctor --json`.
+        """Test whether the store is safe for locks.
+
+        Returns a dict with the same fields as `leaselock doctor --json`.
         """
         return wait(self._handle().diagnose())
 
     def diagnose_async(self) -> Coroutine[Any, Any, dict[str, Any]]:
-        """`diagnose` as a coroutine."""
+        """Async version of `diagnose`."""
         return wait_async(self._handle().diagnose())
 
     def shutdown(self) -> None:
-        """Releases all locks that this process holds through this store, and
-        cancels all waits for locks. The store cannot be used after that. If a
-        `with lock:` block is still running, it raises `Lost` at its end.
+        """Release all locks that this process holds through this store.
 
-        Work under `once` is left alone: it keeps its key, and its success is
-        recorded when it returns.
+        Also cancels all waits for locks. The store can't be used afterwards. A
+        `with lock:` block that's still running raises `Lost` when it exits.
+
+        Work running under `once` isn't affected: it keeps its key, and its
+        success is recorded when it returns.
         """
         wait(self._shutdown())
 
     def shutdown_async(self) -> Coroutine[Any, Any, None]:
-        """`shutdown` as a coroutine."""
+        """Async version of `shutdown`."""
         return wait_async(self._shutdown())
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """The pickle contains the options that were given, with secrets."""
+        """Pickle the store with the options you passed, including any secrets."""
         self._refuse_copy_of_memory()
         _, _, _, _, provider = self._arguments
         if provider is not None:
@@ -462,7 +513,7 @@ class Store(BaseStore):
         return pickled_call(open_pickled, *self._arguments)
 
     def __copy__(self) -> Store:
-        # Through `__reduce__`, the copy would get the current environment variables, which may name another server.
+        # Bypass `__reduce__`, which would pick up the current environment variables. They may point to another server.
         self._refuse_copy_of_memory()
         return Store(self._arguments, None, self._original)
 
@@ -471,7 +522,7 @@ class Store(BaseStore):
 
     def _refuse_copy_of_memory(self) -> None:
         url, _, _, _, _ = self._arguments
-        # The copy would open a new, empty store, whose locks exclude nobody in this one.
+        # A copy would open a new, empty store, whose locks wouldn't exclude the holders in this one.
         if url.lower().startswith("memory:"):
             raise TypeError(
                 "an in-memory store cannot be pickled or copied, because the copy would have locks of its own: "
@@ -479,7 +530,7 @@ class Store(BaseStore):
             )
 
     def __repr__(self) -> str:
-        # The URL that was given may contain credentials. Only the library's is free of them.
+        # Use the core's URL, because the one that the user passed may contain credentials.
         handle = self._handle_if_open()
         return "<leaselock.Store>" if handle is None else f"<leaselock.Store {_leaselock.quoted(handle.url)}>"
 
@@ -507,16 +558,14 @@ class Store(BaseStore):
         return progress._handle.prune(self._handle(), prefix, age, "payloads" in words, "crashes" in words, dry_run)
 
     def _shutdown(self) -> Call[None]:
-        # A forked child that has not used the store holds nothing, so we do not open it for this.
+        # A forked child that hasn't used the store holds no locks, so don't open the store just to shut it down.
         handle = self._handle_if_open()
         return _leaselock.StoreHandle.shutdown([] if handle is None else [handle])
 
 
 @public
 class PruneProgress:
-    """The progress of a `Store.prune` call. Pass it to that call as the
-    `progress` argument.
-    """
+    """Tracks the progress of a `Store.prune` call. Pass it as `progress`."""
 
     __slots__ = ("__weakref__", "_handle")
 
@@ -524,10 +573,11 @@ class PruneProgress:
         self._handle = _leaselock.ProgressHandle()
 
     def report(self) -> PruneReport:
-        """The counts so far, as a dict like the one that `Store.prune` returns.
-        Another thread or task can ask for them while the call runs. They stay
-        after the call has raised an exception or was cancelled, but then lack
-        the deletions that were in flight.
+        """Return the counts so far, in the same format as `Store.prune`.
+
+        You can call this from another thread or task while the prune runs. If
+        the prune raises an exception or is cancelled, the counts remain
+        available, but omit the deletions that were in flight.
         """
         report: PruneReport = from_json(checked(self._handle.report()))
         return report
@@ -535,9 +585,10 @@ class PruneProgress:
 
 @public
 class Quorum:
-    """Keeps each lock in several independent stores, so that the lock still
-    works when one store is down. Pass an odd number of stores, usually
-    three. The lock is yours as long as you hold it in a majority of them.
+    """Keeps each lock in several independent stores, to tolerate an outage.
+
+    Pass an odd number of stores, usually three. You hold a lock as long as you
+    hold it in a majority of them, so it still works when one store is down.
     """
 
     __slots__ = ("__weakref__", "_stores")
@@ -549,11 +600,14 @@ class Quorum:
                 raise wrong_type(store, "Store")
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
-        """The lock `name` on all stores. The options are those of `Store.lock`."""
+        """Return the lock called `name`, kept in all of the stores.
+
+        See `Store.lock` for the options.
+        """
         lock = _new_lock(self.lock, "quorum", self._stores, [to_name(name)], Options(options, LOCK_OPTIONS))
         if not self._stores:
             raise ValueError("a quorum needs stores")
-        lock._check_spec()  # A wrong number of stores should raise here, and not at the first acquisition.
+        lock._check_spec()  # Reject an invalid number of stores now, rather than on the first acquisition.
         return lock
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -572,7 +626,11 @@ def _new_lock(
 def open_pickled(
     url: str, options: dict[str, str], prefix: str | None, check: bool, provider: Callable[[], Any] | None
 ) -> Store:
-    """A pickled store is a call of this function, so its parameters are part of that format. `__init__.py` names it."""
+    """Recreate a pickled store.
+
+    Pickles call this function, so its parameters are part of the pickle format. `__init__.py` sets the name that
+    pickles use for it.
+    """
     return Store((url, options, prefix, check, provider))
 
 

@@ -1,17 +1,17 @@
-"""The threads that run Python code on behalf of the library.
+"""The threads that run Python code on behalf of the Rust core.
 
-The library's own threads renew leases, so they must never wait for the GIL. They leave what they have
-for Python in two queues instead, each of which has a *reader*:
+The core's own threads renew leases, so they must never wait for the GIL. Instead, they put anything meant for Python on
+one of two queues, each served by a *reader* thread:
 
-- One reader drives the calls that run in the background, and calls the *listeners*. These are our own
-  short functions, which wake a task of asyncio, or take a question such as that for new credentials.
-- The other writes the log.
+- The event reader drives background calls and invokes *listeners*. A listener is a short internal function that wakes
+  an asyncio task or receives a *question* from the core, such as a request for new credentials.
+- The log reader writes log messages.
 
-Each callback of the program, such as `on_lost` or `dead_if`, gets a further thread. It can block for
-any time, or wait for a lock itself, and would otherwise hold up every task of the process.
+Each user callback, such as `on_lost` or `dead_if`, runs on a thread of its own. A callback can block indefinitely, or
+wait for a lock itself, so running it on a reader would stall every task in the process.
 
-Python 3.12.0 to 3.12.2 start no thread once the main thread has ended, so there `__init__.py` starts the
-readers early. If even that was too late, whoever waits for a call reads the queues.
+Python 3.12.0 to 3.12.2 can't start a thread after the main thread has ended, so on those versions `__init__.py` starts
+the readers early. If even that is too late, any caller that waits for a call serves the queues itself.
 """
 
 from __future__ import annotations
@@ -31,34 +31,35 @@ if TYPE_CHECKING:
 
     from ._leaselock import Call, Question
 
-#: `logging.WARNING`, without the import.
+#: The value of `logging.WARNING`, to avoid importing `logging`.
 WARNING = 30
 
-#: How often the exit looks whether our threads have ended, in seconds.
+#: How often to check, at interpreter exit, whether our threads have ended. In seconds.
 EXIT_CHECK_INTERVAL = 0.001
 
-#: The listeners, by the numbers under which the native core knows them. Each gets its questions, and None at its end.
+#: Listeners, keyed by the number that identifies them to the core. A listener is called with each of its questions, and
+#: finally with None.
 LISTENERS: dict[int, Callable[[Question | None], object]] = {}
 NUMBERS = itertools.count()
 
-# A forked child inherits the next three tables, but none of the threads. So they name the process.
+# A forked child inherits the next three tables but none of the threads, so each entry records its process.
 
 #: The processes that have started both readers.
 HAS_READERS: set[int] = set()
-#: For each process and queue, an object that only the thread which reads it knows.
+#: For each process and queue, a unique object that identifies the thread reading that queue.
 READERS: dict[tuple[int, object], object] = {}
-#: The process of each thread of ours that has not ended. The keys are only there to be distinct.
+#: The process of each of our running threads. The keys are arbitrary unique objects.
 RUNNING: dict[object, int] = {}
 
 
 def start_readers() -> bool:
-    """Start the two readers unless this process has them, and say whether it has them now."""
+    """Start this process's two readers if necessary. Returns True if both are running."""
     process = _leaselock.process_number()
     if process not in HAS_READERS:
         import threading
 
-        # Before Python 3.13, the thread that first imports `threading` counts as the main thread. That must be
-        # settled now, or it could be one of ours, by way of a callback.
+        # Before Python 3.13, whichever thread first imports `threading` is treated as the main thread. Settle that now,
+        # or a callback could import it first on one of our threads.
         threading.main_thread()
         _leaselock.open_queues()
         if _start_thread(_read, _serve_event) and _start_thread(_read, _write_log_line):
@@ -67,14 +68,14 @@ def start_readers() -> bool:
 
 
 def read_unless_readers_run() -> None:
-    """Serve what is in the queues now, if no reader could be started."""
+    """If the readers couldn't be started, drain the queues on the calling thread."""
     if _leaselock.process_number() not in HAS_READERS:
         while _serve_event(False) or _write_log_line(False):
             pass
 
 
 def stop_readers(timeout: float) -> None:
-    """Let the readers finish the queues. Wait for them and for the callbacks, but at most `timeout` seconds."""
+    """Let the readers drain the queues, and wait up to `timeout` seconds for them and any callbacks to finish."""
     read_unless_readers_run()
     _leaselock.close_queues()
     process, sleep = _leaselock.process_number(), unpatched(time, "sleep")
@@ -85,35 +86,38 @@ def stop_readers(timeout: float) -> None:
 
 
 def watch(call: Call[Any], when_over: Callable[[Call[Any]], object]) -> bool:
-    """Keep `call` alive and run it in the background. Returns False if there is no reader to do that.
+    """Keep `call` alive and run it in the background. Returns False if there's no reader to run it.
 
-    `when_over` must not block, and is also called after `cancel`.
+    `when_over` is called when the call ends, even after `cancel`. It must not block.
     """
     call.watch(_add_listener(lambda _: when_over(call)))
     return start_readers()
 
 
 def add_answerer(answer: Callable[[Question], object]) -> int:
-    """Let `answer` reply to questions, each on a new thread. Returns the number to pass to the native core."""
+    """Register `answer` to handle each question on a new thread. Returns the listener number to pass to the core."""
     return _add_listener(lambda question: None if question is None else call_back(answer, question))
 
 
 def call_back(function: Callable[..., object], *arguments: Any) -> None:
-    """Call the program's code on a new thread, or on this one if no other can start."""
+    """Call user code on a new thread, or on the current thread if a new one can't be started."""
     if not _start_thread(call_unraisably, function, *arguments):
         call_unraisably(function, *arguments)
 
 
 def call_unraisably(function: Callable[..., object], *arguments: Any) -> None:
-    """Call `function`. Nobody could catch its exception, so that goes to `sys.unraisablehook`."""
+    """Call `function`, reporting any exception to `sys.unraisablehook` because there's no caller to catch it."""
     try:
         function(*arguments)
     except BaseException as error:
-        ExceptionOfCallback(error)  # It is dropped at once, which reports the exception.
+        ExceptionOfCallback(error)  # Dropped immediately, which reports the exception.
 
 
 class ExceptionOfCallback:
-    """Python has no function that reports an exception to `sys.unraisablehook`, but does so for a finaliser."""
+    """Reports an exception to `sys.unraisablehook` by raising it from `__del__`.
+
+    Python has no function for this, but it does report exceptions raised in finalisers.
+    """
 
     def __init__(self, error: BaseException) -> None:
         self._error = error
@@ -129,7 +133,7 @@ def _add_listener(listener: Callable[[Question | None], object]) -> int:
 
 
 def _start_thread(function: Callable[..., object], *arguments: Any) -> bool:
-    """Start a real thread, even under gevent. Returns False if the system or the interpreter refuses."""
+    """Start an OS thread, even under gevent. Returns False if the OS or the interpreter refuses."""
     identity = object()
 
     def run() -> None:
@@ -150,8 +154,9 @@ def _start_thread(function: Callable[..., object], *arguments: Any) -> bool:
 
 
 def _read(serve_next: Callable[[bool], bool]) -> None:
-    """The body of a reader."""
-    # Two threads can open their first stores at once. A second reader would mix up the order.
+    """Serve one queue until it's closed. This is a reader thread's main loop."""
+    # Exit if this queue already has a reader, since a second one would process entries out of order. That can happen
+    # when two threads open their first stores at the same time.
     identity = object()
     if READERS.setdefault((_leaselock.process_number(), serve_next), identity) is not identity:
         return
@@ -178,8 +183,8 @@ def _write_log_line(wait: bool) -> bool:
 
 
 def _log(level: int, text: str) -> None:
-    # `logging` takes locks. If they are patched, a greenlet that wants one while this thread holds it
-    # may never be woken.
+    # Bypass `logging` if locks are monkey-patched. It takes locks, and a greenlet that waits for one while this thread
+    # holds it may never be woken.
     if are_locks_patched():
         write_to_stderr(text)
     else:
@@ -187,10 +192,10 @@ def _log(level: int, text: str) -> None:
 
 
 def log(level: int, text: str, error: BaseException | None = None) -> None:
-    """Pass a message to the logger `leaselock`, with the traceback of `error`.
+    """Log a message to the `leaselock` logger, with the traceback of `error`.
 
-    If the program has not imported `logging`, it has no handler, and we print what `logging` would. A child
-    that was forked during our import of that module would wait forever for its end.
+    If the program hasn't imported `logging`, it has no handlers, so we print what `logging` would have printed. We
+    don't import it ourselves, because a child forked during that import would wait forever for the import to finish.
     """
     if "logging" in sys.modules:
         import logging
@@ -205,12 +210,12 @@ def log(level: int, text: str, error: BaseException | None = None) -> None:
 
 
 def write_to_stderr(text: str) -> None:
-    """Write a message with one system call, which needs no lock, and neither `logging` nor `sys.stderr`."""
-    # gevent and eventlet patch `os`, but not the module behind it.
+    """Write a message to stderr with a single system call, without using locks, `logging` or `sys.stderr`."""
+    # gevent and eventlet patch `os`, but not the underlying module.
     system = sys.modules.get("posix") or sys.modules["nt"]
     try:
         system.write(2, f"leaselock: {text}\n".encode(errors="backslashreplace"))
-    except OSError:  # A program may have no standard error. As with `logging`, a warning must not end its work.
+    except OSError:  # The program may have no stderr. As with `logging`, a warning must not abort its work.
         pass
 
 

@@ -1,6 +1,6 @@
-"""The types of arguments and reports. `leaselock.status` exports those from `Owner` to `Verdict`.
+"""Types for arguments and reports. `leaselock.status` re-exports the ones from `Owner` to `Verdict`.
 
-Our other modules import them only for type checkers, because the import of typing is slow.
+Our other modules import these only under `TYPE_CHECKING`, because importing `typing` is slow.
 """
 
 from datetime import timedelta
@@ -26,7 +26,7 @@ class Owner(TypedDict):
     note: str | None
 
 
-# A class cannot declare a field whose name is a keyword.
+# The class syntax can't declare a field named `from`, which is a keyword.
 _Interval = TypedDict("_Interval", {"from": str, "to": str})
 
 
@@ -57,7 +57,7 @@ class PastHolder(_Interval):
     id: str
     token: int
     owner: Owner
-    #: A word such as "finished" or "failed". A newer leaselock may write others.
+    #: How the hold ended, such as "finished" or "failed". Newer versions of leaselock may write other values.
     ended: str
     by: str | None
     reason: str | None
@@ -113,7 +113,7 @@ class BreakOutcome(TypedDict):
 
 
 class PruneReport(TypedDict):
-    """What `Store.prune` deleted, by kind, and what it kept, by reason."""
+    """What `Store.prune` deleted (counted by kind) and kept (counted by reason)."""
 
     dry_run: bool
     deleted: dict[str, int]

@@ -1,8 +1,8 @@
-"""Decides whether the work under a lock or a key has finished when its function returns.
+"""Checks that the work under a lock or key has really finished when its function returns.
 
-A function can return before its work is done: it hands back a future or a generator, or it catches
-a cancellation and gives up. To record that as a success would skip the work for ever. So we wait
-for the rest where we can, and raise an exception where we cannot.
+A function can return before its work is done: it may return a future or a generator, or catch a cancellation and give
+up. Recording that as a success would skip the work forever. We wait for the remaining work where we can, and raise an
+exception where we can't.
 """
 
 from __future__ import annotations
@@ -19,25 +19,26 @@ if TYPE_CHECKING:
 
     T = TypeVar("T")
 
-#: How many members a lock examines at each end of a collection in its result.
+#: For work under a lock, how many members to examine at each end of a collection in its result.
 MEMBERS_AT_EACH_END = 100
-#: How many values it examines in all. Rows that come in many small batches would otherwise all be at some end.
+#: The total number of values to examine. Without this cap, we'd examine every row of a result made up of many small
+#: batches.
 MOST_PARTS = 5000
 
 
 def refuse_unfinished(result: T) -> T:
-    """Return the result of work, unless it is a coroutine or generator whose body has yet to run.
+    """Return `result`, or raise `TypeError` if it's a coroutine or generator whose body has yet to run.
 
-    This happens if another decorator hides that a function is `async` or has a `yield`. The body
-    would run without the lock, or `Once` would record it as done although it never ran.
+    This happens when another decorator hides that a function is `async` or contains `yield`. The body would run without
+    the lock, or `Once` would record it as done although it never ran.
     """
-    # Most results are plain data, and the import of inspect would double the time of a first call.
+    # Fast path: most results are plain data, and importing `inspect` would double the first call's latency.
     if _is_plain_data(result):
         return result
 
     import inspect
 
-    # A generator expression is only a lazy result. The body of the function that made it has run.
+    # Allow generator expressions. They're only lazy results: the body of the function that created one has run.
     is_generator = (
         inspect.isgenerator(result)
         and not _is_generator_expression(result)
@@ -60,9 +61,9 @@ def refuse_unfinished(result: T) -> T:
 
 
 def refuse_running(result: T) -> T:
-    """Return the result of work under a lock, unless a part of the work would go on after the release.
+    """Return the `result` of work under a lock, or raise `TypeError` if some work would continue after the release.
 
-    We examine only a sample of a large result, because a look at each cell of a table would keep the lock for seconds.
+    Large results are only sampled, because examining every cell of a table would hold the lock for seconds.
     """
     import itertools
 
@@ -78,7 +79,7 @@ def refuse_running(result: T) -> T:
 
 
 def refuse_pending(result: T) -> T:
-    """Return the result of work, unless it shows that a part of the work may be yet to happen."""
+    """Return `result`, or raise `TypeError` if it shows that part of the work may not have happened yet."""
     refuse_unfinished(result)
     if hasattr(type(result), "__await__") or _is_thread_future(result):
         if _is_thread_future(result):
@@ -88,7 +89,7 @@ def refuse_pending(result: T) -> T:
             "wait for it inside the work, or use run_async"
         )
 
-    # A sample would not do here, because one failed future that we missed would be recorded as a success.
+    # Examine everything. A sample could miss a failed future, which would then be recorded as a success.
     for part in _parts_of(result):
         if _is_pending(part):
             raise TypeError(
@@ -100,7 +101,10 @@ def refuse_pending(result: T) -> T:
 
 
 class Items:
-    """The items of an iterator that has run. Each loop gets them all, so `encode` leaves them for the caller."""
+    """The items of a consumed iterator.
+
+    Each loop yields all of them, so the caller still gets them after `encode` has iterated.
+    """
 
     def __init__(self, items: list[Any]) -> None:
         self._items = items
@@ -114,15 +118,15 @@ class Items:
 
 
 def run_to_end(result: Any) -> Any:
-    """If `result` is a lazy iterator, run it now. Its exception is then a failure of the work."""
+    """If `result` is a lazy iterator, consume it now, so that any exception counts as a failure of the work."""
     return Items(refuse_pending(list(result))) if _is_lazy(result) else result
 
 
 async def finished_result(answer: Any, cancellation: Cancellation, consume: Callable[[Any], Any]) -> Any:
-    """Await `answer`, which the function of the work has returned, and return the final result.
+    """Await `answer`, the return value of the work function, and return the final result.
 
-    If the work hands back a coroutine or a future instead of awaiting it, it is done only when that
-    is. `consume` gets the final result before it is checked.
+    If the work returns a coroutine or future instead of awaiting it, the work isn't done until that completes too. The
+    final result is passed through `consume` before it's checked.
     """
     import asyncio
     import inspect
@@ -131,24 +135,25 @@ async def finished_result(answer: Any, cancellation: Cancellation, consume: Call
     while is_awaitable or _is_thread_future(answer):
         if is_awaitable:
             answer = await answer
-            # After a request to stop, a return proves nothing: the work may just have given up.
+            # Returning after a cancellation doesn't prove that the work finished. It may just have given up.
             if cancellation.has_reached_work():
                 raise asyncio.CancelledError
         else:
             answer = await _result_of_thread(answer)
-        # Other awaitables can be results, such as the rows of some database libraries.
+        # Keep awaiting only futures and coroutines. Other awaitables can be results, like some database libraries'
+        # rows.
         is_awaitable = asyncio.isfuture(answer) or inspect.iscoroutine(answer)
-    # The loop has just taken such an awaitable for a result. `refuse_pending` would refuse it.
+    # The loop has just accepted this awaitable as the result, so skip `refuse_pending`, which would reject it.
     if hasattr(type(answer), "__await__"):
         return answer
     return refuse_pending(consume(answer))
 
 
 async def _result_of_thread(future: Future[T]) -> T:
-    """Await the future of an executor. A cancellation ends the wait only if its work has not begun.
+    """Await an executor's future. Cancellation ends the wait only if the future hasn't started running.
 
-    Nothing can stop it afterwards, so we keep the key until we know how it has ended. `run_under`
-    raises the cancellation then.
+    Once it has started, nothing can stop it, so we hold the key until we know the outcome. `run_under` raises the
+    cancellation afterwards.
     """
     import asyncio
 
@@ -162,9 +167,9 @@ async def _result_of_thread(future: Future[T]) -> T:
 
 
 def _parts_of(result: Any, members_of: Callable[[Iterable[Any]], list[Any]] = list) -> Iterator[Any]:
-    """The result, and the members of its collections at any depth, beginning with the outer ones.
+    """Yield `result` and the members of all collections nested in it, breadth first.
 
-    Work that starts several things usually returns them in a list, or as the keys of a dict.
+    Work that starts several tasks usually returns them in a list, or as the keys of a dict.
     """
     import collections
 
@@ -181,9 +186,9 @@ def _parts_of(result: Any, members_of: Callable[[Iterable[Any]], list[Any]] = li
 
     yield result
     parts = [result]
-    # A collection can contain itself.
+    # Track visited collections, because one can contain itself.
     entered = set()
-    # The loop also visits what is added on the way.
+    # `parts` grows during the loop, which visits the new members too.
     for part in parts:
         if isinstance(part, collection_types) and id(part) not in entered:
             entered.add(id(part))
@@ -195,7 +200,7 @@ def _parts_of(result: Any, members_of: Callable[[Iterable[Any]], list[Any]] = li
 
 
 def _both_ends_of(collection: Iterable[Any]) -> list[Any]:
-    # A copy is made in one step. An iterator would raise if another thread changed a dict, set or deque meanwhile.
+    # Copy in a single step. An iterator would raise if another thread modified the dict, set or deque meanwhile.
     members = collection if type(collection) is list else list(collection)
     if len(members) <= 2 * MEMBERS_AT_EACH_END:
         return members.copy()
@@ -219,19 +224,19 @@ def _is_plain_data(value: Any) -> bool:
 
 
 def _wraps_generator(value: Any) -> bool:
-    """Whether a function below `contextmanager` or `asynccontextmanager` has returned it, without running its body."""
+    """Return True if `value` came from a `contextmanager` or `asynccontextmanager` function, whose body hasn't run."""
     return type(value).__module__ == "contextlib" and hasattr(value, "gen")
 
 
 def _outlives_lock(value: Any) -> bool:
-    """As `_is_pending`, but a lock records no success, so it only matters whether something has yet to run."""
+    """Like `_is_pending`, but only checks whether something has yet to run, because a lock records no success."""
     if _is_plain_data(value):
         return False
     if _is_future(value):
         return not value.done()
     if _is_instance(value, "multiprocessing.pool", "AsyncResult"):
         return not value.ready()
-    # These are common ways to return rows that have been read already.
+    # Allow these, because they're common ways to return rows that have already been read.
     if isinstance(value, (zip, enumerate)) or _is_generator_expression(value):
         return False
     return _is_pending(value)
@@ -244,7 +249,7 @@ def _is_generator_expression(value: Any) -> bool:
 
 
 def _is_pending(value: Any) -> bool:
-    """Whether it is still running, is a future that has not succeeded, or runs code only on demand."""
+    """Return True if `value` is still running, is a future that hasn't succeeded, or runs code only on demand."""
     if _is_plain_data(value):
         return False
 
@@ -267,13 +272,13 @@ def _is_pending(value: Any) -> bool:
     if _is_instance(value, "multiprocessing.process", "BaseProcess"):
         try:
             return value.exitcode is None
-        except ValueError:  # It has been closed.
+        except ValueError:  # The process object has been closed.
             return False
     return _is_lazy(value) or inspect.isasyncgen(value) or _wraps_generator(value)
 
 
 def _is_lazy(value: Any) -> bool:
-    """Not every iterator is lazy work. A database's cursor or an open file is a result."""
+    """Return True if `value` is an iterator that defers work. A database cursor or an open file counts as a result."""
     import inspect
 
     return (

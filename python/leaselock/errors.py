@@ -1,7 +1,7 @@
 """The exceptions that leaselock raises.
 
-All derive from `LeaselockError`. Many also derive from a built-in
-exception, so that `except TimeoutError` catches `Timeout`, for example.
+All of them derive from `LeaselockError`. Many also derive from a built-in
+exception: for example, `except TimeoutError` catches `Timeout`.
 """
 
 from __future__ import annotations
@@ -18,21 +18,19 @@ if TYPE_CHECKING:
 class LeaselockError(Exception):
     """The base class of all leaselock errors."""
 
-    #: Whether the work of a `Once` had returned in this call before the error. It is then safe to use `result`.
+    #: True if this call ran the work of a `Once`, and the work returned before the error. `result` is then safe to use.
     has_result: bool = False
-    #: What that work returned, such as the receipt of a payment.
+    #: The work's return value, such as a payment receipt.
     result: object = None
 
 
 class Timeout(LeaselockError, TimeoutError):
     """The lock stayed busy until the timeout, or until the end of the period.
 
-    The `holder` attribute says who had the lock, as a dict like those in
-    `Lock.inspect()["holders"]`. If there were several holders, it describes the
-    holder that acquired the lock first.
-
-    `holder` is None if nobody held the lock but other waiters were ahead of
-    you.
+    The `holder` attribute describes who held the lock, as a dict like those in
+    `Lock.inspect()["holders"]`. With several holders, it describes the one that
+    acquired the lock first. It's None if the lock had no holder but other
+    waiters were ahead of you.
     """
 
     holder: dict[str, Any] | None = None
@@ -41,44 +39,44 @@ class Timeout(LeaselockError, TimeoutError):
 class Lost(LeaselockError):
     """You no longer hold the lock, because its lease has ended.
 
-    The `reason` attribute says why, as a string that your code can compare.
-    These are the most common ones, and docs/reference/errors.md lists the
-    others:
+    The `reason` attribute is a string that your code can match on. These are
+    the most common values (see docs/reference/errors.md for the rest):
 
-    - "expired": the lease was not renewed in time, for example because the
+    - "expired": the lease wasn't renewed in time, for example because the
       process was frozen.
-    - "unreachable": the store did not respond to a renewal in time.
+    - "unreachable": the store didn't respond to a renewal in time.
     - "taken_over": another process took over the lock.
-    - "broken": somebody took the lock away, as `Lock.break_lease` does.
-    - "released": your own program released the lock, or shut the store down.
+    - "broken": the lease was broken, for example by `Lock.break_lease`.
+    - "released": your own program released the lock or shut the store down.
     """
 
     reason: str = "released"
 
 
 class ResultMissing(LeaselockError):
-    """The work of a `Once` is done, but its result could not be stored or decoded.
+    """A `Once` finished its work, but couldn't store or decode the result.
 
-    The work will not run again. In the call that ran the work, this exception
-    has the work's return value in its `result` attribute.
+    The work won't run again. If this call ran the work, the `result` attribute
+    holds its return value.
     """
 
 
 class FingerprintMismatch(LeaselockError, ValueError):
     """The key of a `Once` was already used for a different request.
 
-    The key succeeded with one `fingerprint`, such as the amount of a payment,
-    and this call passed another.
+    The key succeeded with one `fingerprint`, such as a payment's amount, and
+    this call passed a different one.
     """
 
 
 class GaveUp(LeaselockError):
     """The work of a `Once` used up its `max_attempts` without success.
 
-    It was not run again. `attempts` is the number of those attempts, and
-    `last_failure` describes the last one, as a dict like those in
-    `Once.inspect()["history"]`. To try again, call `Once.forget` or allow more
-    attempts.
+    This call didn't run the work. To try again, call `Once.forget` or allow
+    more attempts.
+
+    `attempts` is the number of unsuccessful attempts. `last_failure` describes
+    the last one, as a dict like those in `Once.inspect()["history"]`.
     """
 
     attempts: int = 0
@@ -86,21 +84,22 @@ class GaveUp(LeaselockError):
 
 
 class ItemsFailed(LeaselockError):
-    """Some items of an `Each` were given up.
+    """An `Each` gave up on some of its items.
 
     The `report` attribute is the dict that `Each.run` would have returned. Its
-    `failures` list has a dict for each such item, with the `item`, its `key`,
-    the number of `attempts`, and the `reason` for which the last one ended.
+    `failures` list has a dict for each of those items, with the `item`, its
+    `key`, the number of `attempts`, and the `reason` the last attempt ended.
 
     With `wait=False`, other items may still be `open`. If the call stopped at
-    `max_failures`, the report has `halted`, and some may not have started.
+    `max_failures`, the report includes `halted`, and some items may not have
+    started.
     """
 
     report: BatchReport
 
 
 class Deadlock(LeaselockError, RuntimeError):
-    """Code that holds a lock or a key asked for the same name again.
+    """Code that holds a lock or key tried to acquire the same name again.
 
     The inner call would wait forever for the outer one to finish.
     """
@@ -109,21 +108,21 @@ class Deadlock(LeaselockError, RuntimeError):
 class Forked(LeaselockError, RuntimeError):
     """A forked child tried to use a lock that belongs to its parent.
 
-    A guard works only in the process that acquired it. The lock stays with
-    the parent, and the child has to acquire it for itself.
+    A guard works only in the process that acquired it. The parent keeps the
+    lock, and the child must acquire it separately.
     """
 
 
 class InvalidName(LeaselockError, ValueError):
-    """The name of a lock, or a key, is not valid.
+    """A lock name or key is invalid.
 
-    It must be a path such as `etl/nightly`. `leaselock.escape` turns any string
-    into a valid part of such a path.
+    A name must be a path such as `etl/nightly`. Use `leaselock.escape` to turn
+    any string into a valid path component.
     """
 
 
 class InvalidOptions(LeaselockError, ValueError):
-    """An option is out of range, or contradicts another one."""
+    """An option is out of range, or conflicts with another option."""
 
 
 class InvalidUrl(LeaselockError, ValueError):
@@ -147,43 +146,47 @@ class Unavailable(LeaselockError, ConnectionError):
 
 
 class Unconfirmed(LeaselockError):
-    """The store did not confirm a write, which may or may not have happened."""
+    """The store didn't confirm a write, so it may or may not have been applied."""
 
 
 class UnfitStore(LeaselockError):
-    """The store is not safe for locks, so leaselock refuses to use it.
+    """The store isn't safe for locks, so leaselock refuses to use it.
 
-    When two processes write the same object concurrently, the store does not
-    reliably refuse one of them, so a lock could have two holders. Run
-    `leaselock doctor` for the details.
+    When two processes write the same object concurrently, the store doesn't
+    reliably reject one of the writes, so a lock could have two holders. Run
+    `leaselock doctor` for details.
 
-    From `Store.prune`, it only means that the store cannot delete safely.
-    Locks may still work on it. From `Store.once_per`, it can also mean
-    that the clocks of the store and the host disagree about the period, or that
-    two hosts do, because they have different rules for the time zone.
+    Two methods also use this exception for other problems:
+
+    - From `Store.prune`, it means only that the store can't delete safely.
+      Locks may still work.
+    - From `Store.once_per`, it can also mean that the store's clock and the
+      host's clock disagree about the period, or that two hosts disagree because
+      they have different rules for the time zone.
     """
 
 
 class UnreadableRecord(LeaselockError):
-    """A lock's record in the store is corrupt, or from a newer leaselock.
+    """A lock's record is corrupt, or was written by a newer leaselock.
 
-    The lock counts as held, because somebody may be working under it.
+    The lock is treated as held, because a holder may still be working under it.
 
-    For work with a schedule, the record may instead have a period that lies in
-    the future, because a clock is or was wrong.
+    For a scheduled job, this can also mean that the record's period is in the
+    future, because a clock is or was wrong.
     """
 
 
 class WrongKind(LeaselockError, TypeError):
     """The name is already used for another kind of lock.
 
-    For example, `store.semaphore("x", 4)` raises it after `store.lock("x")`
-    has been acquired, because the first use of a name decides its kind.
+    The first use of a name determines its kind. For example,
+    `store.semaphore("x", 4)` raises this once `store.lock("x")` has been
+    acquired.
     """
 
 
 class LimitMismatch(LeaselockError, ValueError):
-    """You passed a different limit than the other users of this semaphore did.
+    """Your `limit` differs from that of the semaphore's other users.
 
     All processes must agree on `limit`. `Lock.resize` changes it.
     """
@@ -199,21 +202,24 @@ class TokenMismatch(LeaselockError):
 class NotHeld(LeaselockError, RuntimeError):
     """There is nothing to release, break or forget.
 
-    For example, you tried to release a `Lock` that this thread or task has not
-    acquired, to break the lease of a free lock, or to call `Once.forget` for a
-    key that has neither a recorded success nor failed attempts.
+    For example, you tried to:
+
+    - release a `Lock` that this thread or task hasn't acquired
+    - break the lease of a free lock
+    - call `Once.forget` on a key with no recorded success or failed attempts
     """
 
 
 class Fenced(LeaselockError):
-    """A write through a `Fence` was refused, and the object is unchanged.
+    """A write through a `Fence` was rejected, and the object is unchanged.
 
-    A later holder of the lock has written or claimed it, so stop your work.
+    A later holder of the lock has written or claimed the object. Stop your
+    work.
     """
 
 
 class Conflict(LeaselockError):
-    """A write gave up, because other processes kept changing the object."""
+    """A write was abandoned because other processes kept changing the object."""
 
 
 class AlreadyExists(LeaselockError, FileExistsError):

@@ -1,6 +1,6 @@
-"""The types in the result of `Store.status`, for your annotations.
+"""Types for annotating the result of `Store.status`.
 
-The fields are those of `leaselock status --json`. Timestamps are RFC 3339 strings.
+The fields match `leaselock status --json`. Timestamps are RFC 3339 strings.
 """
 
 from ._overview import Overview

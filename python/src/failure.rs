@@ -1,4 +1,4 @@
-//! An error on its way to Python, where `leaselock/_calls.py` makes an exception of it.
+//! Errors as they're passed to Python, where `leaselock/_calls.py` turns them into exceptions.
 
 use leaselock::{Error, ErrorKind, LossReason};
 use pyo3::prelude::*;
@@ -10,16 +10,16 @@ pub(crate) type Result<T> = std::result::Result<T, Failure>;
 #[pyclass(frozen, get_all)]
 #[derive(Clone)]
 pub(crate) struct Failure {
-    /// The word of [`ErrorKind::as_str`], or "forked".
+    /// The result of [`ErrorKind::as_str`], or "forked".
     kind: &'static str,
-    /// It includes the causes and the hint.
+    /// The full message, including the causes and the hint.
     message: String,
-    /// The names of the exception's further attributes, and their values as JSON.
+    /// Extra attributes for the exception, as names and JSON values.
     attributes: Vec<(&'static str, String)>,
 }
 
 impl Failure {
-    /// For a lease that the program's own process has ended.
+    /// The failure for a lease that this process ended itself.
     pub(crate) fn released(message: String) -> Self {
         Self { kind: ErrorKind::Lost.as_str(), message, attributes: Vec::new() }
     }
@@ -30,7 +30,8 @@ impl Failure {
         Self { kind: ErrorKind::Lost.as_str(), message, attributes }
     }
 
-    /// For a child that uses a value of its parent. `what` is a phrase such as "the fence".
+    /// The failure for a forked child that uses one of its parent's values. `what` is a phrase such
+    /// as "the fence".
     pub(crate) fn forked(what: &str) -> Self {
         let message = format!("{what} belongs to the parent of this forked process");
         Self { kind: "forked", message, attributes: Vec::new() }
@@ -52,7 +53,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// What a function that can fail returns. Python gets either the value or the failure.
+/// The return type of a fallible function. Python receives either the value or the `Failure`.
 #[derive(IntoPyObject)]
 pub(crate) enum Outcome<T> {
     Value(T),
@@ -60,7 +61,7 @@ pub(crate) enum Outcome<T> {
 }
 
 impl<T> Outcome<T> {
-    /// The outcome of `attempt`, in which `?` can be used.
+    /// Runs `attempt` and converts its result. The closure lets callers use `?`.
     pub(crate) fn of(attempt: impl FnOnce() -> Result<T>) -> Self {
         attempt().map_or_else(Self::Failure, Self::Value)
     }

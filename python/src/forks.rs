@@ -1,13 +1,15 @@
-//! Keeps a forked child away from the values of its parent.
+//! Stops a forked child from using or dropping its parent's values.
 //!
 //! Python programs fork routinely: `multiprocessing`, gunicorn and Celery all do. The child gets a
-//! copy of every store and guard, but only the thread that called `fork`. It must not use those
-//! copies, because nothing would renew a lease or answer a request, and two processes would believe
-//! that they hold one lock (hazard H22). It must not even drop them: their destructors take mutexes
-//! that a thread of the parent may have held at the fork, and nobody would ever unlock those.
+//! copy of every store and guard, but only the thread that called `fork` survives.
 //!
-//! So every handle wraps its value in a [`ForkLocal`], which looks empty in a child and leaks its
-//! content there.
+//! The child must not use those copies. Nothing would renew its leases or answer its requests, and
+//! two processes would believe they held the same lock (hazard H22). It must not even drop them,
+//! because their destructors lock mutexes. If one of the parent's threads held such a mutex during
+//! the fork, it stays locked forever in the child.
+//!
+//! Every handle therefore wraps its value in a [`ForkLocal`], which appears empty in a child and
+//! leaks its contents there.
 
 use std::mem;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -25,22 +27,22 @@ pub(crate) fn after_fork_in_child() {
     FORK_DEPTH.fetch_add(1, Ordering::Relaxed);
 }
 
-/// A number that tells this process from all its forked descendants.
+/// Returns a number that distinguishes this process from all its forked descendants.
 ///
-/// The pid alone is not enough, because a descendant can get the pid of a dead ancestor. Nor is the
-/// depth, because Python can drop objects in a child before it calls [`after_fork_in_child`], for
-/// example in a hook that was registered earlier.
+/// It combines the pid and the fork depth, because neither is enough alone. A descendant can reuse
+/// a dead ancestor's pid. And Python can drop objects in a child before [`after_fork_in_child`] has
+/// updated the depth, for example in a hook that was registered earlier.
 #[pyfunction]
 pub(crate) fn process_number() -> u64 {
     u64::from(FORK_DEPTH.load(Ordering::Relaxed)) << u32::BITS | u64::from(std::process::id())
 }
 
-/// A value that only the process that made it can reach or drop.
+/// A value that only the process that created it can access or drop.
 pub(crate) struct ForkLocal<T> {
-    /// What the error in a child calls the value, such as "the fence".
+    /// How to describe the value in a child's error message, such as "the fence".
     what: &'static str,
     process: u64,
-    /// Only `drop` takes it.
+    /// Always `Some` until `drop`.
     value: Option<T>,
 }
 
@@ -49,7 +51,7 @@ impl<T> ForkLocal<T> {
         Self { what, process: process_number(), value: Some(value) }
     }
 
-    /// Fails in a forked child.
+    /// Returns the value, or fails in a forked child.
     pub(crate) fn get(&self) -> Result<&T> {
         match &self.value {
             Some(value) if self.process == process_number() => Ok(value),
@@ -57,7 +59,7 @@ impl<T> ForkLocal<T> {
         }
     }
 
-    /// The future of `work` with a copy of the value. It fails if this is a forked child.
+    /// Returns a future that runs `work` on a clone of the value, or fails in a forked child.
     pub(crate) fn run<R, W>(&self, work: W) -> impl Future<Output = Result<R>> + use<T, R, W>
     where
         T: Clone,
@@ -70,7 +72,7 @@ impl<T> ForkLocal<T> {
 
 impl<T> Drop for ForkLocal<T> {
     fn drop(&mut self) {
-        // In a child, the value's destructor could wait forever for a mutex of the parent.
+        // In a child, the destructor could block forever on a mutex that was locked in the parent.
         if self.process != process_number() {
             mem::forget(self.value.take());
         }

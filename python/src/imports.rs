@@ -1,9 +1,9 @@
-//! Copes with repeated imports of this package.
+//! Handles repeated imports of this package.
 //!
-//! Python can run a package's modules again, as Temporal's sandbox and `importlib.reload` do, and
-//! it can run them in several interpreters of one process. The handles and the statics of this
-//! crate exist only once, though. So a second import gets what the first one has made, and a second
-//! interpreter is refused.
+//! Python can re-execute a package's modules, as Temporal's sandbox and `importlib.reload` do, and
+//! can run them in several interpreters in one process. This crate's handles and statics exist only
+//! once, though. A second import therefore reuses what the first one created, and a second
+//! interpreter is rejected.
 
 use std::sync::OnceLock;
 
@@ -13,11 +13,11 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
 
-/// The dict in which the first import leaves its modules and their contents, by name. It is the
-/// only Python object that this crate keeps, and it is never dropped.
+/// Returns the dict in which the first import saves its modules and their contents, by name.
 ///
+/// This is the only Python object that the crate keeps, and it's never dropped.
 /// `leaselock/__init__.py` and `leaselock/_public_names.py` fill and read it. It lives in a static
-/// because a program can delete every module of the package from `sys.modules`.
+/// because a program can delete all of the package's modules from `sys.modules`.
 pub(crate) fn first_import(py: Python<'_>) -> &Py<PyDict> {
     static FIRST_IMPORT: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
     FIRST_IMPORT.get_or_init(py, || PyDict::new(py).unbind())
@@ -26,8 +26,8 @@ pub(crate) fn first_import(py: Python<'_>) -> &Py<PyDict> {
 /// Ties the module to the first interpreter that loads it.
 ///
 /// # Errors
-/// `ImportError` in any other interpreter. A Python object, such as a class or [`first_import`], must
-/// not be used outside the interpreter that made it.
+/// Returns `ImportError` in any other interpreter. A Python object, such as a class or
+/// [`first_import`], must not be used outside the interpreter that created it.
 pub(crate) fn ensure_one_interpreter() -> PyResult<()> {
     static FIRST_INTERPRETER: OnceLock<i64> = OnceLock::new();
 

@@ -1,19 +1,20 @@
 //! The native core of the Python package `leaselock`.
 //!
 //! The package's classes are written in Python, in `python/leaselock`. This crate gives them
-//! *handles* for the library's objects, and decides nothing about locks. It keeps three rules:
+//! *handles* to the library's objects, and contains no locking logic. It follows three rules:
 //!
-//! - **It runs no Python code, and keeps no Python object.** An exiting interpreter ends other threads
-//!   in the middle of Python code, which crashes the process if Rust frames are below that code. So
-//!   Python passes only exact numbers, texts, bytes and lists, and an error of the library is a value
-//!   that Python turns into an exception. `with_statement.rs` is the one exception.
-//! - **It starts no thread that takes the GIL.** A program can keep the GIL for minutes, for example in
-//!   one call of pandas, and a lease whose renewal needed it would expire. Whatever the library has for
-//!   Python waits in the two queues of `calls/queue.rs`.
-//! - **A forked child neither uses nor drops a value of its parent,** as `forks.rs` explains.
+//! - **It runs no Python code and keeps no Python objects.** An exiting interpreter terminates
+//!   other threads in the middle of Python code, which crashes the process if there are Rust frames
+//!   further down the stack. Python therefore passes only exact built-in numbers, strings, bytes
+//!   and lists, and library errors are returned as values that Python turns into exceptions. Only
+//!   `with_statement.rs` breaks this rule.
+//! - **It starts no thread that takes the GIL.** A program can hold the GIL for minutes, for
+//!   example in a single pandas call, and a lease would expire if renewing it needed the GIL.
+//!   Anything the library has to tell Python goes through the two queues built on `calls/queue.rs`.
+//! - **A forked child neither uses nor drops its parent's values.** See `forks.rs`.
 //!
-//! `leaselock/_leaselock.pyi` has the types of all that Python sees. The crate has no unit tests,
-//! because they could not link without an interpreter. Its tests are in `python/tests`.
+//! `leaselock/_leaselock.pyi` declares the types of everything that Python sees. The crate has no
+//! unit tests, because they couldn't link without an interpreter. Its tests are in `python/tests`.
 
 mod calls;
 mod failure;
@@ -27,8 +28,8 @@ mod with_statement;
 use pyo3::prelude::*;
 
 /// The native core of `leaselock`.
-// The package's tables have no locks, and count on the GIL. By default, PyO3 would tell a
-// free-threaded Python that it can leave the GIL off.
+// The package's tables rely on the GIL instead of locks. Without `gil_used`, PyO3 would tell a
+// free-threaded Python that it can leave the GIL disabled.
 #[pymodule(gil_used = true)]
 mod _leaselock {
     use pyo3::prelude::*;

@@ -1,4 +1,4 @@
-//! The plain values that cross between Python and the library.
+//! Plain values passed between Python and the library.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use serde::Serialize;
 
-/// The items of a dict of texts.
+/// The items of a `dict[str, str]`.
 pub(crate) type Pairs = Vec<(String, String)>;
 
-/// A time that `leaselock/_arguments.py` has checked, and passes as a float.
+/// A duration that `leaselock/_arguments.py` has validated and passed as a float.
 #[derive(Clone, Copy)]
 pub(crate) struct Seconds(Duration);
 
@@ -24,13 +24,13 @@ impl<'py> FromPyObject<'_, 'py> for Seconds {
     type Error = PyErr;
 
     fn extract(value: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
-        // We round to microseconds, as `timedelta` does, so that the float 0.1 is exactly 100 ms.
+        // Round to microseconds, like `timedelta`, so that the float 0.1 is exactly 100 ms.
         let microseconds = (value.extract::<f64>()? * 1e6).round();
         Ok(Self(Duration::from_micros(microseconds as u64)))
     }
 }
 
-/// The payload of a lease, which Python passes as JSON text.
+/// A lease's payload, which Python passes as JSON text.
 #[derive(Clone)]
 pub(crate) struct JsonPayload(pub(crate) Payload);
 
@@ -43,7 +43,7 @@ impl<'py> FromPyObject<'_, 'py> for JsonPayload {
     }
 }
 
-/// Calls each of these setters of the library's `$builder`, unless its value is `None`.
+/// Calls each of the given setters on `$builder`, skipping those whose value is `None`.
 macro_rules! set_given {
     ($builder:ident: $($setter:ident($value:expr)),+) => {$(
         if let Some(value) = $value {
@@ -53,12 +53,12 @@ macro_rules! set_given {
 }
 pub(crate) use set_given;
 
-/// A report of the library, with the keys that the command prints with `--json`.
+/// Serializes a library report, with the same keys that the CLI prints with `--json`.
 pub(crate) fn to_json(value: impl Serialize) -> String {
     serde_json::to_string(&value).expect("the library's reports are plain data")
 }
 
-/// A name in quotes, as the library's own messages have it.
+/// Quotes a name the way the library's own messages do.
 #[pyfunction]
 pub(crate) fn quoted(name: &str) -> String {
     format!("{name:?}")

@@ -1,10 +1,12 @@
-//! The methods `__enter__`, `__exit__` and `__aexit__` of locks, guards and runs.
+//! Native `__enter__`, `__exit__` and `__aexit__` methods for locks, guards and runs.
 //!
-//! They cannot be Python functions. Python raises a pending Ctrl-C at the first instruction of a
-//! function, before any `try`. If a block ends with a long operation such as `x in a_long_list`, every
-//! signal during that operation arrives at the start of `__exit__`, and the lock would stay held.
+//! These can't be written in Python, which raises a pending Ctrl-C at a function's first
+//! instruction, before any `try` takes effect. If a block ends with a long operation such as
+//! `x in a_long_list`, any signal during that operation is raised at the start of `__exit__`, and
+//! the lock would stay held.
 //!
-//! So each of them is a `try` that begins before its function. In Python, `__exit__` would read:
+//! Each native method therefore acts as a `try` that's already in effect when the Python code
+//! starts. `__exit__` is equivalent to:
 //!
 //! ```python
 //! def __exit__(self, *arguments):
@@ -16,10 +18,11 @@
 //!         raise
 //! ```
 //!
-//! This is the only place where Rust calls Python code, for example on a daemon thread.
-//! If the interpreter exits meanwhile, it calls `pthread_exit` there, which unwinds the stack. That is
-//! harmless in a frame that has no destructor and catches nothing, as in C. The safe interface of PyO3
-//! has both, so we use raw pointers.
+//! This is the only place where Rust calls Python code. If the interpreter exits while that code is
+//! running on another thread, such as a daemon thread, Python calls `pthread_exit` on that thread,
+//! which unwinds its stack. Unwinding is harmless through C-like frames that have no destructors
+//! and catch nothing. PyO3's safe interface has destructors and catches unwinds, so we use raw
+//! pointers instead.
 
 #![allow(unsafe_code, reason = "a frame without destructors cannot use PyO3's safe interface")]
 
@@ -29,20 +32,22 @@ use std::{mem, ptr};
 use pyo3::ffi::{self, PyObject};
 use pyo3::prelude::*;
 
-/// With `extern "C"`, Rust would abort the process when a thread is unwound.
+/// Uses `"C-unwind"` because with `extern "C"`, Rust would abort the process when a thread is
+/// unwound.
 type Method = unsafe extern "C-unwind" fn(*mut PyObject, *mut PyObject) -> *mut PyObject;
 
-/// Adds the three methods to `module`, from where any class can take them.
+/// Adds the three methods to `module`, so that any class can use them.
 pub(crate) fn add_methods(module: &Bound<'_, PyModule>) -> PyResult<()> {
-    // This form of docstring gives `help()` the signature.
+    // This docstring format gives `help()` the signature.
     let methods: [(_, _, _, Method); 3] = [
         ("enter_method", c"__enter__", c"__enter__($self, /)\n--\n\n", enter),
         ("exit_method", c"__exit__", c"__exit__($self, /, *exception)\n--\n\n", exit),
         ("aexit_method", c"__aexit__", c"__aexit__($self, /, *exception)\n--\n\n", aexit),
     ];
     for (attribute, name, docstring, method) in methods {
-        // SAFETY: "C-unwind" and "C" pass arguments alike. Python keeps the pointer to the definition,
-        // so we leak it. The methods work on any object, and the result is a new reference or null.
+        // SAFETY: "C-unwind" and "C" pass arguments the same way. Python keeps the pointer to the
+        // definition, so we leak it. The methods work on any object, and the result is a new
+        // reference or null.
         let descriptor = unsafe {
             let function = mem::transmute::<Method, ffi::PyCFunction>(method);
             let definition = Box::leak(Box::new(ffi::PyMethodDef {
@@ -63,7 +68,7 @@ pub(crate) fn add_methods(module: &Bound<'_, PyModule>) -> PyResult<()> {
 }
 
 unsafe extern "C-unwind" fn enter(this: *mut PyObject, arguments: *mut PyObject) -> *mut PyObject {
-    // SAFETY: Python calls a method with the GIL, and with valid objects.
+    // SAFETY: Python calls methods with the GIL held and with valid objects.
     unsafe { try_method(this, arguments, c"_enter", c"_enter_cut_short") }
 }
 
@@ -77,10 +82,10 @@ unsafe extern "C-unwind" fn aexit(this: *mut PyObject, arguments: *mut PyObject)
     unsafe { try_method(this, arguments, c"_aexit", c"_exit_cut_short") }
 }
 
-/// Calls `method` of `this`, and `cut_short` if that raises.
+/// Calls `method` on `this`, and then calls `cut_short` if `method` raised.
 ///
 /// # Safety
-/// The thread has the GIL, and both pointers are valid objects.
+/// The calling thread must hold the GIL, and both pointers must point to valid objects.
 unsafe fn try_method(
     this: *mut PyObject,
     arguments: *mut PyObject,
@@ -111,7 +116,8 @@ unsafe fn try_method(
                 arguments,
             );
             if none.is_null() {
-                // The later exception replaces the first. It may be a Ctrl-C after a mere `Timeout`.
+                // The second exception replaces the first, since it may be a Ctrl-C that follows a
+                // mere `Timeout`.
                 ffi::Py_DecRef(class);
                 ffi::Py_DecRef(value);
                 ffi::Py_DecRef(traceback);

@@ -1,7 +1,7 @@
-"""Generates what a host may have in `~/.aws` and in its variables, for `test_botocore.py`.
+"""Generates random `~/.aws` files and environment variables for `test_botocore.py`.
 
-A setup first gets its meaning, as sections with keys, and then one of the many ways of writing that down. Each unusual
-choice has a name, so that the test can show that it has occurred.
+A setup is built in two steps: first its content, as sections and keys, and then one of the many ways to format that
+content. Each unusual choice has a name, so that the test can check that it was exercised.
 """
 
 import hashlib
@@ -14,10 +14,10 @@ REGIONS = ["us-east-1", "eu-west-1", "eu-south-1", "us-east-2", "us-west-2"] * 2
 ]
 SWITCHES = ["true", "true", "true", "True", "TRUE", "false", "yes", ""]
 PROFILES = ["work", "Work", "my team", "it's", "a#b", "a]b", "team.prod", "base"]
-#: The ways in which a profile can lead to keys, each as often as it is to be chosen.
+#: Ways for a profile to obtain keys. Entries are repeated to weight the random choice.
 LOGINS = ["keys"] * 3 + ["role"] * 4 + ["process", "web identity", "single sign-on"]
 
-#: Prints keys whose id shows the arguments that it has got.
+#: A `credential_process` that prints keys whose id is derived from its arguments.
 PROGRAM = """#!/bin/sh
 id=process$(printf '<%s>' "$@" | cksum | tr ' ' _)
 printf '{"Version": 1, "AccessKeyId": "%s", "SecretAccessKey": "secret-of-%s"}' "$id" "$id"
@@ -41,25 +41,28 @@ def secret_of(key):
 
 
 class Setup:
-    """The files and variables of one seed. `home` is an empty folder, and `agent` serves the keys of containers and hosts."""
+    """The files and environment variables generated from one seed.
+
+    `home` is an empty directory, and `agent` is the URL that serves container and EC2 instance credentials.
+    """
 
     def __init__(self, seed, home, agent):
         self.random, self.home, self.agent = random.Random(seed), home, agent
-        #: The names of the choices that were made.
+        #: The names of the unusual choices that this setup made.
         self.features = set()
-        #: The profile that the program names itself, if any.
+        #: The profile that the program passes as an option, if any.
         self.option = None
         self.variables = {"HOME": str(home), "AWS_EC2_METADATA_SERVICE_ENDPOINT": agent}
         self.files = {}
         self.count = 0
-        #: For each file, its titles with their keys. A value that is a dict is a table below its key.
+        #: Each file's sections, as (title, keys). A dict value is a nested table under its key.
         self.config, self.credentials = [], []
 
         self.unused_names = self.random.sample(PROFILES, len(PROFILES))
         self.names = []
         chosen = self.unused_names.pop() if self.chance("named profile", 0.5) else "default"
         self.add_profile(chosen)
-        # This one must not count, and shows it if it does.
+        # Add a decoy profile, whose values will show up if it's used by mistake.
         self.add_profile("default" if chosen != "default" else self.unused_names.pop())
         self.add_variables(chosen)
         self.add_files()
@@ -84,7 +87,7 @@ class Setup:
         self.count += 1
         return f"{word}{self.count}"
 
-    # ------------------------------------------------------------------------------------------------ the meaning
+    # ---------------------------------------------------------------------------------------------------- content
 
     def endpoint(self):
         if self.chance("plain HTTP", 0.02):
@@ -114,7 +117,7 @@ class Setup:
         return str(self.home / name)
 
     def server_settings(self):
-        """The settings that are both keys and variables."""
+        """Returns settings that exist both as profile keys and as environment variables."""
         settings = {}
         for key in ["use_fips_endpoint", "use_dualstack_endpoint", "ignore_configured_endpoint_urls"]:
             if self.chance(key, 0.12):
@@ -203,7 +206,7 @@ class Setup:
             credentials.update(self.server_keys())
         if config and self.chance("empty value", 0.1):
             file, key = self.random.choice([config, credentials]), self.random.choice(list(config))
-            # Without it botocore would find a portal only at the endpoint of a store, where none is in real life.
+            # Without `sso_region`, botocore could only reach an SSO portal at a store's endpoint, which is unrealistic.
             if key != "sso_region":
                 file[key] = ""
 
@@ -266,7 +269,7 @@ class Setup:
         if self.chance("keys of boto 2", 0.1):
             self.files[".boto"] = self.text([("Credentials", self.keys())])
 
-    # ------------------------------------------------------------------------------------------------ the writing
+    # ------------------------------------------------------------------------------------------------- formatting
 
     def title(self, kind, name):
         if name == "default" and not self.chance("[profile default]", 0.3):

@@ -1,4 +1,4 @@
-"""Stores for tests. Each test has its own prefix."""
+"""Store fixtures and shared helpers. Each test gets its own prefix."""
 
 import logging
 import os
@@ -14,28 +14,28 @@ import pytest
 
 import leaselock
 
-#: The stores that `localstack/up.sh` starts, by the variables that `localstack/env.sh` prints.
+#: The emulators that `localstack/up.sh` starts, named after the variables that `localstack/env.sh` prints.
 EMULATORS = ["ministack", "azurite", "gcs"]
 
-#: Seconds. Machines can be slow and busy.
+#: Timeout in seconds for anything that should happen eventually. It's generous because machines can be slow and busy.
 PATIENCE = 60
 
-# A test should pass although a process or an emulator stalls for 3 s. tests/support/src/timing.rs explains these
-# times. Tests that need neither keep the default TTL.
+# A test should pass even if a process or emulator stalls for 3 s. tests/support/src/timing.rs explains the values
+# below. Tests that need none of them keep the default TTL.
 
-#: Seconds: a timeout that is not over after a stall, and a second more.
+#: A timeout, in seconds, that outlasts a stall plus one more second.
 BEYOND_STALL = 5
 
-#: Seconds: the TTL of a lease that survives a stall, and that a test can still wait out.
+#: A TTL, in seconds, that's long enough to survive a stall but short enough for a test to wait out.
 SHORT_TTL = 10
 
-#: Seconds: a renewal interval with which a holder notices a loss soon, however long its TTL is.
+#: A renewal interval, in seconds, that lets a holder notice a loss quickly however long its TTL is.
 FAST_RENEWAL = 0.5
 
-#: For tests that need a directory store, a fork, or a signal of Unix.
+#: Marks tests that need a directory store, a fork or a Unix signal.
 unix_only = pytest.mark.skipif(sys.platform == "win32", reason="needs Unix")
 
-# These files test what only Unix has, or need packages and programs that we do not install for Windows.
+# These files test Unix-only features, or need packages and programs that we don't install on Windows.
 if sys.platform == "win32":
     collect_ignore = [
         "test_botocore.py",
@@ -52,31 +52,31 @@ if sys.platform == "win32":
         "test_signals.py",
     ]
 
-# Older versions cannot even import this file. The step `python-versions` of ./test runs it.
+# Older Python versions can't even import this file. `./test` runs it in the `python-versions` step.
 collect_ignore_glob = ["test_newest_python.py"] if sys.version_info < (3, 14) else []
 
-# Our log thread would otherwise create this logger at its first warning. pytest 9.2 iterates over all
-# loggers before each test, and fails with a RuntimeError if one is added at that moment.
+# Create the logger now, or our log thread would create it at its first warning. pytest 9.2 iterates over all loggers
+# before each test, and fails with a RuntimeError if one is added at that moment.
 logging.getLogger("leaselock")
 
-# Background jobs ignore Ctrl-C, and the processes of the tests would inherit that.
+# Restore the Ctrl-C handler. Background jobs ignore Ctrl-C, and the tests' subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_modifyitems(items):
-    """Starts the tests of the payment service first, so that the others run during their minute of waiting."""
+    """Starts the payment service tests first, so that other tests can run during their minute of waiting."""
     items.sort(key=lambda item: item.path.name != "test_payment_service.py")
 
 
 @pytest.fixture
 def tmp_path(tmp_path):
-    """A temporary directory that contains `locks`."""
+    """A temporary directory with a `locks` subdirectory."""
     (tmp_path / "locks").mkdir()
     return tmp_path
 
 
 def skip_unless_in_ci(reason):
-    """Skips a test that lacks a store or a program. With CI=true, which ./test sets, the test fails instead."""
+    """Skips a test whose store or program is missing. With CI=true, which ./test sets, fails the test instead."""
     if os.environ.get("CI") == "true":
         pytest.fail(reason)
     pytest.skip(reason)
@@ -96,19 +96,19 @@ def url_on(name, tmp_path):
 
 @pytest.fixture(params=["file", *EMULATORS])
 def url(request, tmp_path):
-    """A new prefix on each store."""
+    """The URL of a fresh prefix, parametrised over the stores."""
     return url_on(request.param, tmp_path)
 
 
 @pytest.fixture
 def shared_url(tmp_path):
-    """A store that other processes can open too: a directory, or on Windows a bucket."""
+    """The URL of a store that other processes can open too: a directory, or a bucket on Windows."""
     return url_on("ministack" if sys.platform == "win32" else "file", tmp_path)
 
 
 @pytest.fixture
 def store(tmp_path):
-    """A new directory, for tests that need only one kind of store. On Windows it is a store in memory."""
+    """A fresh directory store (in-memory on Windows), for tests that need only one kind of store."""
     if sys.platform == "win32":
         return leaselock.open("memory:///")
     return leaselock.open(url_on("file", tmp_path))
@@ -116,7 +116,7 @@ def store(tmp_path):
 
 @pytest.fixture
 def command():
-    """The command `leaselock`."""
+    """The path of the `leaselock` CLI."""
     tool = os.environ.get("LEASELOCK_COMMAND") or shutil.which("leaselock")
     if not tool:
         skip_unless_in_ci("the command is not installed, and LEASELOCK_COMMAND does not name it")
@@ -133,7 +133,7 @@ def eventually(what, condition):
 
 
 def in_a_child(work):
-    """Runs `work` in a forked child. Returns the exit code of the child, which is 0 unless `work` raises."""
+    """Runs `work` in a forked child and returns the child's exit code, which is 0 unless `work` raises."""
     pid = os.fork()
     if pid == 0:
         code = 1
@@ -143,6 +143,6 @@ def in_a_child(work):
         except SystemExit as end:
             code = end.code
         finally:
-            # Otherwise the child would go on to run the remaining tests.
+            # Exit here, or the child would run the remaining tests too.
             os._exit(code)
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])

@@ -1,6 +1,6 @@
-"""CPython's own tests of `threading.Lock`, on our lock.
+"""Runs CPython's own `threading.Lock` tests against our lock.
 
-Not every Python ships its test suite, so `python/check.sh` runs this file by name, or says that it cannot.
+Not every Python ships its test suite, so `python/check.sh` runs this file explicitly, or reports that it can't.
 """
 
 from test import lock_tests
@@ -12,7 +12,7 @@ from conftest import PATIENCE
 
 
 class FalseAfterTimeout:
-    """A lock whose `acquire` returns False where ours raises `Timeout`."""
+    """Wraps a lock so that `acquire` returns False instead of raising `Timeout`."""
 
     def __init__(self, lock):
         self.lock = lock
@@ -27,11 +27,11 @@ class FalseAfterTimeout:
 
 
 def differs(reason, raises):
-    """Marks a test that has to fail. If it passes one day, the reason is out of date, and the suite says so."""
+    """Marks a test as expected to fail. If it ever passes, `reason` is out of date and the suite fails."""
     return pytest.mark.xfail(reason=reason, raises=raises, strict=True)
 
 
-# Some of these tests drop a held lock or wait for their own, and we warn of both.
+# Some of these tests drop a held lock or wait for one they already hold, and we warn about both.
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::RuntimeWarning")
 class TestCPython(lock_tests.LockTests):
     def locktype(self):
@@ -49,7 +49,8 @@ class TestCPython(lock_tests.LockTests):
     def test_at_fork_reinit(self):
         super().test_at_fork_reinit()
 
-    # A hold belongs to its thread, as with `threading.RLock`. CPython's next two tests release that of another thread.
+    # CPython's versions of the next two tests release another thread's hold. Our holds belong to their thread, as with
+    # `threading.RLock`.
     def test_different_thread(self):
         lock_tests.RLockTests.test_different_thread(self)
 
@@ -60,8 +61,8 @@ class TestCPython(lock_tests.LockTests):
         lock.release()
         assert lock.acquire(blocking=False)
 
-    # A wait that runs out raises `Timeout`, as in filelock. If it returned False, a program that ignores the result
-    # of `lock.acquire(timeout=5)` would go on without the lock. Apart from that, the next two tests apply.
+    # As in filelock, a wait that times out raises `Timeout`. If it returned False, a program that ignored the result of
+    # `lock.acquire(timeout=5)` would continue without the lock. The next two tests apply apart from that difference.
     def test_timeout(self):
         lock = FalseAfterTimeout(self.locktype())
         self.locktype = lambda: lock

@@ -1,7 +1,7 @@
-"""A client for plain locks and for work that runs once on S3, which follows "A minimal client" in docs/internals/protocol.md.
+"""An S3 client for plain locks and `once`, written from "A minimal client" in docs/internals/protocol.md.
 
-It shows that those rules are enough, so it must use nothing of leaselock, and do nothing that the page does not say.
-The numbers in the comments are those of the rules. A real client would renew in the background, and check its names.
+It shows that those rules are sufficient, so it must not use leaselock or do anything that the page doesn't describe.
+"Rule N" refers to the rules on that page. A real client would also renew in the background and validate names.
 """
 
 import datetime
@@ -15,12 +15,12 @@ import uuid
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-#: Seconds by which a bucket's `Date` may be behind its time.
+#: How many seconds a bucket's `Date` header may lag behind its clock.
 MARGIN = 4
 
 
 class Unreadable(Exception):
-    """The record is corrupt, or not for this client. The argument is the field at fault."""
+    """The record is corrupt, or this client doesn't support it. The argument is the offending field."""
 
 
 class Lost(Exception):
@@ -28,7 +28,7 @@ class Lost(Exception):
 
 
 def key_of(name):
-    """The key below the prefix."""
+    """Returns the object key for the lock `name`, relative to the prefix."""
     encoded = ""
     for byte in name.encode():
         stays = byte < 128 and chr(byte) not in '"#%*<>?[\\]^`{|}~'
@@ -73,7 +73,7 @@ def require_owner(fields, path):
 
 
 def parse(key, body):
-    """The record at `key`. Of the optional fields, it only checks those that this client goes by."""
+    """Parses the record stored at `key`. Optional fields are validated only if this client uses them."""
     try:
         record = json.loads(body)
     except ValueError:
@@ -117,7 +117,7 @@ def timestamp(seconds_from_now=0):
 
 
 def remove_entry(record, ended):
-    """Rule 6."""
+    """Moves the holder's entry to the history (rule 6)."""
     entry = record["holders"].pop()
     past = {name: entry[name] for name in ("id", "token", "owner")}
     past.update({"from": entry["acquired_at"], "to": timestamp(), "ended": ended})
@@ -142,7 +142,7 @@ def break_of(record, entry_id):
 
 
 class Client:
-    """One contender. `s3` is a client of boto3, and `monotonic` returns seconds."""
+    """One contender. `s3` is a boto3 client, and `monotonic` is a clock that returns seconds."""
 
     def __init__(self, s3, bucket, prefix, monotonic=time.monotonic):
         self.s3, self.bucket, self.monotonic = s3, bucket, monotonic
@@ -151,7 +151,7 @@ class Client:
         self.latest_store_time = None
 
     def read(self, key):
-        """Rule 1. Returns the record and its version, which are None if there is no object."""
+        """Returns the record and its version, or None for both if the object doesn't exist (rule 1)."""
         sent = self.monotonic()
         try:
             answer = self.s3.get_object(Bucket=self.bucket, Key=self.prefix + key)
@@ -165,7 +165,7 @@ class Client:
         return parse(key, answer["Body"].read()), answer["ETag"]
 
     def write(self, key, record, version):
-        """Rule 2. Returns whether the write is acknowledged."""
+        """Writes the record conditionally, and returns whether the write was acknowledged (rule 2)."""
         record["nonce"] = secrets.token_hex(16)
         condition = {"IfMatch": version} if version else {"IfNoneMatch": "*"}
         attributes = {"ContentType": "application/json", "CacheControl": "no-store"}
@@ -179,7 +179,7 @@ class Client:
         return True
 
     def try_acquire(self, name, ttl=30, kind="lock"):
-        """Rule 3. Returns a lease, or None if the lock is busy or the work is done."""
+        """Returns a lease, or None if the lock is busy or the work is done (rule 3)."""
         key = key_of(name)
         record, version = self.read(key)
         if record is None:
@@ -207,7 +207,7 @@ class Client:
         return Lease(self, key, entry, sent) if self.write(key, record, version) else None
 
     def has_ended(self, key, entry):
-        """Rule 8."""
+        """Returns whether `entry` has ended. If it's under an expired ticket, ends that ticket first (rule 8)."""
         if expires_by_itself(entry):
             return self.has_expired(key, entry)
         key = ticket_key(key, entry)
@@ -220,7 +220,7 @@ class Client:
         return self.write(key, ticket, version)
 
     def has_expired(self, key, entry):
-        """Rule 7, for an entry that has just been read."""
+        """Returns whether `entry`, which must have just been read, has expired (rule 7)."""
         state, now = (entry["id"], entry["token"], entry["renewals"]), self.monotonic()
         if key not in self.seen or self.seen[key][0] != state:
             self.seen[key] = (state, now)
@@ -235,7 +235,7 @@ def times_of_renewal(ttl):
 
 
 class Lease:
-    """A hold of a lock. Its user calls `renew` after each third of the TTL."""
+    """A hold on a lock. The caller must call `renew` every third of the TTL."""
 
     def __init__(self, client, key, entry, sent):
         self.client, self.key, self.sent = client, key, sent
@@ -246,7 +246,7 @@ class Lease:
         return self.is_trusted and self.is_before_deadline()
 
     def is_before_deadline(self):
-        """Rule 4."""
+        """Returns whether both clocks still put us before the lease's deadline (rule 4)."""
         now = self.client.now()
         if max(now[0] - self.sent[0], now[1] - self.sent[1]) >= 0.9 * self.ttl:
             self.is_in_time = False
@@ -260,7 +260,7 @@ class Lease:
         return record, version
 
     def renew(self):
-        """Rule 5."""
+        """Renews the lease, or raises `Lost` (rule 5)."""
         while self.is_held():
             record, version = self.read()
             if break_of(record, self.id):
@@ -275,7 +275,7 @@ class Lease:
         raise Lost("the lease has ended")
 
     def release(self):
-        """Rule 6. An entry that is gone may have left by an earlier attempt, so that is no error."""
+        """Releases the lock (rule 6). A missing entry isn't an error: an earlier attempt may have removed it."""
         self.is_trusted = False
         while self.is_before_deadline():
             try:
@@ -287,7 +287,7 @@ class Lease:
                 return
 
     def finish(self, result):
-        """Records the success of work that runs once."""
+        """Records that the `once` work succeeded."""
         self.is_trusted = False
         while True:
             record, version = self.read()

@@ -1,4 +1,4 @@
-"""A link to an emulator, on which a test can hold requests up, or drop them."""
+"""A TCP proxy to an emulator, which lets a test delay or drop requests."""
 
 import contextlib
 import re
@@ -9,14 +9,15 @@ import threading
 
 @contextlib.contextmanager
 def slow_link(url, hold_up, on_response=lambda piece: None):
-    """Yields another URL of the same store. `hold_up` gets each piece of a request before the store does.
+    """Yields a URL that reaches the same store through the proxy.
 
-    If it raises `ConnectionError`, the store never gets that piece, and the connection ends. `on_response` gets
-    each piece of a response before the client does.
+    `hold_up` is called with each chunk of a request before it's forwarded to the store. If it raises `ConnectionError`,
+    the chunk is dropped and the connection is closed. `on_response` is called with each chunk of a response before it's
+    forwarded to the client.
     """
     address = re.search(r"127\.0\.0\.1:(\d+)", url)
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Connection) as server:
-        # The check of a store opens more connections at once than the default queue takes.
+        # The store check opens more connections at once than the default listen backlog allows.
         server.socket.listen(256)
         server.daemon_threads = True
         server.store_port = int(address[1])

@@ -84,7 +84,7 @@ def test_cancelled_wait_leaves_no_lock(store):
 
 
 def test_cancellation_right_after_acquiring_releases_the_lock(store):
-    """One step of the event loop gets the lock and cancels the task that waits for it."""
+    """The waiting task gets the lock and is cancelled in the same iteration of the event loop."""
 
     async def main():
         lock = store.lock("x", polling=leaselock.Polling.fast())
@@ -97,7 +97,7 @@ def test_cancellation_right_after_acquiring_releases_the_lock(store):
         working = asyncio.ensure_future(work())
         await asyncio.sleep(0.05)
         held.release()
-        # This blocks the event loop, which then gets the lock and the cancellation in one step.
+        # Block the event loop, so that it handles the grant and the cancellation in one iteration.
         eventually("the lock is acquired", lambda: store.lock("x").inspect()["state"] == "held")
         time.sleep(0.2)
         asyncio.get_running_loop().call_soon(working.cancel)
@@ -189,7 +189,7 @@ def test_holder_learns_of_a_waiter(url):
 
 
 def test_each_waiting_method_has_a_coroutine():
-    # These methods do not wait, or are only for asyncio.
+    # These methods need no twin, because they either don't wait or exist only for asyncio.
     plain = {
         leaselock.Guard: {
             *("check", "on_lost", "fence", "mark_failed", "mark_interrupted", "confirm_at_each_renewal"),
@@ -329,7 +329,7 @@ def test_lost_lease_cancels_work(store):
         with pytest.raises(leaselock.Lost, match="broken|lost"):
             await working
         assert ended == [True] and await lost == guard.loss
-        # The result of work that ignores its cancellation does not count either.
+        # Even if the work ignores its cancellation, its result is discarded.
         guard = await store.lock("x", renew_every=FAST_RENEWAL).acquire_async()
 
         async def stubborn():
@@ -502,7 +502,7 @@ def test_observe_follows_the_leader(store):
             [holder] = (await election.inspect_async())["holders"]
             assert (leader["owner"], leader["since"]) == (holder["owner"], holder["acquired_at"])
             assert leader == await election.leader_async()
-            # A cancelled reader does not lose a change.
+            # Cancelling a reader doesn't lose a change.
             waiting = asyncio.ensure_future(seen.__anext__())
             await asyncio.sleep(0.05)
             waiting.cancel()
@@ -520,7 +520,7 @@ def test_reader_that_is_cancelled_as_the_change_arrives_does_not_lose_it(store):
         assert await seen.__anext__() is None and next(witness) is None
         waiting = asyncio.ensure_future(seen.__anext__())
         await asyncio.sleep(0)
-        # The event loop is blocked from here on, so the change cannot be delivered before the cancellation.
+        # The event loop is blocked from here on, so the change can't be delivered before the cancellation.
         with ThreadPoolExecutor(1) as pool:
             guard = pool.submit(election.acquire).result()
             assert next(witness)["term"] == guard.token
@@ -532,7 +532,7 @@ def test_reader_that_is_cancelled_as_the_change_arrives_does_not_lose_it(store):
 
 
 def test_another_task_can_leave_a_block(store):
-    """Unfinished asynchronous generators do that, and exit stacks that a task has entered."""
+    """This happens with unfinished async generators, and with exit stacks that another task entered."""
 
     async def main():
         lock = store.lock("x")
@@ -559,7 +559,7 @@ def test_another_task_can_leave_a_block(store):
 
 
 def test_cancelled_work_keeps_its_lock_until_it_ends(store):
-    """Also if it is cancelled several times."""
+    """This holds even if the work is cancelled several times."""
 
     async def main():
         seen, begun = [], asyncio.Event()
@@ -647,7 +647,7 @@ def test_exception_of_cancelled_work_is_the_cause_of_lost(store):
 
 
 def test_waiting_callbacks_delay_nothing_else(store):
-    """Neither other callbacks nor coroutines."""
+    """A callback that blocks delays neither other callbacks nor coroutines."""
 
     async def main():
         loop = asyncio.get_running_loop()
@@ -709,7 +709,7 @@ def test_update_function_can_wait_for_a_lock(url):
 
 
 def test_closed_coroutines_leave_no_locks(store):
-    """The end of an event loop closes coroutines. They cannot await anything then."""
+    """Coroutines are closed when their event loop ends, and can't await anything at that point."""
 
     async def main():
         async def work(_=None):

@@ -1,4 +1,4 @@
-"""With a limit of one attempt, work is never started again, however its first attempt has ended."""
+"""With `max_attempts=1`, work is never restarted, no matter how its first attempt ended."""
 
 import asyncio
 import contextlib
@@ -14,10 +14,10 @@ import pytest
 import leaselock
 from conftest import PATIENCE, SHORT_TTL, unix_only
 
-# check.sh copies the documents beside the tests.
+# check.sh copies `docs` next to the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).parents if (folder / "docs").is_dir())
 
-#: Begins the work, and finishes it when a line arrives on standard input.
+#: A program that starts the work, and finishes it when a line arrives on standard input.
 SENDER = f"""
 import sys
 import leaselock

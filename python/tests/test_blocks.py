@@ -1,4 +1,4 @@
-"""`with` blocks whose lease ends, or changes, before they do."""
+"""`with` blocks whose lease ends or changes while the block is still running."""
 
 import asyncio
 import contextlib
@@ -161,7 +161,7 @@ def test_cancelled_downgrade_keeps_the_lock(store):
 
 @unix_only
 def test_guard_under_a_ticket_can_notice_that_its_lock_is_gone(tmp_path):
-    # The last of these readers joins a crowd, and so renews only its ticket.
+    # The last reader joins a crowd (more than four holders), so it renews only its queue ticket and not the record.
     readers = [leaselock.open(tmp_path.as_uri()).read_lock("x", ttl=SHORT_TTL) for _ in range(6)]
     guards = [reader.acquire() for reader in readers]
     guard = guards[-1]

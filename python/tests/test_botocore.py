@@ -1,7 +1,8 @@
-"""From the same files and variables, we ask the same servers as the same identity as botocore, or we refuse.
+"""Given the same files and variables, leaselock either uses the same servers and identity as botocore, or refuses.
 
-botocore is the part of boto3 and of the command `aws` that finds all this. Both sides read one object under setups that
-`aws_setups.py` generates, and `Amazon` plays every server. A failure shows its setup, and SETUP_SEED=N runs that one alone.
+botocore is the library that resolves these settings for boto3 and the `aws` CLI. For each setup that `aws_setups.py`
+generates, botocore and leaselock both read one object, while `Amazon` simulates every server. A failure prints its
+setup. Set SETUP_SEED=N to run only that one.
 """
 
 import hashlib
@@ -32,7 +33,7 @@ from test_credentials import ABSENT, error, export, home, in_seconds, serve, thr
 
 SEEDS = range(5000)
 
-#: Where botocore goes on and we refuse: a part of our error, and the words by which the documents list the case.
+#: Setups that botocore accepts and we refuse. Maps a substring of our error to the case's wording in the docs.
 REFUSALS = {
     "allow_http=true": "`AWS_ALLOW_HTTP=true`",
     "name different profiles": "name different profiles",
@@ -49,28 +50,28 @@ REFUSALS = {
     "STS is not a URL": "a comment or an indented line",
 }
 
-#: Parts of botocore's errors where we go on, because the setup can mean only one thing.
+#: Substrings of botocore's errors for setups that we accept, because they can mean only one thing.
 TOLERATED = [
-    # A role at another server than Amazon's, without a region. We sign for us-east-1, as both do for S3.
+    # A role on a non-AWS server, without a region. We sign for us-east-1, as both clients do for S3.
     "You must specify a region",
-    # We take an empty region or address of an agent for none, and `s3 =` for an empty table.
+    # We treat an empty region or agent address as unset, and `s3 =` as an empty table.
     "EmptyRegion",
     "Invalid endpoint: https://s",
     "region was not a valid DNS name",
     "Unsupported host 'None'",
     "'str' object has no attribute 'get'",
-    # An endpoint leaves no choice among Amazon's hosts.
+    # With a custom endpoint, settings that choose between AWS hosts are irrelevant.
     "A custom endpoint cannot be combined with S3 Accelerate",
     "Unable to construct a modeled endpoint",
-    # A wrong setting that plays no part in this login.
+    # An invalid setting that this login doesn't use.
     "is inconsistent between profile",
     "STS regional endpoints option",
     "configured to use the SSO token provider",
-    # Keys and an endpoint in variables leave nothing for the profile to choose.
+    # With keys and an endpoint in the environment, the profile has nothing left to decide.
     "could not be found",
 ]
 
-#: Each of these choices must occur in some setups in which both sides have read the object.
+#: Coverage: each of these choices must occur in a setup where both clients read the object.
 FEATURES = """
     indented keys, uneven indentation, continued line, comment or empty line, text after a title, capitals in a key, colon,
     CRLF, CR, needless quotes, [profile default], profile with two titles, title that means nothing, [DEFAULT], empty value,
@@ -79,14 +80,14 @@ FEATURES = """
     use_dualstack_endpoint, AWS_REGION, AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL_STS, credential_source, sso-session,
     profile as its own source, aws_security_token
 """
-#: So must each of these in what was sent. They are patterns for the JSON of `Amazon.accepted`.
+#: Coverage: each of these patterns must match the JSON of `Amazon.accepted` in such a setup.
 TRAFFIC = [
     *("AssumeRole.*AssumeRole", "AssumeRoleWithWebIdentity", "ExternalId", "DurationSeconds", "me@work", "arn:minio"),
     *('"key": "key', '"key": "process', '"key": "container', '"key": "host', '"key": "signed_on', '"token": "token'),
     *("//sts.amazonaws.com", "//sts.eu-", "//sts-fips", "api.aws", r"POST https://server\d+.test"),
     *("s3-fips", "s3.dualstack", "s3-accelerate", "amazonaws.com.cn", r"GET https://server\d+.test"),
 ]
-#: And both sides must have refused each of these.
+#: Coverage: each of these choices must occur in a setup that both clients refused.
 MALFORMED = [
     "repeated section",
     "repeated key",
@@ -107,7 +108,7 @@ def temporary_keys(key):
 
 
 def agent(request):
-    """The agent of a container, and the metadata service of a host."""
+    """Simulates the container credentials agent and the EC2 metadata service."""
     if request.url.endswith(("/api/token", "/security-credentials/")):
         return 200, "text"
     keys = temporary_keys("container" if request.url == "/container" else "host")
@@ -115,7 +116,7 @@ def agent(request):
 
 
 def signer_of(request):
-    """Who has signed the request and for what, or None if the signature is wrong."""
+    """Returns the key, scope and token that signed the request, or None if the signature is wrong."""
     authorization = request.headers.get("Authorization", "")
     parts = re.fullmatch(r"\S+ Credential=(\w+)/(\S+), SignedHeaders=(\S+), Signature=(\w+)", authorization)
     if not parts:
@@ -144,10 +145,10 @@ def signer_of(request):
 
 
 class Amazon:
-    """S3, the token service and single sign-on, at any address. It refuses what the real ones would."""
+    """Simulates S3, STS and SSO at any address. Rejects whatever the real services would."""
 
     def __init__(self):
-        #: What matters of each request that it has accepted.
+        #: The relevant parts of each accepted request.
         self.accepted = []
 
     def answer(self, request):
@@ -164,7 +165,7 @@ class Amazon:
             return error(403, "AccessDenied")
         if not signer["scope"][0]:
             return error(400, "EmptyRegion")
-        # The bucket may be in the host or in the path, and the global hosts are those of us-east-1.
+        # Normalise the URL: the bucket may be in the host or the path, and the global hosts belong to us-east-1.
         server = re.sub(r"//lake\.(.*)/x\.lock", r"//\1/lake/x.lock", request.url)
         server = server.replace("//s3.amazonaws.com", "//s3.us-east-1.amazonaws.com")
         server = server.replace("accelerate.dualstack.us-east-1.", "accelerate.dualstack.")
@@ -194,13 +195,13 @@ class Amazon:
     def sign_on(self, request, query):
         if not all(re.fullmatch(r"\w+", query.get(name, "")) for name in ["account_id", "role_name"]):
             return 403, "{}"
-        # We always ask Amazon's ordinary portal, while botocore also applies endpoints and FIPS to it.
+        # Don't record the host. We always use the standard AWS portal, while botocore applies endpoints and FIPS to it.
         self.accepted.append({**query, "login": request.headers["x-amz-sso_bearer_token"]})
         keys = {name[0].lower() + name[1:]: value for name, value in temporary_keys("signed_on").items()}
         return 200, json.dumps({"roleCredentials": {**keys, "expiration": 32 * 10**12}})
 
     def outcome(self, read):
-        """The requests by which `read` has reached the object, or else its exception."""
+        """Calls `read`, and returns the requests that it made to reach the object, or the exception that it raised."""
         self.accepted = []
         try:
             read()
@@ -209,7 +210,7 @@ class Amazon:
         return self.accepted
 
 
-#: Sessions share it, because reading the descriptions of the services takes most of their time.
+#: Shared between sessions, because loading the service descriptions takes most of a session's time.
 LOADER = botocore.loaders.create_loader()
 
 
@@ -226,11 +227,11 @@ def read_with_botocore(setup, amazon):
     session = botocore.session.Session(profile=setup.option)
     session.register_component("data_loader", LOADER)
     session.register("before-send", send)
-    # botocore ignores this variable, but the command `aws` and Amazon's other libraries read it, and so do we.
+    # botocore ignores this variable, but leaselock reads it, like the `aws` CLI and the other AWS SDKs.
     if setup.variables.get("AWS_REGION"):
         session.set_config_variable("region", setup.variables["AWS_REGION"])
 
-    # botocore has looked for the home when it was imported.
+    # botocore resolved the home directory at import time, so patch its cache path.
     cache = str(setup.home / ".aws/sso/cache")
     with (
         mock.patch.object(botocore.credentials.SSOProvider, "_SSO_TOKEN_CACHE_DIR", cache),
@@ -244,7 +245,7 @@ def read_with_botocore(setup, amazon):
 
 
 def remove_comments_after_sso_settings(setup):
-    """Returns whether there were any. botocore takes them for a part of the value, but reqsign 4.1 does not."""
+    """Returns whether any were removed. botocore treats them as part of the value, but reqsign 4.1 doesn't."""
     has_changed = False
     for path in filter(Path.is_file, setup.home.rglob("*")):
         text, count = re.subn(rb"(?i)(sso_[^\r\n]*) # comment", rb"\1", path.read_bytes())
@@ -267,7 +268,7 @@ def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog)
         with mock.patch.dict(os.environ, setup.variables):
             theirs = amazon.outcome(lambda: read_with_botocore(setup, amazon))
             ours = amazon.outcome(lambda: through(proxy, profile=setup.option).lock("x").inspect())
-            # If only such a comment has stopped botocore, we must have done what it does without one.
+            # If only a comment after an SSO setting stopped botocore, we must match what it does without the comment.
             if isinstance(ours, list) and isinstance(theirs, Exception):
                 has_changed = remove_comments_after_sso_settings(setup)
                 if has_changed:
@@ -293,14 +294,14 @@ def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog)
     if not only_seed:
         wanted = [*re.split(r",\s+", FEATURES.strip()), *TRAFFIC, *(f"refused {feature}" for feature in MALFORMED)]
         assert [case for case in wanted if not seen[case]] == []
-        # The generator makes faults on purpose, far more often than people do.
+        # The generator introduces mistakes on purpose, far more often than people make them.
         assert seen["same"] > 0.5 * len(SEEDS)
         assert 0 < seen["only we refuse"] < 0.08 * len(SEEDS)
         assert 0 < seen["only botocore refuses"] < 0.08 * len(SEEDS)
 
 
 def test_documents_list_what_only_we_refuse():
-    # The tests run in a copy that has `docs` beside them, or in the repository.
+    # The tests run either in the repository, or in a copy that has `docs` next to them.
     folders = [folder / "docs" for folder in Path(__file__).parents]
     page = next(folder for folder in folders if folder.is_dir()) / "reference/credentials.md"
     section = " ".join(page.read_text().partition("### Differences from boto3")[2].partition("\n#")[0].split())
@@ -317,7 +318,7 @@ def test_role_is_assumed_on_minio(indentation, home):
     (home / ".aws/config").write_text(f"\n{indentation}".join(config))
     (home / ".aws/credentials").write_text(f"\n{indentation}".join(keys))
 
-    # If the endpoint were lost, the requests would end at this closed port, and not at Amazon.
+    # If the endpoint were ignored, requests would hit this closed port instead of reaching AWS.
     with mock.patch.dict(os.environ, HTTPS_PROXY="http://127.0.0.1:1"):
         with leaselock.open(url, allow_http=True, check=False).lock("x", timeout=0):
             assert leaselock.open(f"{url}?{query}").lock("x").inspect()["state"] == "held"

@@ -1,4 +1,4 @@
-"""Threads that another thread cancels, as Temporal and functions-framework do."""
+"""Threads that are cancelled by another thread, as in Temporal and functions-framework."""
 
 import asyncio
 import contextlib
@@ -16,10 +16,10 @@ import pytest
 import leaselock
 from conftest import PATIENCE, eventually
 
-# No lease expires during a test, so only a release can free a lock.
+# A TTL so long that no lease expires during a test, so only a release can free a lock.
 LONG = 3600
 
-# Far more than any call has: see `run_cancelled_at`.
+# Far more cancellation points than any call has. See `run_cancelled_at`.
 MAX_POINTS = 1000
 
 
@@ -28,7 +28,7 @@ class Cancelled(Exception):
 
 
 class Interrupted(BaseException):
-    """Like `KeyboardInterrupt`, which `each` does not take for the failure of an item."""
+    """Like `KeyboardInterrupt`, this isn't treated as an item's failure by `each`."""
 
 
 def cancel(thread):
@@ -41,7 +41,7 @@ def enter(context):
 
 
 def waits(store, stack):
-    """Calls that wait for ever, because what they need is held until the end of `stack`."""
+    """Returns calls that block forever, because what they wait for is held until `stack` closes."""
     stack.enter_context(store.once("once", ttl=LONG).start())
     stack.enter_context(store.lock("lock", ttl=LONG))
     stack.enter_context(store.write_lock("rw", ttl=LONG))
@@ -83,11 +83,11 @@ def test_cancelled_thread_stops_waiting_and_leaves_no_lock(form):
             begun.append(True)
             wait()
         except Cancelled as error:
-            # Its traceback keeps alive everything that the cancelled frames refer to.
+            # Keep the exception, so that its traceback keeps alive everything the cancelled frames refer to.
             raised.append(error)
 
     def is_waiting():
-        """Whether the thread has stayed at one instruction since the last look, which means in native code."""
+        """Whether the thread has stayed at one instruction for the last ten checks, and so is in native code."""
         frame = sys._current_frames()[thread.ident]
         places.append((frame.f_code, frame.f_lasti))
         return places[-10:] == [places[-1]] * 10
@@ -110,31 +110,31 @@ def test_cancelled_thread_stops_waiting_and_leaves_no_lock(form):
 
 
 def run_cancelled_at(point, work, kind=Cancelled):
-    """Runs `work`, and raises `kind` at one of the points at which Python delivers exceptions of other threads.
+    """Runs `work`, and raises `kind` at cancellation point number `point`.
 
-    These are the start of a Python function and the return of a native one. Returns the exception, or None if
-    `work` has fewer points.
+    A cancellation point is where Python delivers an exception from another thread: the start of a Python function, or
+    the return from a native one. Returns the exception, or None if `work` has fewer points.
     """
     points = itertools.count()
     injected = []
 
     def profile(frame, event, argument):
-        # The frame of `work` stands for the program, which has to protect its own statements.
+        # Skip this file's frames. They stand for the user's program, which has to protect its own statements.
         is_point = event in ("call", "c_return") and frame.f_code.co_filename != __file__
         if is_point and next(points) == point:
             injected.append(kind())
             raise injected[0]
 
-    # Python ignores exceptions in finalisers, which the collector could run at any point.
+    # Python ignores exceptions in finalisers, which the garbage collector could run at any point.
     gc.disable()
     sys.setprofile(profile)
     try:
-        # What a cancelled call leaves in context variables would give the next one more points.
+        # Copy the context, or variables left by a cancelled call would add points to the next one.
         contextvars.copy_context().run(work)
     except kind as error:
         return error
     except leaselock.ResultMissing as error:
-        # `once` cannot tell it from the exception of an encoder. It records the success, and passes it on as the cause.
+        # `once` can't tell this from an encoder's exception, so it records the success and reports ours as the cause.
         assert error.__cause__ is injected[0]
         return error
     finally:
@@ -145,9 +145,9 @@ def run_cancelled_at(point, work, kind=Cancelled):
 
 
 def drive(coroutine):
-    """Runs a coroutine in an event loop and lets only the coroutines of the package be cancelled.
+    """Runs `coroutine` in an event loop, allowing cancellations only inside the package's coroutines.
 
-    No program survives an exception in the loop itself, or in one of its callbacks.
+    No program survives an exception in the loop itself or in one of its callbacks.
     """
     profile = sys.getprofile()
 
@@ -162,7 +162,7 @@ def drive(coroutine):
 
 async def enter_async(lock):
     async with lock:
-        # Python itself cannot promise that `__aexit__` is awaited, so only the acquisition is cancelled.
+        # Python itself can't guarantee that `__aexit__` is awaited, so only cancel the acquisition.
         sys.setprofile(None)
 
 
@@ -177,12 +177,12 @@ FORMS = {
 @pytest.mark.parametrize("form", FORMS)
 def test_exception_at_any_point_is_raised_and_leaves_no_lock(form):
     store = leaselock.open("memory:///")
-    # Imports happen now, and not while they could be cancelled.
+    # Trigger the imports now, so that they can't be cancelled.
     FORMS[form](store.lock("first"))
 
     for point in range(MAX_POINTS):
         lock = store.lock(f"point/{point}", ttl=LONG)
-        # Both the lock object and the traceback stay alive, and neither may keep the lease.
+        # The lock object and the traceback both stay alive, and neither may keep the lease held.
         error = run_cancelled_at(point, lambda: FORMS[form](lock))
         assert not lock.is_held, f"held after an exception at point {point}"
         store.lock(lock.name).acquire(timeout=PATIENCE).release()
@@ -230,7 +230,7 @@ def test_exception_in_a_release_ends_no_other_hold(form):
                 inner.release()
         if error is None:
             break
-    # Only at its first instruction can a Python function do nothing about an exception.
+    # A Python function can handle an exception everywhere except at its first instruction, so one hold is kept.
     assert kept == (0 if form == "block" else 1)
     assert point > 0 and error is None, "not every point was tried"
 
@@ -251,7 +251,7 @@ def test_exception_at_any_point_of_a_listing_loses_no_item():
 @pytest.mark.parametrize("is_granted_first", [True, False])
 def test_grant_for_a_closed_loop_is_released(store, is_granted_first):
     holder, loop = store.lock("x", ttl=LONG).acquire(), asyncio.new_event_loop()
-    # The program keeps the task, so nothing closes its coroutine.
+    # Keep a reference to the task, so that nothing closes its coroutine.
     task = loop.create_task(store.lock("x", ttl=LONG, owner="task").acquire_async())
     loop.run_until_complete(asyncio.sleep(0))
     if not is_granted_first:
@@ -311,7 +311,7 @@ def test_exception_before_the_work_is_no_attempt(form):
     unused = 0
     for point in range(MAX_POINTS):
         prefix = f"point/{point}"
-        # Its traceback stays alive, and must not keep the run.
+        # The traceback stays alive, and must not keep the run held.
         error = run_cancelled_at(point, lambda: call(prefix), Interrupted)
         if prefix in begun:
             break
@@ -326,7 +326,7 @@ def test_exception_before_the_work_is_no_attempt(form):
 @pytest.mark.parametrize("form", ["run", "each", "start"])
 @pytest.mark.parametrize("steps", range(4))
 def test_task_that_is_cancelled_after_its_grant_has_made_no_attempt(store, form, steps):
-    """The grant is on its way to the task, and gets `steps` rounds of the event loop closer."""
+    """The task is cancelled while its grant is in flight, after `steps` iterations of the event loop."""
     once = store.once("job/x", max_attempts=1, timeout=PATIENCE)
     begun = []
 
@@ -348,10 +348,10 @@ def test_task_that_is_cancelled_after_its_grant_has_made_no_attempt(store, form,
         task = asyncio.ensure_future(calls[form]())
         await asyncio.sleep(0)
         eventually("the store has granted the key", lambda: once.inspect()["state"] == "held")
-        time.sleep(0.1)  # It only makes it likelier that the grant has reached the event loop.
+        time.sleep(0.1)  # This only makes it more likely that the grant has reached the event loop.
         for _ in range(steps):
             await asyncio.sleep(0)
-        # As at the end of `asyncio.run`, the task of the work is cancelled too.
+        # Cancel the work's own task too, as `asyncio.run` does when it ends.
         for other in asyncio.all_tasks() - {asyncio.current_task()}:
             other.cancel()
         await asyncio.wait({task})

@@ -1,4 +1,4 @@
-"""Async work that is cancelled: its cleanup ends under the lease, and nothing goes on after a loss."""
+"""Cancelled async work finishes its cleanup under the lease, and nothing keeps running after the lease is lost."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ def run(main):
     return asyncio.run(asyncio.wait_for(main, PATIENCE))
 
 
-#: The ways to run `work`, each with the number of its calls that run at the same time.
+#: The ways to run `work`, each with the number of concurrent calls that it makes.
 CALLS = {
     "lock": (1, lambda store, work: store.lock("x")(work)()),
     "once": (1, lambda store, work: store.once("x").run_async(work)),
@@ -42,7 +42,7 @@ def test_cleanup_ends_although_anyio_repeats_its_cancellation(store, form):
             try:
                 await anyio.sleep_forever()
             finally:
-                # httpx closes its connections in this way.
+                # This is how httpx closes its connections.
                 with anyio.CancelScope(shield=True):
                     for _ in range(100):
                         await anyio.lowlevel.checkpoint()
@@ -102,7 +102,7 @@ def test_second_cancellation_of_asyncio_reaches_the_cleanup(store):
 
 
 def test_payment_that_has_handled_a_failed_task_group_is_charged_once(store):
-    """It would be charged at every call if the work ran in its caller's task: see the top of `_asyncio.py`."""
+    """If the work ran in its caller's task, every call would charge again. See the docstring of `_asyncio.py`."""
     charges = []
 
     async def notify():

@@ -1,4 +1,4 @@
-"""What Python programmers expect of a lock, because `threading`, filelock and redis-py have taught them."""
+"""Lock behaviour that Python programmers expect from `threading`, filelock and redis-py."""
 
 import asyncio
 import gc
@@ -14,7 +14,7 @@ from conftest import PATIENCE, eventually
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def acquire(request):
-    """Calls `acquire` or `acquire_async` of a lock."""
+    """A function that calls a lock's `acquire` or `acquire_async`."""
     if request.param == "blocking":
         return lambda lock, *arguments, **options: lock.acquire(*arguments, **options)
     return lambda lock, *arguments, **options: asyncio.run(lock.acquire_async(*arguments, **options))
@@ -54,7 +54,7 @@ def test_wait_without_a_limit(store, acquire, of_the_lock, arguments):
 
 
 def test_ambiguous_arguments_are_refused(store, acquire):
-    # filelock would wait for 5 s, and `threading` for ever.
+    # With `acquire(5)`, filelock would wait for 5 s and `threading` forever.
     with pytest.raises(TypeError, match="timeout=5"):
         acquire(store.lock("x"), 5)
     with pytest.raises(TypeError, match="blocking=False"):
@@ -94,7 +94,7 @@ def test_timeout_of_once_names_the_runner(store):
 def test_lost_names_the_reason(store):
     guard = store.lock("x").acquire()
     store.lock("x").break_lease(force=True)
-    # The first error comes from the library, and the others from the package.
+    # The first error comes from the Rust library, and the other two from the Python package.
     for call in [guard.renew, guard.check, guard.release]:
         with pytest.raises(leaselock.Lost) as raised:
             call()
@@ -130,7 +130,7 @@ def test_times_are_rounded_to_milliseconds(store):
         assert store.lock("x").inspect()["holders"][0]["ttl_ms"] == 6053
     assert store.once("o", ttl=100 / 3, retention=1000 / 3).run(lambda: 7) == 7
 
-    # The TTL on record is the rounded one, and still counts as the same.
+    # The record has the rounded TTL, which must still count as equal to ours.
     lock = store.lock("y", ttl=100 / 3, auto_renew=False)
     assert lock.resume(lock.acquire().detach()["holder"]).release()
 

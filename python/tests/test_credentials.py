@@ -1,7 +1,7 @@
-"""Credentials, regions and servers, as the providers' own tools find them.
+"""leaselock finds credentials, regions and servers the same way as the cloud providers' own tools.
 
-A proxy on loopback plays the whole internet, with TLS, so the tests see which host a request is for. boto3 goes through
-the same proxy, and is the reference for Amazon.
+A TLS proxy on loopback simulates the whole internet, so the tests can see which host each request is for. boto3 uses
+the same proxy, and serves as the reference for AWS.
 """
 
 import contextlib
@@ -29,9 +29,9 @@ from conftest import FAST_RENEWAL, PATIENCE, eventually, in_a_child, unix_only, 
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 
-#: How the names of the clouds' variables begin.
+#: Prefixes of the cloud providers' environment variables.
 SETTINGS = "AWS_", "AZURE_", "BOTO_", "CLOUDSDK_", "GCE_", "GOOGLE_", "IDENTITY_", "STORAGE_EMULATOR_"
-#: What a store says about a lock that was never used.
+#: A store's response for a lock that has never been used.
 ABSENT = 404, "<Error><Code>NoSuchKey</Code></Error>"
 AZURE = "az://lake?account_name=team"
 
@@ -48,9 +48,9 @@ def tls(tmp_path_factory):
 
 @pytest.fixture
 def serve(tls):
-    """A function that starts a server, which is also a proxy, and returns it.
+    """A function that starts and returns a server, which also acts as a proxy.
 
-    `answer(request)` returns a status, a body and perhaps headers. With None, the server stays silent.
+    `answer(request)` returns a status, a body and optionally headers. If it returns None, the server doesn't respond.
     """
     servers, ended = [], threading.Event()
 
@@ -72,7 +72,7 @@ def serve(tls):
                 url = self.origin + self.path
                 request = SimpleNamespace(method=self.command, url=url, headers=self.headers, body=body)
                 if "leaselock-hedge" in self.headers:
-                    # On a busy host, a request may get a copy. After this answer, the library waits for the original.
+                    # A busy host may hedge a request. Rejecting the copy makes the library wait for the original.
                     response = 400, ""
                 else:
                     server.seen.append(request)
@@ -93,7 +93,7 @@ def serve(tls):
                 pass
 
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        # Clients that give up break their connections.
+        # Ignore broken connections from clients that gave up.
         server.handle_error = lambda *_: None
         server.seen, server.url = [], f"http://127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
@@ -109,13 +109,13 @@ def serve(tls):
 
 @pytest.fixture(autouse=True)
 def home(tmp_path, monkeypatch):
-    """An empty home and no settings of any cloud, on a host without a metadata service."""
+    """An empty home directory, no cloud settings, and no metadata service."""
     for name in list(os.environ):
         if name.startswith(SETTINGS) or name.upper().endswith("_PROXY"):
             monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    # Even a test that fails must not reach the real metadata service of the host.
+    # Even a failing test must not reach the host's real metadata service.
     for name in ["GCE_METADATA_HOST", "GCE_METADATA_IP"]:
         monkeypatch.setenv(name, "127.0.0.1:1")
     for name in ["AWS_METADATA_ENDPOINT", "IDENTITY_ENDPOINT"]:
@@ -150,7 +150,7 @@ def in_seconds(seconds):
 
 
 def keys(name, seconds=3600):
-    """The answer of a container's agent, or of EC2's metadata service."""
+    """Returns a response from the container credentials agent or the EC2 metadata service."""
     fields = {"AccessKeyId": name, "SecretAccessKey": "s", "Token": "t", "Expiration": in_seconds(seconds)}
     return 200, json.dumps({"Code": "Success", **fields})
 
@@ -161,7 +161,7 @@ def key_of(request):
 
 
 def token_service(request):
-    """Amazon's STS. The keys that it issues tell the role, who has asked for it, and at which host."""
+    """Simulates AWS STS. Each key id that it issues names the role, the requester and the STS host."""
     form = dict(parse_qsl(request.body or urlsplit(request.url).query))
     action, role = form["Action"], form["RoleArn"].split("/")[1]
     name = f"ASIA_{role}_for_{key_of(request) or form['WebIdentityToken']}_at_{urlsplit(request.url).hostname}"
@@ -183,7 +183,7 @@ def amazon(request):
 
 
 def one_after_another(*answers):
-    """Gives each answer once, and then keeps to the last, which is a function."""
+    """Returns a handler that gives each answer once, in order, and then keeps calling the last one, a function."""
     first = list(answers[:-1])
     return lambda request: first.pop(0) if first else answers[-1](request)
 
@@ -203,7 +203,7 @@ def written(name):
     return f"aws_access_key_id = {name}\naws_secret_access_key = s\n"
 
 
-#: For each situation the variables, `~/.aws/config` and `~/.aws/credentials`.
+#: Maps each situation to its environment variables, `~/.aws/config` and `~/.aws/credentials`.
 SITUATIONS = {
     "only keys": (KEYS, "", ""),
     "global region": ({**KEYS, "AWS_DEFAULT_REGION": "aws-global"}, "", ""),
@@ -288,10 +288,10 @@ SITUATIONS = {
 
 
 def summary(request):
-    """The server, the region, the key and the token. The bucket may be in the host or in the path."""
+    """Returns the request's server, region, key and token. The bucket may be in the host or the path."""
     assert re.fullmatch(r"https://(lake\.[^/]+|[^/]+/lake)/x\.lock", request.url)
     server = urlsplit(request.url).hostname.removeprefix("lake.")
-    # These are two names of one server.
+    # These are two names for the same server.
     server = server.replace("s3.amazonaws.com", "s3.us-east-1.amazonaws.com")
     region = request.headers["Authorization"].split("/")[2]
     return server, region, key_of(request), request.headers["x-amz-security-token"]
@@ -299,7 +299,7 @@ def summary(request):
 
 def read_with_boto3(proxy):
     session = boto3.Session()
-    # The session makes clients of its own for the token service.
+    # Configure the session itself, because it creates its own STS clients.
     session._session.set_config_variable("ca_bundle", False)
     session._session.set_default_client_config(botocore.config.Config(proxies={"https": proxy.url}))
     with pytest.raises(botocore.exceptions.ClientError, match="NoSuchKey"):
@@ -404,13 +404,13 @@ def after(seconds, response):
 
 
 def bearer_token():
-    """An answer that suits the token services and the metadata services of Azure and Google."""
+    """Returns a response that works for the token and metadata services of both Azure and Google."""
     fields = {"access_token": "issued", "token_type": "Bearer", "expires_in": 3600, "expires_on": "4000000000"}
     return 200, json.dumps(fields)
 
 
 def login_at_store(url, serve, token_service=None):
-    """Tries to take a lock, and returns the header `Authorization` that has arrived at the store."""
+    """Tries to acquire a lock, and returns the `Authorization` header that the store received."""
     proxy = serve(lambda request: token_service(request) if request.method == "POST" else error(403, "AccessDenied"))
     with pytest.raises(leaselock.PermissionDenied):
         through(proxy, url).lock("x").acquire()
@@ -439,7 +439,7 @@ def test_slow_agent_that_turns_the_copy_away_is_waited_for(serve, export):
 
 @pytest.fixture
 def token_logins(home, export):
-    """A login for each cloud that needs its token service."""
+    """Sets up, for each cloud, a login that needs the cloud's token service."""
     (home / "token").write_text("identity")
     export(**{name: value.format(home=home) for name, value in WEB_IDENTITY.items()})
     export(AZURE_CLIENT_ID="id", AZURE_TENANT_ID="tenant", AZURE_CLIENT_SECRET="secret")
@@ -532,7 +532,7 @@ def test_key_with_white_space_is_refused(serve, export):
 
 @pytest.fixture
 def behind_hop_limit(serve, export):
-    """EC2's metadata service, whose tokens do not reach us."""
+    """An EC2 metadata service whose token responses never reach us."""
 
     def answer(request):
         if request.method == "PUT":
@@ -577,7 +577,7 @@ def test_local_service_is_not_asked_through_the_proxy(setting, serve, export):
     assert {request.url for request in proxy.seen} == {"http://store.test/lake/x.lock"}
 
 
-# ------------------------------------------------------------------------------ credentials that the store refuses
+# ------------------------------------------------------------------------------ credentials that the store rejects
 
 
 @pytest.mark.parametrize("source", ["file", "function"])
@@ -693,7 +693,7 @@ def role_of_host(serve, export):
 
 @pytest.fixture
 def bucket(serve):
-    """A proxy with S3 and STS. S3 takes all keys but those in `expired`, and `signers` has all that it has seen."""
+    """A proxy that simulates S3 and STS. S3 accepts any key not in `expired`, and logs each key in `signers`."""
 
     def answer(request):
         if request.url.startswith("https://sts."):
@@ -741,7 +741,7 @@ def test_source_that_disappears_is_not_passed_over(config, credentials, file, me
     bucket.expired.append(first)
     with pytest.raises(leaselock.PermissionDenied, match="no longer has.*restart"):
         lock.inspect()
-    # Task queues open a store for each task.
+    # Task queues open a new store for each task.
     with pytest.raises(leaselock.MissingCredentials, match="no longer has.*restart"):
         through(bucket, "s3://another").lock("x").inspect()
 
@@ -805,7 +805,7 @@ def test_forked_child_keeps_the_variables_of_its_parents_store(role_of_host, ser
 @unix_only
 @pytest.mark.parametrize("meanwhile", [None, "", "[default]\nendpoint_url = https://other.test\n"])
 def test_forked_child_refuses_another_server_than_its_parents(meanwhile, bucket, home):
-    """It would get there the locks that its parent holds."""
+    """On another server, the child could acquire locks that its parent holds."""
     (home / ".aws/credentials").write_text(USER)
     file, text = home / ".aws/config", "[default]\nendpoint_url = https://own.test\n"
     file.write_text(text)
@@ -933,7 +933,8 @@ def test_login_file_that_disappears_does_not_lead_to_the_host(login, meanwhile, 
 
 # ---------------------------------------------------------------------------------- what a login may send and show
 
-#: No error may have any part that begins with HUSH. Forms, JSON and HTML each escape some of the other characters.
+#: No error may contain any of the parts that begin with HUSH. Form encoding, JSON and HTML each escape some of the
+#: other characters.
 SECRET = "HUSH1/HUSH2+HUSH3&HUSH4=="
 LOGINS = [
     "web identity",
@@ -950,7 +951,7 @@ LOGINS = [
 
 @pytest.fixture
 def log_in(home, export):
-    """A function that sets up one of `LOGINS`, which sends `SECRET` to `service`, and returns the URL of its store."""
+    """A function that sets up one of `LOGINS` to send `SECRET` to `service`, and returns the store's URL."""
 
     def log_in(login, service):
         token = home / "token"
@@ -1047,7 +1048,7 @@ def test_credential_process_that_fails_is_reported_without_its_secret(command, s
 
 OWN_ROLE = f"{ROLE}a\nsource_profile = base\n"
 SIGN_ON = "sso_account_id = 1\nsso_role_name = a\nsso_region = eu-west-1\nsso_start_url = https://portal.test\n"
-#: Profiles that between them have each key that we read.
+#: Profiles that together contain every key we read.
 PROFILES = [
     OWN_ROLE + "role_session_name = me\nexternal_id = ours\nduration_seconds = 900\nsts_regional_endpoints = legacy\n",
     f"{ROLE}a\ncredential_source = Ec2InstanceMetadata\nec2_metadata_service_endpoint = http://127.0.0.1:1\n",
@@ -1057,7 +1058,7 @@ PROFILES = [
     written("id") + "aws_session_token = t\nregion = eu-west-1\nservices = own\n",
     written("id") + "endpoint_url = https://store.test\nregion = eu-west-1\n",
 ]
-#: The ways in which a secret gets into the `value` of another key.
+#: Ways in which a secret can end up in another key's `value`.
 SLIPS = {
     "indented": "{value}\n  aws_secret_access_key = {secret}",
     "indented with a colon": "{value}\n\tAWS_SESSION_TOKEN: {secret}\n\toutput: json",
@@ -1069,7 +1070,7 @@ AMAZON_SECRETS = ["wJalrXUtnHUSH/K7MDHUSH+bPxRfiCYEXAMPHUSH", "wJalrXUtnHUSH1K7M
 
 
 def refuse_and_quote(request):
-    """Like the real services, it quotes the values that it does not like."""
+    """Rejects the request and, like the real services, quotes the offending values."""
     scope = re.search("Credential=([^,]*)", request.headers.get("Authorization", ""))
     quoted = html.escape(f"{request.url} {scope and scope[1]} {unquote_plus(request.body)}")
     return 403, f"<ErrorResponse><Error><Code>AccessDenied</Code><Message>{quoted}</Message></Error></ErrorResponse>"
@@ -1082,7 +1083,7 @@ def test_secret_that_has_slipped_into_another_key_of_a_profile_is_not_quoted(pro
     (home / "token").write_text("token")
     (home / ".aws/credentials").write_text("[base]\n" + written("base"))
     sections = "[services own]\nsts =\n  endpoint_url = https://sts.test\n[sso-session own]\n"
-    # Only its position gives away a password that is like an ordinary word.
+    # A password that looks like an ordinary word can only be recognised by its position.
     secrets = AMAZON_SECRETS if slip == "in its place" else [*AMAZON_SECRETS, "hush1234"]
 
     quoted = []
@@ -1174,7 +1175,7 @@ def test_unusable_answer_of_a_function_is_explained_and_not_quoted(url, given, f
 # ---------------------------------------------------------------------------------------------------------- Google
 
 IMPERSONATION = "https://iamcredentials.googleapis.com/v1/projects/-/serviceAccounts/a@p.iam.gserviceaccount.com:generateAccessToken"
-#: As google-github-actions/auth writes it.
+#: The credentials file that google-github-actions/auth writes.
 FEDERATION = {
     "type": "external_account",
     "audience": "//iam.googleapis.com/projects/1/locations/global/workloadIdentityPools/p/providers/github",
@@ -1190,7 +1191,7 @@ PERSON = {"type": "authorized_user", "client_id": "c", "client_secret": "s", "re
 
 
 def google(request):
-    """Each token that it issues tells for which other one it was exchanged."""
+    """Simulates Google's token services. Each issued token names the one it was exchanged for."""
     host = urlsplit(request.url).hostname
     bearer = request.headers.get("Authorization", "").removeprefix("Bearer ")
     if host == "actions.test":
@@ -1243,7 +1244,7 @@ def test_refused_federation_tells_why(serve, home, export):
 def test_emulator_of_google_is_found_by_its_variable(form, home, export):
     url, _, query = url_on("gcs", home).partition("?")
     emulator = json.loads(dict(parse_qsl(query))["google_service_account_key"])["gcs_base_url"]
-    # If the variable were ignored, the requests would end at this closed port, and not at Google.
+    # If the variable were ignored, requests would hit this closed port instead of reaching Google.
     export(STORAGE_EMULATOR_HOST=form.format(emulator.removeprefix("http://")), HTTPS_PROXY="http://127.0.0.1:1")
     with leaselock.open(url, check=False).lock("x"):
         assert leaselock.open(f"{url}?{query}").lock("x").inspect()["state"] == "held"

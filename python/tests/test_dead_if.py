@@ -1,4 +1,4 @@
-"""A waiter asks whether the holder is dead."""
+"""The `dead_if` option, with which a waiter asks whether the holder is dead."""
 
 import asyncio
 import sys
@@ -51,7 +51,7 @@ def test_other_answers_and_exceptions_free_nothing(held, monkeypatch):
 
 
 def test_function_that_hangs_delays_no_waiter(store):
-    # Without the hand-off, the waiter has to find the release in the store while its function hangs.
+    # Disable hand-off, so that the waiter has to see the release in the store while its `dead_if` hangs.
     holder = store.lock("x", ttl=3600, local_handoff=False).acquire()
     may_return = threading.Event()
 

@@ -1,4 +1,4 @@
-"""Functions that run under a lock."""
+"""A lock used as a decorator."""
 
 import asyncio
 import collections
@@ -45,7 +45,7 @@ def last(day, guard=None, **more):
 
 @pytest.mark.parametrize("work", [keyword, first, last])
 def test_function_gets_its_guard_and_hides_the_argument(store, work):
-    """Airflow, Prefect and Dagster read the signature, and pass each argument that they find there."""
+    """Airflow, Prefect and Dagster read the signature and pass every argument they find, so `guard` must be hidden."""
     lock = store.lock("x", timeout=PATIENCE)
     decorated = lock(work)
     assert list(inspect.signature(decorated).parameters) == ["day", "more"]
@@ -94,7 +94,7 @@ def begun(generator):
 
 @pytest.fixture
 def unfinished():
-    """Things that would run after the release."""
+    """Objects whose work would run after the lock is released."""
     may_end = threading.Event()
     thread = threading.Thread(target=may_end.wait)
     thread.start()

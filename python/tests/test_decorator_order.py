@@ -1,4 +1,4 @@
-"""The order of decorators that the README advises, with the real packages, and with controls in the other order."""
+"""Checks the README's advice on decorator order against the real packages, with the reverse order as a control."""
 
 import asyncio
 import contextlib
@@ -18,10 +18,10 @@ import leaselock
 
 @pytest.fixture(scope="session")
 def database_file(tmp_path_factory):
-    """A process can configure Django only once."""
+    """Session-scoped, because a process can configure Django only once."""
     file = tmp_path_factory.mktemp("django") / "shop.db"
     databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": file}}
-    # Other tests run in this process too, so Django must leave its logging alone.
+    # Other tests run in this process too, so don't let Django configure logging.
     settings.configure(DATABASES=databases, LOGGING_CONFIG=None)
     django.setup()
     return file
@@ -29,7 +29,7 @@ def database_file(tmp_path_factory):
 
 @pytest.fixture
 def database(database_file):
-    """A connection beside Django's, which sees only what has been committed."""
+    """A connection separate from Django's, which sees only committed data."""
     with contextlib.closing(sqlite3.connect(database_file)) as other:
         other.execute("CREATE TABLE customers (id integer PRIMARY KEY)")
         other.execute("CREATE TABLE invoices (customer REFERENCES customers DEFERRABLE INITIALLY DEFERRED, cents)")
@@ -51,7 +51,7 @@ def invoices_in(database):
 
 
 def invoices_that_the_next_holder_sees(store, database, decorate):
-    """Adds an invoice. A rival takes the lock as soon as our decorator has released it."""
+    """Adds an invoice, and returns what a rival sees when it takes the lock right after our decorator releases it."""
     seen = []
 
     def lock_with_rival(work):

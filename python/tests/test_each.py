@@ -1,4 +1,4 @@
-"""`Store.each`: workers that share a list. tests/it/primitives/each/ tests how they divide it."""
+"""`Store.each`: workers that share a list of items. tests/it/primitives/each/ tests how the items are divided."""
 
 import asyncio
 import datetime
@@ -19,7 +19,7 @@ FILES = [f"in/{number}.csv" for number in range(40)]
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def run(request):
-    """Calls `run` or `run_async`, with a plain function as the work."""
+    """A function that calls `run` or `run_async`, given a plain function as the work."""
     if request.param == "blocking":
         return lambda each, items, work: each.run(items, work)
 
@@ -249,7 +249,7 @@ def test_exit_of_one_thread_ends_the_call_after_the_other_items(store):
             raise SystemExit
         eventually("the other item has ended", lambda: store.once("job/0").inspect()["state"] == "failed")
         ended.append(item)
-        both_running.abort()  # A further item would wait in vain.
+        both_running.abort()  # Any further item would wait at the barrier in vain.
 
     with pytest.raises(SystemExit):
         store.each("job").run(range(2), work, concurrency=2)
@@ -257,10 +257,10 @@ def test_exit_of_one_thread_ends_the_call_after_the_other_items(store):
 
 
 class Shutdown(SystemExit):
-    """As the exception by which a framework ends its worker."""
+    """Stands in for the exception that a framework raises to stop its worker."""
 
 
-#: Each runs the batch "job" with a plain function as its work.
+#: Ways to run the batch "job", with a plain function as the work.
 CALLS = {
     "run": "each.run(items, work)",
     "threads": "each.run(items, work, concurrency=2)",

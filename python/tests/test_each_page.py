@@ -1,4 +1,4 @@
-"""The graceful shutdown in docs/tools/each.md, also without its exit code."""
+"""Tests the graceful shutdown recipe in docs/tools/each.md, with and without its exit code."""
 
 import re
 import subprocess
@@ -10,13 +10,13 @@ import pytest
 import leaselock
 from conftest import PATIENCE, unix_only
 
-# check.sh copies the documents beside the tests.
+# check.sh copies `docs` next to the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).parents if (folder / "docs").is_dir())
 [RECIPE] = re.findall(r"test_each_page.py -->\n```python\n(.*?)```", (DOCS / "tools/each.md").read_text("utf-8"), re.S)
 
 FILES = ["a", "b", "c", "d"]
 
-#: The worker gets SIGTERM in the middle of its second item.
+#: A worker that receives SIGTERM in the middle of its second item.
 WORKER = f"""
 import os, signal, sys, time, leaselock
 store, files = leaselock.open(sys.argv[1]), {FILES}

@@ -41,7 +41,7 @@ def test_errors_name_the_cause(store, call, error, said):
         call(store)
 
 
-#: The public classes that a program does not call itself, each with a part of its advice.
+#: Public classes that programs don't instantiate directly, each with a substring of the advice in its error.
 CREATED_BY = {
     "Claimed": "fence.claim(",
     "Each": "store.each(",
@@ -62,7 +62,7 @@ CREATED_BY = {
 @pytest.mark.parametrize("name", CREATED_BY)
 def test_class_that_is_called_directly_says_how_to_get_one(name):
     calls = [((), {}), (("x",), {}), (("x", "y"), {}), (("x",), {"timeout": 5}), ((), {"name": "x"})]
-    # These three take a store, as the methods that create them do.
+    # These three do take a store as their first argument, like the methods that create them.
     if name not in ("Each", "Objects", "Once"):
         calls.append(((leaselock.open("memory:///"), "x"), {}))
 
@@ -101,7 +101,7 @@ def test_help_fits_into_a_terminal():
         if isinstance(thing, str):
             continue
         text = pydoc.plaintext.document(thing)
-        signature = r"[ |]*(async )?\w+( = \w+)?\("  # pydoc does not break it.
+        signature = r"[ |]*(async )?\w+( = \w+)?\("  # pydoc doesn't wrap signatures.
         wide = [line for line in text.splitlines() if len(line) > 80 and not re.match(signature, line)]
         assert not wide, (name, wide)
         assert "'Any'" not in text, "type hints as quoted texts"
@@ -113,7 +113,7 @@ def test_help_fits_into_a_terminal():
 @unix_only
 def test_damaged_record_is_a_verdict_of_status_and_no_error(store, tmp_path):
     store.lock("x").acquire().release()
-    # A directory keeps a small record in the target of a link.
+    # A directory store keeps a small record in the target of a symbolic link.
     for version in list((tmp_path / "locks" / "x.lock#").glob("v.*")):
         damaged = str(version.readlink()).replace('{"format"', 'X"format"')
         version.unlink()

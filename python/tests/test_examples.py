@@ -1,4 +1,4 @@
-"""The examples that build shards and a barrier from locks and `once`. Each worker or member is a process."""
+"""Tests the shards and barrier examples, which build on locks and `once`. Each worker or member is a process."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ from conftest import PATIENCE, SHORT_TTL, eventually
 EXAMPLES = Path(__file__).parents[1] / "examples"
 SHARDS = 12
 
-# The work notes its beginning and its end, so that the notes of two workers on one shard would alternate.
+# The work logs its start and end, so two workers on the same shard would produce interleaved lines.
 WORKER = """
 import os, sys, time, leaselock, shards
 
@@ -30,7 +30,7 @@ shards.run_worker(leaselock.open(sys.argv[1]), work, ttl=float(sys.argv[2]))
 
 @pytest.fixture
 def start():
-    """Starts Python with these arguments. It can import the examples."""
+    """A function that starts Python with the given arguments, and with the examples on its import path."""
     started = []
     path = os.pathsep.join([str(EXAMPLES), *sys.path])
 
@@ -47,7 +47,7 @@ def start():
 
 @pytest.fixture
 def log(tmp_path):
-    """An open file for all workers. If each opened it, their appends could overwrite each other on Windows."""
+    """A file that all workers share. If each opened it separately, appends could overwrite each other on Windows."""
     with open(tmp_path / "log", "ab") as file:
         yield file
 
@@ -97,7 +97,7 @@ def test_nobody_passes_the_barrier_before_the_last_member_has_arrived(start, bar
         return start(EXAMPLES / "barrier.py", shared_url, "load/1", member, 3)
 
     store = leaselock.open(shared_url)
-    # None of these is a third member of this step.
+    # None of these may count as a third member of this step.
     barrier.arrive(store, "load/10", "c")
     barrier.arrive(store, "load/1/check", "a")
     store.once("load/1/c").start().fail("the disk is full")

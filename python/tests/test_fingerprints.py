@@ -1,4 +1,4 @@
-"""Equal requests have one fingerprint in every language, and different requests do not."""
+"""Equal requests have the same fingerprint in every language, and different requests don't."""
 
 import json
 import math
@@ -15,7 +15,7 @@ import pytest
 import leaselock
 from conftest import PATIENCE, skip_unless_in_ci
 
-#: The canonical form of RFC 8785, as its appendix A writes it in JavaScript. Prints a digest for each value.
+#: Prints a digest of each value's RFC 8785 canonical form, computed as in the JavaScript of the RFC's appendix A.
 NODE = """
 const canonical = (value) =>
   value === null || typeof value !== "object" ? JSON.stringify(value)

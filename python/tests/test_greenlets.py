@@ -1,4 +1,4 @@
-"""gevent and eventlet, with and without their patches."""
+"""gevent and eventlet, with and without monkey patching."""
 
 import subprocess
 import sys
@@ -100,7 +100,7 @@ def test_interrupted_wait_leaves_no_lock(run):
 
 
 def test_line_of_the_library_does_not_block_the_log(run):
-    """A thread of the library must hold no lock of `logging` that a greenlet waits for in vain."""
+    """A library thread must not hold a `logging` lock, because a greenlet that waits for it may never wake up."""
     errors = run("""
         import ctypes, logging
         from tempfile import TemporaryFile

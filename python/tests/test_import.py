@@ -1,4 +1,4 @@
-"""How the package's files import each other, and a second import, as by Temporal's sandbox or a reloader."""
+"""Imports between the package's files, and re-importing the package as Temporal's sandbox or a reloader does."""
 
 import ast
 import graphlib
@@ -74,7 +74,7 @@ def test_second_import_changes_nothing(again):
 
 
 def test_files_import_each_other_without_a_circle():
-    """Imports that only type checkers make count too, because a reader follows them."""
+    """Imports that exist only for type checkers count too, because readers follow them."""
     imports = {}
     for file in [*Path(leaselock.__file__).parent.glob("*.py"), *Path(leaselock.__file__).parent.glob("*.pyi")]:
         statements = [
@@ -88,7 +88,7 @@ def test_files_import_each_other_without_a_circle():
 
 
 def imported_before_a_fork():
-    # Without -S, the packages that are installed may have imported any module. Before 3.15, the option -X does nothing.
+    # -S stops installed packages from importing arbitrary modules. The -X option has no effect before Python 3.15.
     program = (
         f"import sys; sys.path[:] = {sys.path!r}; import leaselock; leaselock._import_everything(); print(*sys.modules)"
     )
@@ -108,7 +108,7 @@ def standard_imports_of(file):
 
 
 def test_standard_modules_that_we_use_are_imported_before_a_fork():
-    """The exceptions would register hooks during the fork. We use them only in programs that do so too."""
+    """The three exceptions would register hooks during the fork. We only use them if the program does too."""
     used = {name for file in PRIVATE_FILES for name in standard_imports_of(file)}
     in_this_version = {name for name in used if name.partition(".")[0] in sys.stdlib_module_names}
     assert in_this_version - imported_before_a_fork() == {"asyncio", "concurrent.futures", "logging"}
@@ -116,12 +116,12 @@ def test_standard_modules_that_we_use_are_imported_before_a_fork():
 
 
 def test_only_one_file_imports_logging():
-    """Its function `log` knows when that is safe beside a fork."""
+    """`log` in that file knows when the import is safe with respect to forks."""
     assert [file.name for file in PRIVATE_FILES if "logging" in standard_imports_of(file)] == ["_threads.py"]
 
 
 def test_no_file_reaches_into_the_private_fields_of_another():
-    """It calls a method instead. Those that only the package may call begin with an underscore too."""
+    """Files must call methods instead. Package-internal methods also start with an underscore, so calls are exempt."""
     fields, reads = {}, {}
     for file in PRIVATE_FILES:
         nodes = list(ast.walk(ast.parse(file.read_text("utf-8"))))
@@ -143,7 +143,7 @@ def test_no_file_reaches_into_the_private_fields_of_another():
 
 
 def test_public_methods_are_defined_in_their_classes():
-    """An editor's "go to definition" then leads to the code and its docstring."""
+    """This lets an editor's "go to definition" find the code and its docstring."""
     for kind in [leaselock.Store, leaselock.Lock, leaselock.Guard, leaselock.Run, leaselock.Once, leaselock.Each]:
         for name, member in vars(kind).items():
             if not name.startswith("_"):

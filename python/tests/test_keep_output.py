@@ -1,4 +1,4 @@
-"""The option `keep_output`, which stores the message of an exception."""
+"""The `keep_output` option, which stores an exception's message."""
 
 import asyncio
 import json

@@ -70,7 +70,7 @@ def test_one_lock_object_serves_many_threads(store):
 
 
 def test_threads_acquire_and_release_one_lock_object(store):
-    """As they would use a `threading.Lock`."""
+    """The threads use the lock as they would a `threading.Lock`."""
     lock, inside, most = store.lock("x", timeout=PATIENCE), [0], [0]
 
     def work():
@@ -197,7 +197,7 @@ def test_listings_select_by_kind_and_age(store):
     assert [info["name"] for info in store.list(since=86400)] == ["a/key", "a/lock"]
     assert [info["name"] for info in store.list_once(since=86400)] == ["a/key"]
 
-    # Every write is in the past once the clock has moved on.
+    # Once the clock has advanced, `since=0` excludes every write.
     def recent():
         return [*store.names(since=0), *store.list(since=0), *store.list_once(since=0)]
 
@@ -209,7 +209,7 @@ def test_diagnose_reports_a_fit_store(store):
 
 
 def test_another_thread_can_leave_a_block(store):
-    """Generators do that if a pool of threads runs them."""
+    """This happens with generators that run on a thread pool."""
     lock = store.lock("x")
 
     @contextlib.contextmanager
@@ -279,7 +279,7 @@ def test_none_means_default_and_bool_is_no_time(store, tmp_path):
     for nonsense in [True, False]:
         with pytest.raises(TypeError, match="try_acquire"):
             store.lock("x").acquire(timeout=nonsense)
-    # Programs pass on options that are not set.
+    # Programs often forward unset options as None.
     leaselock.open(f"file://{tmp_path}/locks", prefix=None, endpoint=None)
 
 

@@ -1,6 +1,6 @@
-"""The rules of "A minimal client" in docs/internals/protocol.md are enough to share locks with leaselock.
+"""The rules under "A minimal client" in docs/internals/protocol.md are enough to share locks with leaselock.
 
-Where a rule is easy to miss, the test also drops it from the client, and then finds two holders.
+For a rule that's easy to miss, the test also runs the client without the rule, and expects two holders.
 """
 
 import hashlib
@@ -21,13 +21,13 @@ import minimal_client
 from conftest import PATIENCE, eventually, url_on
 from minimal_client import Client, Lost, Unreadable
 
-#: Seconds. No lease expires by itself during a test.
+#: In seconds. Long enough that no lease expires by itself during a test.
 TTL = 600
 BUSY = 75
 
 
 def vectors(name):
-    # python/check.sh copies the tests beside the documents.
+    # python/check.sh copies the tests next to `docs`.
     docs = next(folder / "docs" for folder in Path(__file__).parents if (folder / "docs").is_dir())
     found = json.loads((docs / "vectors" / f"{name}.json").read_text(encoding="utf-8"))
     assert found
@@ -35,7 +35,7 @@ def vectors(name):
 
 
 class World:
-    """A new prefix on an emulator of S3, for the command and for minimal clients."""
+    """A fresh prefix on an S3 emulator, shared by the CLI and minimal clients."""
 
     def __init__(self, url, command):
         self.url, self.command = url, command
@@ -56,7 +56,7 @@ class World:
         return Client(self.s3, self.bucket, self.prefix, lambda: time.monotonic() + self.skipped)
 
     def skip_a_lease(self):
-        """Moves the clock of the minimal clients, so that what they have seen unchanged has expired."""
+        """Advances the minimal clients' clock, so that entries unchanged since they last looked have expired."""
         self.skipped += 1.02 * TTL + 0.05
 
     def record(self, key):
@@ -139,7 +139,7 @@ def test_clients_and_commands_take_turns_with_rising_tokens(world, tmp_path):
             lease.release()
         return refusals
 
-    # All four find the lock busy at first, so they really compete.
+    # Hold the lock at first, so that all four find it busy and really compete.
     first = world.client().try_acquire("x", TTL)
     with ThreadPoolExecutor(4) as pool:
         contenders = [pool.submit(work) for work in (as_client, as_command, as_client, as_command)]
@@ -186,7 +186,7 @@ def test_break_before_the_first_renewal_waits_for_the_holder(world, monkeypatch,
 
 
 def command_under_its_ticket(world, name):
-    """Starts a command that waits for the lock, and is admitted by a release. It holds it until its input ends."""
+    """Starts a CLI process that queues and is admitted by a release. It holds the lock until its stdin closes."""
     first = leaselock.open(world.url, check=False).lock(name, ttl=TTL).acquire()
     key = minimal_client.key_of(name)
     holder = world.start("hold", "--fair", "--ttl", "60s", name)
@@ -212,7 +212,7 @@ def test_entry_under_a_live_ticket_is_not_taken(world, monkeypatch, has_rule):
 @with_and_without_the_rule
 def test_entry_under_a_renewed_ticket_does_not_expire(world, monkeypatch, has_rule):
     holder, key = command_under_its_ticket(world, "x")
-    # The command would soon renew its entry. We stop it, and renew only its ticket in its place.
+    # The CLI would soon renew its entry. Freeze it, and renew only its ticket on its behalf.
     holder.send_signal(signal.SIGSTOP)
     if not has_rule:
         monkeypatch.setattr(minimal_client, "expires_by_itself", lambda entry: True)

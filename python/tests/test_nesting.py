@@ -1,4 +1,4 @@
-"""Code that asks for a name which it holds gets an error if it would wait forever."""
+"""Code that tries to acquire a name it already holds gets an error if it would wait forever."""
 
 import asyncio
 import contextlib
@@ -69,7 +69,7 @@ ASYNC_FORMS = {
 
 
 def within_patience(work):
-    """Runs `work` in a thread, so that a wait without an end fails the test."""
+    """Runs `work` in a thread with a timeout, so that an endless wait fails the test."""
     ended = Future()
 
     def run():

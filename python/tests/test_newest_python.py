@@ -1,6 +1,6 @@
-"""What only Python 3.14 and 3.15 have: deferred annotations, lazy imports and `frozendict`."""
+"""Features specific to Python 3.14 and 3.15: deferred annotations, lazy imports and `frozendict`."""
 
-# The annotations use names that do not exist, as Python allows there.
+# The annotations use undefined names, which these versions allow.
 # ruff: noqa: F821
 
 import concurrent.futures

@@ -1,4 +1,4 @@
-"""NumPy's scalars as results. A sum or a count in NumPy or pandas is one, although it looks like a plain number."""
+"""NumPy scalars as results. Sums and counts in NumPy or pandas look like plain numbers, but are NumPy scalars."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Work that runs once is not repeated, not skipped, and not mistaken for other work."""
+"""`once` work isn't repeated, skipped or mistaken for other work."""
 
 import asyncio
 import contextlib
@@ -127,7 +127,7 @@ def test_only_work_without_a_schedule_warns_of_a_missing_result(store, caplog):
     with pytest.raises(leaselock.ResultMissing):
         store.once("loud-payment").run(object)
 
-    # The messages arrive in order.
+    # Messages arrive in order, so any warning about the first job would be logged before this one.
     eventually("the warning has arrived", lambda: "loud-payment" in caplog.text)
     assert "quiet-job" not in caplog.text
 
@@ -170,7 +170,7 @@ STORABLE = [None, True, 1.0, -0.0, 0.1 + 0.2, 1e300, 5e-324, 2**64 - 1, -(2**63)
 def test_stored_result_comes_back_equal(store, value):
     assert store.once("x").run(lambda: value) is value
     later = store.once("x").run(never)
-    # Unlike `==`, this tells the order of members, 1 from 1.0, and the sign of zero.
+    # Unlike `==`, `repr` distinguishes key order, 1 from 1.0, and the sign of zero.
     assert repr(later) == repr(value)
     assert repr(store.once("x").inspect()["done"]["result"]) == repr(value)
 
@@ -395,7 +395,7 @@ def test_work_that_swallows_its_cancellation_is_not_recorded(store, stop):
 
 def test_work_that_handles_a_timeout_of_its_own_is_recorded(store):
     async def pay():
-        asyncio.current_task().cancel()  # As the timeouts of some libraries do.
+        asyncio.current_task().cancel()  # Some libraries implement timeouts this way.
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.sleep(PATIENCE)
         return "receipt"
@@ -437,8 +437,8 @@ def test_work_that_returns_after_a_break_is_done(store):
 
 
 def test_work_that_outlives_its_lease_is_done_unless_another_run_came_first(store):
-    # The lease has to last until the work has begun, even if the process stalls. Otherwise the work
-    # rightly never runs.
+    # `max_hold` must let the lease last until the work starts, even if the process stalls. Otherwise `once` would,
+    # correctly, never run the work.
     @store.once("x", max_hold=4)
     def pay(guard):
         eventually("the lease has ended", lambda: not guard.is_held)

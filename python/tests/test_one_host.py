@@ -1,4 +1,4 @@
-"""Processes of one host that want one lock."""
+"""Processes on the same host that compete for a lock."""
 
 import signal
 import subprocess
@@ -10,7 +10,7 @@ from conftest import PATIENCE, SHORT_TTL
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="forks, and compares the clocks of two processes")
 
-# Evaluates each line of its input, and prints the result.
+# A program that evaluates each line of its input and prints the result.
 PROGRAM = """
 import os, signal, sys, time, leaselock
 signal.alarm(int(sys.argv[3]))
@@ -43,7 +43,7 @@ def start(shared_url):
 
 
 def test_lock_of_a_killed_process_waits_for_its_lease(start):
-    """Its work might go on although the process seems to be dead (hazard H37)."""
+    """The process's work might still be running even though the process appears dead (hazard H37)."""
     holder, successor = start(ttl=SHORT_TTL), start(ttl=SHORT_TTL)
     before = float(holder.ask("time.monotonic()"))
     assert holder.ask("lock.acquire().is_held") == "True"
@@ -56,7 +56,7 @@ def test_lock_of_a_killed_process_waits_for_its_lease(start):
 def test_forked_child_of_a_dead_holder_does_not_keep_the_lock(start):
     holder, successor = start(ttl=SHORT_TTL), start(ttl=SHORT_TTL)
     holder.ask("lock.acquire()")
-    # The child ends with its input.
+    # The child exits when its standard input closes.
     holder.ask("os.fork() or os._exit(len(sys.stdin.read()))")
     holder.kill()
     assert successor.ask("lock.acquire().previous['ended']") == "expired"

@@ -1,4 +1,4 @@
-"""Stores: their directories, options and credentials."""
+"""Opening stores: directories, options and credentials."""
 
 import contextlib
 import os
@@ -22,7 +22,7 @@ from conftest import PATIENCE, eventually, unix_only, url_on
 
 @unix_only
 def test_missing_directory_is_created_only_on_request(tmp_path):
-    """If a share is not mounted, each machine would get its own locks."""
+    """Otherwise, if a network share weren't mounted, each machine would get its own locks."""
     url = f"file://{tmp_path}/share/locks"
     with pytest.raises(leaselock.StoreNotFound, match="mount that.*create=true") as error:
         leaselock.open(url)
@@ -39,7 +39,7 @@ def test_plain_http_needs_permission_at_once():
 
 
 def test_unreachable_store_is_reported_during_the_wait(caplog):
-    with socket.socket() as reserved:  # Nothing listens there.
+    with socket.socket() as reserved:  # Reserves a port on which nothing listens.
         reserved.bind(("127.0.0.1", 0))
         endpoint = f"http://127.0.0.1:{reserved.getsockname()[1]}"
         keys = {"access_key_id": "a", "secret_access_key": "b"}
@@ -58,7 +58,7 @@ def acquire_and_ignore(lock, timeout):
 
 
 def s3_options(library, given):
-    """The options in a URL, as another library names them."""
+    """Translates a URL's options into the names that `library` uses."""
     key, secret, region, endpoint = (
         given[f"aws_{name}"] for name in ["access_key_id", "secret_access_key", "region", "endpoint"]
     )
@@ -158,13 +158,13 @@ def test_store_of_obstore_opens_the_same_place(tmp_path):
 
 @pytest.fixture
 def server():
-    """A server that denies access, and notes the credentials that it gets."""
+    """A server that denies access and records the credentials it receives."""
     seen = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             key = re.search("Credential=([^/]*)", self.headers.get("Authorization", ""))
-            # On a busy host, a request may get a copy.
+            # On a busy host, a request may be hedged. Ignore the copy.
             if "leaselock-hedge" not in self.headers:
                 seen.append((key and key[1], self.headers.get("x-amz-security-token")))
             self.send_response(403)
@@ -183,7 +183,7 @@ def server():
 
 
 def credentials_at(server, times=1, **options):
-    """The credentials that the server gets from new requests."""
+    """Sends `times` requests through a new store, and returns the credentials that the server received."""
     store = leaselock.open("s3://locks", **server.options, **options)
     server.seen.clear()
     for _ in range(times):
@@ -193,7 +193,7 @@ def credentials_at(server, times=1, **options):
 
 
 class OfBotocore:
-    """As `boto3.Session().get_credentials()` returns them."""
+    """Mimics the result of `boto3.Session().get_credentials()`."""
 
     def get_frozen_credentials(self):
         return SimpleNamespace(access_key="id", secret_key="secret", token="token")
@@ -212,12 +212,12 @@ IN_AN_HOUR = datetime.now(timezone.utc) + timedelta(hours=1)
         OfBotocore,
         asynchronous,
         lambda: {"access_key_id": "id", "secret_access_key": "secret", "token": "token", "expires_at": IN_AN_HOUR},
-        # As polars expects them.
+        # The format that polars expects.
         lambda: (
             {"aws_access_key_id": "id", "aws_secret_access_key": "secret", "aws_session_token": "token"},
             int(time.time()) + 3600,
         ),
-        # As STS returns them.
+        # The format that STS returns.
         lambda: {
             "AccessKeyId": "id",
             "SecretAccessKey": "secret",
@@ -290,7 +290,7 @@ def test_pickled_store_takes_its_credentials_along(server):
 
 @pytest.fixture
 def requested(monkeypatch):
-    """A function that opens a store, and returns the URL from which it reads the lock `x`. A proxy notes that URL."""
+    """A function that opens a store and returns the URL it reads the lock `x` from, as recorded by a proxy."""
     urls = []
 
     class Proxy(BaseHTTPRequestHandler):
@@ -355,7 +355,7 @@ def test_endpoint_of_a_profile_is_checked_too(monkeypatch, tmp_path):
     ],
 )
 def test_variable_does_not_redirect_a_url_that_names_its_server(monkeypatch, url, variable):
-    """A process without the variable would use another record."""
+    """Otherwise, a process without the variable would use a different record."""
     monkeypatch.setenv(variable, "https://store.test")
     with pytest.raises(leaselock.InvalidUrl, match="an endpoint other than"):
         leaselock.open(url)
@@ -366,7 +366,7 @@ def test_variable_does_not_redirect_a_url_that_names_its_server(monkeypatch, url
 def test_program_under_the_command_has_its_keys_or_learns_why_not(emulator, command, tmp_path):
     url = url_on(emulator, tmp_path)
     program = "import leaselock, os; print(leaselock.open(os.environ['LEASELOCK_STORE']).lock('outer').locked())"
-    # A program that loses its keys or its server must reach neither the host's identity nor a real cloud.
+    # If the program loses its keys or server, it must not reach the host's identity or a real cloud.
     closed = "http://127.0.0.1:1"
     variables = {"HOME": str(tmp_path), "AWS_EC2_METADATA_DISABLED": "true", "HTTPS_PROXY": closed}
     variables.update(IDENTITY_ENDPOINT=closed, GCE_METADATA_HOST="127.0.0.1:1", GCE_METADATA_IP="127.0.0.1:1")

@@ -1,7 +1,7 @@
-"""Each option has its effect on each primitive, so that the package cannot drop one unnoticed.
+"""Checks that each option takes effect on each primitive, so that the package can't silently drop one.
 
-tests/it/primitives/options.rs tests the details. `keep_output`, `permits`, `timezone`, `max_failures` and
-`concurrency` have their tests in other files.
+tests/it/primitives/options.rs tests the details. `keep_output`, `permits`, `timezone`, `max_failures` and `concurrency`
+are tested in other files.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from leaselock.testing import FakeStore
 
 NAME = "job/a"
 
-#: Seconds. No stall of the machine matters beside it.
+#: In seconds. Long enough to make any machine stall negligible.
 LONG = 600
 
 LOCKS = {
@@ -40,7 +40,7 @@ QUEUEING = ["read_lock", "write_lock", "semaphore"]
 RECORDING = [*KEYS, "each"]
 ALL = [*LOCKS, *RECORDING]
 
-#: The table in docs/reference/options.md: a value of each option, and the kinds that refuse it.
+#: Mirrors the table in docs/reference/options.md. Maps each option to a sample value and the kinds that reject it.
 REFUSALS = {
     "dead_if": (bool, ["quorum"]),
     "polling": (leaselock.Polling.fast(), ["quorum"]),
@@ -62,7 +62,7 @@ def fake():
 
 
 def in_event_loop(test):
-    """The end of the loop cancels the calls that the test has left running."""
+    """Runs an async test in a new event loop, which cancels any calls that the test leaves running."""
 
     @functools.wraps(test)
     def run(**arguments):
@@ -72,7 +72,7 @@ def in_event_loop(test):
 
 
 async def run_as(kind, store, work, **options):
-    """Awaits `work(guard)` while it holds `NAME`."""
+    """Awaits `work(guard)` while holding `NAME` with the given kind of primitive."""
     if kind in LOCKS:
         async with LOCKS[kind](store, **options) as guard:
             await work(guard)
@@ -102,7 +102,7 @@ async def runs_without_waiting(kind, store, **options):
 
 
 async def start(kind, store, **options):
-    """Starts a call whose work outlasts the test. Returns a future of its guard."""
+    """Starts a call whose work outlasts the test. Returns a future for its guard."""
     acquired = asyncio.get_running_loop().create_future()
 
     async def work(guard):
@@ -119,7 +119,7 @@ async def hold(kind, store, **options):
 
 
 def block(kind, store, **options):
-    """Acquires a lock that keeps `kind` waiting."""
+    """Acquires a lock that blocks `kind`."""
     rival = {"read_lock": "write_lock", "write_lock": "write_lock", "semaphore": "semaphore"}.get(kind, "lock")
     return LOCKS[rival](store, owner="rival", **options).acquire()
 
@@ -133,7 +133,7 @@ def seconds(timestamp):
 
 
 def now(fake):
-    """The time of the fake store."""
+    """Returns the fake store's current time."""
     clock = fake.other_process.lock("clock")
     with clock:
         return seconds(clock.inspect()["last_modified"])
@@ -201,7 +201,7 @@ async def test_waiter_without_the_store_clock_does_not_take_an_expired_lease_imm
     assert await runs_without_waiting(kind, fake.store)
 
 
-# No other kind of lock is ever handed off.
+# Only plain locks are ever handed off.
 @in_event_loop
 async def test_store_shows_each_holder_without_local_handoff(fake):
     async def work(guard):
@@ -218,7 +218,7 @@ async def test_polling_sets_when_a_waiter_notices_a_release(fake, kind):
     with block(kind, fake.other_process, ttl=10 * LONG):
         options = {"ttl": 10 * LONG, "polling": rarely, "dead_if": lambda _: found_it_busy.release()}
         acquired = await start(kind, fake.store, **options)
-        # `each` tries a busy item twice before its first pause, and `advance` does not wait for the second try.
+        # `each` tries a busy item twice before its first pause, and `advance` doesn't wait for the second try.
         for _ in range(2 if kind == "each" else 1):
             assert found_it_busy.acquire(timeout=PATIENCE)
         fake.advance(60)
@@ -230,7 +230,7 @@ async def test_polling_sets_when_a_waiter_notices_a_release(fake, kind):
     assert seconds(record(fake)["holders"][0]["acquired_at"]) - released_at > LONG / 5
 
 
-# A release admits these waiters itself, so the record does not show how often they poll.
+# The releasing holder admits these waiters, so the record doesn't reveal how often they poll.
 @pytest.mark.parametrize("kind", QUEUEING)
 def test_polling_reaches_the_library(fake, kind):
     with pytest.raises(leaselock.InvalidOptions, match="polling interval"):

@@ -1,4 +1,4 @@
-"""Our decorators above and below those of others."""
+"""Our decorators, stacked above and below third-party ones."""
 
 import asyncio
 import contextlib

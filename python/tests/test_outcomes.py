@@ -1,4 +1,4 @@
-"""The history and the next holder learn how the work under a lock has ended."""
+"""The history and the next holder both learn how the work under a lock ended."""
 
 import asyncio
 import contextlib
@@ -45,7 +45,7 @@ def in_block(context, error):
 
 def in_async_block(context, error):
     async def main():
-        # An event loop would end at once on `KeyboardInterrupt` and `SystemExit`.
+        # Catch the error here, because `KeyboardInterrupt` and `SystemExit` would stop the event loop immediately.
         try:
             async with context:
                 raise error
@@ -181,7 +181,7 @@ def test_cancelled_acquisition_does_not_hide_the_failure_before_it(store, monkey
     with pytest.raises(KeyError):
         in_block(store.lock("x"), KeyError())
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        # This comes after the lock has been acquired, and before the program gets its guard.
+        # Interrupt after the lock is acquired, but before the program receives its guard.
         patch.setattr(leaselock.Guard, "_deliver_to", cancelled)
         store.lock("x").acquire()
     assert next_holder_sees(store.lock("x")) == ("failed", "KeyError")

@@ -1,4 +1,4 @@
-"""A hold belongs to the thread, task or greenlet that has acquired it."""
+"""A hold belongs to the thread, task or greenlet that acquired it."""
 
 import asyncio
 import contextlib
@@ -67,7 +67,7 @@ def test_others_neither_see_nor_end_a_hold(store, kind, elsewhere):
 def test_new_caller_does_not_inherit_the_hold_of_one_that_has_ended(store, elsewhere):
     lock = store.lock("x")
     guard = elsewhere(lock.acquire)
-    # Python soon gives the address of a greenlet to another one.
+    # Python soon reuses a finished greenlet's address for a new one.
     for _ in range(50):
         elsewhere(lambda: assert_not_the_holder(lock))
     assert guard.release()
@@ -151,7 +151,7 @@ def test_generator_can_acquire_for_its_caller(store):
     semaphore = store.semaphore("x", 2)
     assert next(fixture()) and semaphore.release()
     assert not all(semaphore.acquire(blocking=False) for _ in range(3))
-    # The failed attempt must not make these two impossible to release.
+    # The failed attempt must not prevent releasing these two permits.
     assert semaphore.release() and semaphore.release()
     assert not semaphore.locked()
 
@@ -309,7 +309,7 @@ def test_generator_ends_its_own_block(store, block, resume):
     semaphore = store.semaphore("x", 3)
     blocks = [block(semaphore) for _ in range(3)]
     guards = [next(each) for each in blocks]
-    # In a pool, this thread would now be serving another request.
+    # In a thread pool, this thread would now be serving another request.
     with pytest.raises(leaselock.NotHeld):
         semaphore.release()
 
@@ -376,7 +376,7 @@ def test_dependency_of_fastapi_releases_the_hold_of_its_own_request(store, is_as
         async with semaphore as guard:
             yield guard
 
-    # Meanwhile, the thread on which `permit` has begun is free to begin and end the blocks of other requests.
+    # While `permit` is suspended, the thread that started it is free to enter and exit other requests' blocks.
     @app.get("/{number}")
     async def endpoint(number: int, guard: Annotated[leaselock.Guard, Depends(permit_async if is_async else permit)]):
         guards[number] = guard

@@ -1,4 +1,4 @@
-"""examples/payment_service.py in real uvicorn processes on MinIO, beside a provider that honours idempotency keys."""
+"""Runs examples/payment_service.py under real uvicorn on MinIO, with a provider that honours idempotency keys."""
 
 import collections
 import contextlib
@@ -26,19 +26,20 @@ EXAMPLES = Path(__file__).parents[1] / "examples"
 
 
 class Provider(http.server.ThreadingHTTPServer):
-    """Charges once for each idempotency key."""
+    """A fake payment provider that charges once per idempotency key."""
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), ProviderRequest)
         self.mutex = threading.Lock()
         self.receipts = {}
-        #: Whether it refuses a key that comes with another body. If not, it returns the first receipt.
+        #: Whether to reject a key that's reused with a different body. If false, the first receipt is returned.
         self.compares_bodies = True
         self.bodies = {}
-        #: By user, so that a second charge shows even if it came with another key.
+        #: Counted per user, so that a second charge shows up even if it used another key.
         self.charges = collections.Counter()
         self.requests = collections.Counter()
-        #: Runs once, at the worst moment: after a charge, and before the service hears of it. It may return a status.
+        #: A one-shot callback that runs at the worst moment: after a charge, but before the service gets the response.
+        #: It may return an HTTP status to respond with.
         self.accident = None
 
 
@@ -64,17 +65,17 @@ class ProviderRequest(http.server.BaseHTTPRequestHandler):
             self.end_headers()
             self.wfile.write(body)
         except ConnectionError:
-            pass  # The service was killed, or has cancelled its request.
+            pass  # The service was killed, or cancelled its request.
 
 
 class Network:
-    """The way from the services to MinIO. During an outage, it drops each connection that has something to send."""
+    """The link from the services to MinIO. During an outage, it drops any connection that tries to send."""
 
     def __init__(self):
         self.outage_ends_at = 0
 
     def start_outage(self):
-        """Cuts the services off for longer than their leases last, also by the margins of a takeover."""
+        """Cuts the services off for longer than their leases last, including the takeover margins."""
         self.outage_ends_at = time.monotonic() + SHORT_TTL + 5
 
     def carry(self, data):
@@ -100,7 +101,7 @@ class Service:
         return httpx.post(self.url, json=payment, headers=headers, timeout=2 * PATIENCE, verify=False, trust_env=False)
 
     def pay(self, user):
-        """Tries again for as long as the service asks for that, and returns the receipt."""
+        """Pays, retrying for as long as the service sends `Retry-After`, and returns the receipt."""
         end = time.monotonic() + 2 * PATIENCE
         while "Retry-After" in (response := self.post(user)).headers and time.monotonic() < end:
             pass
@@ -108,7 +109,7 @@ class Service:
 
 
 def key_of(user):
-    """The key of `once` for the payment that `Service.pay` makes."""
+    """Returns the `once` key for the payment that `Service.pay` makes."""
     return f"payments/user-{user}/key-{leaselock.escape('order 7/a')}"
 
 
@@ -123,7 +124,7 @@ def provider():
 @pytest.fixture
 def minio(tmp_path):
     url = url_on("minio", tmp_path)
-    leaselock.open(url).once("first").run(int)  # Otherwise each process would check the new prefix itself.
+    leaselock.open(url).once("first").run(int)  # Runs the store check now, so that each process doesn't have to.
     return url
 
 
@@ -180,7 +181,7 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
     store = leaselock.open(minio)
     receipts = {}
 
-    # An operator takes the lease away as if the process were dead, and another run begins, which then hangs.
+    # An operator breaks the lease as if the process were dead. Another run then starts, and hangs.
     def take_over():
         key = key_of("broken")
         store.once(key).break_lease(force=True, now=True)
@@ -190,10 +191,10 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
     provider.accident = take_over
     receipts["broken"] = victim.pay("broken")
 
-    provider.accident = lambda: 409  # The provider says that the charge is still under way.
+    provider.accident = lambda: 409  # The provider reports that the charge is still in progress.
     receipts["under way"] = victim.pay("under way")
 
-    # The process freezes until its lease has expired and another one has made the payment.
+    # The process freezes until its lease has expired and another process has made the payment.
     is_frozen = threading.Event()
 
     def freeze():
@@ -230,7 +231,7 @@ def test_only_a_declined_payment_is_reported_as_refused(start, provider):
         provider.accident = lambda: status
         return service.post(f"user-{status}").status_code
 
-    # An earlier attempt may have paid, and these responses say nothing about that.
+    # An earlier attempt may have paid, and these statuses don't rule that out.
     for status in 400, 401, 403, 404, 408, 429, 500:
         assert status_after(status) == 503
     assert status_after(402) == 402
@@ -272,7 +273,7 @@ def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider
         old.process.terminate()
 
     provider.accident = cut_off_and_deploy
-    # The user's lock is lost in the outage, so the response may be "try again". The receipt is recorded all the same.
+    # The user's lock is lost in the outage, so the response may be "try again". The receipt is still recorded.
     assert old.post("ana").status_code in (200, 503)
     old.process.wait(PATIENCE)
 
@@ -282,7 +283,7 @@ def test_outage_and_deployment_after_the_charge_do_not_repeat_it(start, provider
 
 
 def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, network, minio):
-    """Clients send each payment twice, while the services are deployed anew and the store fails."""
+    """Clients send each payment twice, during repeated deployments and store outages."""
     rounds = 6
     running = start(2, ttl=SHORT_TTL)
     receipts = collections.defaultdict(set)
@@ -291,7 +292,7 @@ def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, networ
     def pay(user):
         end = time.monotonic() + 3 * PATIENCE
         while time.monotonic() < end:
-            with contextlib.suppress(httpx.TransportError):  # That process has just been replaced.
+            with contextlib.suppress(httpx.TransportError):  # The chosen process has just been replaced.
                 return receipts[user].add(random.choice(running[-2:]).pay(user)["charge"])
         pytest.fail(f"{user} could not pay")
 
@@ -311,7 +312,7 @@ def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, networ
         try:
             for _ in range(rounds):
                 during_next_charge(network.start_outage)
-                # The second deployment begins when the outage is over, and the first in the middle of it.
+                # The first deployment starts in the middle of the outage, and the second after it.
                 for _ in range(2):
                     oldest = running[-2].process
                     start(1, ttl=SHORT_TTL)
@@ -328,7 +329,7 @@ def test_no_payment_is_skipped_or_repeated_without_cause(start, provider, networ
     for user, charges in receipts.items():
         record = store.once(key_of(user)).inspect()
         assert charges == {record["done"]["result"]["charge"]}
-        # Each repetition needs an earlier run that was stopped, or whose key another caller has taken over.
+        # Each repeated request must be explained by an earlier run that was interrupted or taken over.
         causes = [run for run in record["history"] if run["ended"] in ("interrupted", "expired")]
         assert provider.requests[user] <= 1 + len(causes), record
 

@@ -1,4 +1,4 @@
-"""Work that runs once in each period. The library's own tests have the early and late calls."""
+"""Work that runs once per period. Early and late calls are covered by the library's own tests."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ import leaselock
 from conftest import eventually
 from leaselock.testing import FakeStore
 
-#: So long that no period ends during a test.
+#: A schedule so long that no period ends during a test.
 DECADE = "3650d"
 
 
@@ -72,14 +72,14 @@ def test_zone_may_be_a_zoneinfo(store):
 
 @pytest.mark.parametrize(("first", "second", "offset"), [("2026f", "2025b", "-07:00"), ("2025b", "2026f", "-08:00")])
 def test_retry_on_a_host_with_other_zone_rules_gets_the_same_period(shared_url, first, second, offset):
-    # These periods start in the winters of 2026, 2034 and 2041, an hour earlier by the new rules.
+    # These periods start in the winters of 2026, 2034 and 2041. Under the new zone rules, they start an hour earlier.
     program = """if True:
         import sys, leaselock
         run = leaselock.open(sys.argv[1]).once_per("job", "2600d", timezone="America/Vancouver").start()
         print(run.period.start.isoformat(), run.period.end.isoformat())
         run.fail("to be retried")
     """
-    # python/check.sh copies the rules beside the tests.
+    # python/check.sh copies the time zone rules next to the tests.
     root = next(folder for folder in Path(__file__).parents if (folder / "tests" / "zones").is_dir())
 
     def period_on(release):

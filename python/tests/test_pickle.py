@@ -1,4 +1,4 @@
-"""Stores and locks in other processes, as joblib, Dask and Ray send them."""
+"""Sending stores and locks to other processes, as joblib, Dask and Ray do."""
 
 import pickle
 import pickletools
@@ -54,7 +54,7 @@ def test_stores_and_what_they_make_can_be_pickled(store, tmp_path):
 
 
 def test_pickles_name_no_private_file_of_a_class(store):
-    """A pickle may wait in a queue of jobs while the package is upgraded."""
+    """A pickle may sit in a job queue while the package is upgraded."""
     lock = leaselock.Quorum([store]).lock("x", polling=leaselock.Polling.fast())
     names = {argument for code, argument, _ in pickletools.genops(pickle.dumps(lock, 0)) if code.name == "GLOBAL"}
     assert {name for name in names if "leaselock" in name} == {
@@ -65,7 +65,7 @@ def test_pickles_name_no_private_file_of_a_class(store):
 
 
 def test_pickles_of_keys_and_overviews_keep_their_files(store):
-    """These two classes cannot move, for the same reason."""
+    """Pickles name these two classes' files, so the classes can't move without breaking pickles across an upgrade."""
     assert b"leaselock._once\nOnce" in pickle.dumps(store.once("x"), 0)
     assert b"leaselock._overview\nOverview" in pickle.dumps(store.status(), 0)
 

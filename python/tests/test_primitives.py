@@ -1,4 +1,4 @@
-"""Read-write locks, semaphores, elections, quorums, and work that runs once."""
+"""Read-write locks, semaphores, elections, quorums and `once`."""
 
 import json
 import threading
@@ -73,7 +73,7 @@ def test_fair_lock_serves_in_order_of_arrival(store, tmp_path):
     held = store.lock("x", fair=True).acquire()
 
     def wait(number):
-        # The threads of one store would share one place in the queue.
+        # Open a store per thread, because threads that share a store also share one place in the queue.
         with leaselock.open(url_on("file", tmp_path)).lock("x", fair=True, timeout=PATIENCE):
             order.append(number)
 
@@ -165,7 +165,7 @@ def test_concurrent_updates_all_count(url):
         for _ in range(5):
             store.objects().update(name, increment)
 
-    # A thread that has failed or is still at work would look like a lost update.
+    # Wait for every result. A thread that failed or is still running would look like a lost update.
     with ThreadPoolExecutor() as threads:
         list(threads.map(count, stores))
     objects = stores[0].objects()

@@ -1,4 +1,4 @@
-"""Forks, signals, the GIL, and the exit of the interpreter."""
+"""Forks, signals, the GIL and interpreter exit."""
 
 import ctypes
 import json
@@ -24,13 +24,13 @@ def python(code, *arguments, **more):
 
 
 def assert_no_crash(done, exit_code=0):
-    """Standard error need not be empty, because a busy host can cause warnings, for example about late renewals."""
+    """Allows other output on standard error, because a busy host can cause warnings, such as for late renewals."""
     signs = [sign for sign in ("Fatal", "FATAL", "panicked", "Traceback", "Exception ignored") if sign in done.stderr]
     assert (done.returncode, signs) == (exit_code, []), done.stderr
 
 
 def keep_gil(seconds):
-    """Sleeps in a call of C. Unlike CDLL, PyDLL keeps the GIL."""
+    """Sleeps in a C call without releasing the GIL. Unlike CDLL, PyDLL keeps the GIL."""
     if sys.platform == "win32":
         ctypes.PyDLL("kernel32").Sleep(seconds * 1000)
     else:
@@ -46,7 +46,7 @@ def test_held_gil_does_not_stop_renewal(store):
 
 
 def test_held_gil_does_not_stop_renewal_with_a_waiter_in_asyncio(store):
-    """Another thread than the renewal waits for the GIL to wake the coroutine."""
+    """Waking the coroutine needs the GIL, so it must happen on a different thread from renewals."""
     import asyncio
 
     async def main():
@@ -126,7 +126,7 @@ def test_threads_of_a_forked_child_share_its_store(store):
 
 
 def count(url, rounds, name):
-    """Increments a number in a file. Only the lock protects it."""
+    """Increments a number in a file that only the lock protects."""
     count_on(leaselock.open(url), rounds, name)
 
 
@@ -143,7 +143,7 @@ STORE = None
 
 
 def count_in(rounds, name):
-    """Uses the store of the parent, as a pre-forking server does."""
+    """Like `count`, but uses the parent's store, as a pre-forking server does."""
     count_on(STORE, rounds, name)
 
 
@@ -282,7 +282,7 @@ def test_busy_threads_do_not_crash_the_exit(tmp_path, what):
 
 
 def assert_exits_while_stuck(code):
-    """Runs `code`, which must make another thread call `stay`, and exits while that thread is there."""
+    """Runs `code`, which must make another thread call `stay`, and exits while that thread is stuck in `stay`."""
     begin = """
         import asyncio, ctypes, sys, threading, time, leaselock
         is_stuck = threading.Event()
@@ -397,7 +397,7 @@ def test_daemon_threads_at_the_start_of_every_function_do_not_crash_the_exit():
     """)
 
 
-# Python 3.12.0 to 3.12.2 start no thread once the main thread has ended.
+# Python 3.12.0 to 3.12.2 can't start threads once the main thread has ended.
 @pytest.mark.parametrize(
     "work",
     [
@@ -508,7 +508,7 @@ def test_log_messages_reach_python(shared_url):
 
 
 def bare_python(code, *options):
-    """Without -S, the packages that are installed may have imported any module."""
+    """Runs a program with -S, which stops installed packages from importing arbitrary modules."""
     command = [sys.executable, "-S", *options, "-c", f"import sys; sys.path[:] = {sys.path!r}\n{textwrap.dedent(code)}"]
     return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
 
@@ -527,7 +527,7 @@ def test_callback_does_not_make_its_thread_the_main_one():
 
 @pytest.mark.parametrize("lazy_imports", ["normal", "all"])
 def test_program_without_logging_gets_warnings_but_no_import_after_the_hook_of_a_fork(lazy_imports):
-    """A child that is forked during an import waits forever when it needs that module. The option needs Python 3.15."""
+    """A child forked during an import hangs when it needs that module. `lazy_imports` needs Python 3.15."""
     code = """
         import leaselock
         leaselock._import_everything()
@@ -583,7 +583,7 @@ def test_import_and_first_payment_are_quick():
         timed = f"import time; begin = time.process_time(); {code}; print(time.process_time() - begin)"
         return min(float(python(timed).stdout) for _ in range(5))
 
-    # Compared with modules that most programs import.
+    # Use modules that most programs import as the baseline.
     ours, theirs = seconds(FIRST_PAYMENT), seconds("import asyncio, json")
     assert ours < 2 * theirs, f"{ours * 1000:.1f} ms against {theirs * 1000:.1f} ms"
 
@@ -616,7 +616,7 @@ def test_command_and_python_see_the_same_locks(store, command, tmp_path):
 
 @unix_only
 def test_command_and_python_exclude_each_other(url, command, tmp_path):
-    """Commands and Python processes increment a number in one file. Only the lock protects it."""
+    """CLI and Python processes increment a number in a file that only the lock protects."""
     name = tmp_path / "count"
     name.write_text("0")
     environment = {**os.environ, "LEASELOCK_STORE": url}
@@ -685,7 +685,7 @@ def test_fork_waits_for_a_thread_that_imports(module):
 
 @unix_only
 def test_child_that_is_forked_during_the_first_open_can_open_a_store():
-    """Each trial is a new process. Its first fork may be too early or too late, so it makes several."""
+    """Each trial is a new process, which forks several times because the first fork may be too early or too late."""
     code = f"""
         import os, signal, threading, leaselock
 

@@ -17,7 +17,7 @@ HOUR = 3600
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def prune(request):
-    """Calls `prune` or `prune_async` of a store."""
+    """A function that calls a store's `prune` or `prune_async`."""
     if request.param == "blocking":
         return lambda store, *arguments, **options: store.prune(*arguments, **options)
     return lambda store, *arguments, **options: asyncio.run(store.prune_async(*arguments, **options))
@@ -71,7 +71,7 @@ def test_results_and_payloads_stay_unless_they_may_go(fake, prune):
 
 def test_wrong_arguments_are_refused(store, prune):
     with pytest.raises(leaselock.InvalidOptions, match="hour"):
-        prune(store, older_than=30)  # Somebody has meant days.
+        prune(store, older_than=30)  # The caller meant days, not seconds.
     with pytest.raises(ValueError, match="'payloads'"):
         prune(store, also=["results"])
     with pytest.raises(TypeError):
@@ -98,7 +98,7 @@ def test_store_that_ignores_the_condition_raises(tmp_path, prune):
 
 @pytest.fixture
 def silent():
-    """A store that never answers, and a function that waits for its first request."""
+    """A store that never responds, and a function that waits for its first request."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(PATIENCE)
         endpoint = f"http://127.0.0.1:{listener.getsockname()[1]}"

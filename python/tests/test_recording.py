@@ -1,4 +1,4 @@
-"""Work under `once` that has returned is recorded, whatever has become of its lease or its store object."""
+"""`once` work that has returned is recorded, whatever happened to its lease or its store object."""
 
 import asyncio
 import multiprocessing.pool
@@ -42,7 +42,7 @@ def test_shutdown_leaves_work_its_key_and_its_success_is_recorded(shared_url, is
     assert other.once("k").run(ran_twice) == "receipt"
 
 
-#: Its caller is cancelled during an outage, which lasts until somebody puts the directory back.
+#: A program whose `finish_async` is cancelled during an outage. The outage lasts until the directory is restored.
 CANCELLED_IN_AN_OUTAGE = """
 import asyncio, os, sys, leaselock
 locks = sys.argv[1]
@@ -70,7 +70,7 @@ def test_exit_waits_for_a_success_or_names_its_key(tmp_path, store_returns):
     ) as process:
         assert process.stdout.readline() == "cancelled\n"
         if store_returns:
-            # For locks, the exit waits only 5 s.
+            # If only locks were pending, the exit would wait just 5 s.
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(7)
             locks.unlink()

@@ -1,4 +1,4 @@
-"""Locks that are acquired without a `with` block, and released by hand."""
+"""Locks that are acquired without a `with` block and released manually."""
 
 import asyncio
 import contextlib
@@ -41,7 +41,7 @@ def test_lock_stays_held_without_its_guard_in_asyncio(store):
         assert await lock.try_acquire_async()
         gc.collect()
         assert lock.is_held
-        # The release is that of the task which has called the method, whichever task awaits it.
+        # The release applies to the task that called the method, regardless of which task awaits it.
         await asyncio.create_task(lock.release_async())
         assert not await lock.locked_async()
 
@@ -77,7 +77,7 @@ def test_release_of_a_lost_lease_raises(store):
     lock.acquire()
     store.lock("x").break_lease(force=True)
     eventually("the loss is noticed", lambda: not lock.is_held)
-    with lock:  # Another use of the object does not hide the loss.
+    with lock:  # Reusing the lock object doesn't hide the loss.
         pass
     with pytest.raises(leaselock.Lost):
         lock.release()
@@ -100,7 +100,7 @@ def test_each_thread_releases_its_own_permit(store):
     for thread in threads:
         thread.join(PATIENCE)
     assert [guards[True].is_held, guards[False].is_held] == [False, True]
-    # This thread has none, and needs the guard even for the permit of a thread which has ended.
+    # This thread holds no permit. Releasing another thread's permit requires its guard, even after that thread ends.
     with pytest.raises(leaselock.NotHeld):
         semaphore.release()
     assert guards[False].release() is True
@@ -218,7 +218,7 @@ def test_task_that_waits_for_itself_gets_a_warning(store):
         with pytest.raises(leaselock.Timeout):
             await store.lock("x").acquire_async(timeout=BEYOND_STALL)
         await lock.release_async()
-        # A task that has ended does not release it either.
+        # A task that has ended won't release the lock either, so waiting for it also gives a warning.
         guard = await asyncio.create_task(acquire(lock))
         with pytest.raises(leaselock.Timeout):
             async with store.lock("x", timeout=BEYOND_STALL):

@@ -1,4 +1,4 @@
-"""Work that is declared to return what cannot be stored is refused before it runs, and no other work is."""
+"""Work is rejected before it runs if, and only if, its declared return type can't be stored."""
 
 import asyncio
 import collections

@@ -1,4 +1,4 @@
-"""Equal stores of one process share their credentials and connections, and different ones do not."""
+"""Equal stores in one process share credentials and connections, and different stores don't."""
 
 import json
 import os
@@ -24,11 +24,11 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self):
         if self.path == "/credentials":
-            # Each fetch gets a key of its own. The tests count the keys that were used, because a
-            # fetch that times out on a stalled host is repeated.
+            # Each fetch returns a new key. The tests count keys that were used rather than fetches, because a fetch
+            # that times out on a stalled host is retried.
             status, body = 200, json.dumps({**KEYS, "AccessKeyId": uuid.uuid4().hex}).encode()
         elif "leaselock-hedge" in self.headers:
-            # On a busy host, a request may get a copy. After this answer, the library waits for the original.
+            # On a busy host, a request may be hedged. Rejecting the copy makes the library wait for the original.
             status, body = 400, b""
         else:
             self.server.ports.append(self.client_address[1])
@@ -45,7 +45,7 @@ class Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def server(monkeypatch, tmp_path):
-    """An empty bucket that also hands out credentials. It notes the client's port and key of each read."""
+    """An empty bucket that also serves credentials. It records the client's port and key for each read."""
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.ports, server.key_ids = [], []
         for name in list(os.environ):
@@ -90,7 +90,7 @@ def test_changed_variable_ends_the_sharing(server, monkeypatch):
     use_once()
     assert len(set(server.key_ids)) == 2
 
-    # Lambda changes this one for each call.
+    # Lambda changes this variable on every invocation.
     monkeypatch.setenv("_X_AMZN_TRACE_ID", "Root=1")
     use_once()
     assert len(set(server.key_ids)) == 2
@@ -120,7 +120,7 @@ class Account:
 
 
 def test_stores_share_only_with_the_same_provider(server):
-    # Each account is dropped at once, so the next one could get its address.
+    # Each account is dropped immediately, so the next one could reuse its memory address.
     for number in range(40):
         use_once(credential_provider=Account(f"account-{number}").credentials)
         assert server.key_ids[-1] == f"account-{number}"
@@ -132,7 +132,7 @@ def test_stores_share_only_with_the_same_provider(server):
 
 
 def test_only_a_store_with_the_same_provider_counts_as_waiting_for_itself(server):
-    """Some servers choose the tenant by the access key, and give each tenant buckets of its own."""
+    """Some servers pick the tenant from the access key, and give each tenant its own buckets."""
 
     def once_of(account):
         return leaselock.open("s3://locks", credential_provider=account.credentials).once("x")

@@ -1,4 +1,4 @@
-"""Real signals, which arrive at more points than `test_cancel.py` can try, and at other ones in each version of Python."""
+"""Real signals, which arrive at more points than `test_cancel.py` can try. The points vary by Python version."""
 
 import ctypes
 import gc
@@ -13,12 +13,12 @@ import pytest
 import leaselock
 from conftest import eventually
 
-# No lease expires during a test, so only a release can free a lock.
+# A TTL so long that no lease expires during a test, so only a release can free a lock.
 LONG = 3600
 
 ROUNDS = 1000
 
-# Python 3.14 can raise a signal just after `__enter__` has returned, and so leaves even a `threading.Lock` held
+# Python 3.14 can handle a signal just after `__enter__` returns, which leaves even a `threading.Lock` held
 # (https://github.com/python/cpython/issues/148874).
 can_skip_block = sys.version_info[:2] == (3, 14)
 
@@ -35,7 +35,7 @@ def test_signal_during_the_last_operation_of_a_block_leaves_no_lock(store, enter
     send_signal = ctypes.CDLL(None)["raise"]
     lock = store.lock("x", ttl=LONG)
     with pytest.raises(KeyboardInterrupt) as raised, enter(lock):
-        # As with `x in a_long_list`, the signal comes during an operation after which Python does not look for one.
+        # As with `x in a_long_list`, the signal arrives during an operation after which Python doesn't check for one.
         _ = None in map(send_signal, [signal.SIGINT])
     eventually("the lock is free", lambda: not lock.locked())
     assert raised.traceback, "it was alive all the time, with the variables of the interrupted functions"
@@ -49,7 +49,7 @@ class Round:
         self.lock = store.lock(f"{name}/x", ttl=LONG)
         self.once = store.once(f"{name}/x", ttl=LONG)
         self.has_worked = self.has_returned = self.has_signal = False
-        # Its traceback keeps the variables of the interrupted functions alive, which must not keep a lease.
+        # The traceback keeps the interrupted functions' variables alive, and they must not keep a lease held.
         self.interruption = None
 
     def work(self, item=None):
@@ -80,7 +80,7 @@ class Round:
             form(self)
             self.has_returned = True
             while not self.has_signal:
-                # Python 3.12.2 can overlook a signal until the thread next takes the GIL, so we must not just spin.
+                # Don't just spin: Python 3.12.2 can miss a signal until the thread next takes the GIL.
                 time.sleep(0)
         except KeyboardInterrupt as error:
             self.interruption = error
@@ -91,15 +91,15 @@ class Round:
 
 
 def play_rounds(store, form):
-    form(Round(store, "first"))  # Imports happen now, and not while they could be interrupted.
+    form(Round(store, "first"))  # Trigger the imports now, so that they can't be interrupted.
     rounds = [Round(store, f"round/{number}") for number in range(ROUNDS)]
     longest_delay = 0.001
-    # Python ignores exceptions in finalisers, which the collector could run at any point.
+    # Python ignores exceptions in finalisers, which the garbage collector could run at any point.
     gc.disable()
     try:
         for one in rounds:
             one.play(form, random.uniform(1e-6, longest_delay))
-            # However fast the machine is, about one call in six ends before its signal.
+            # Adapt the delay so that about one call in six ends before its signal, however fast the machine is.
             longest_delay *= 0.9 if one.has_returned else 1.02
     finally:
         gc.enable()
@@ -136,7 +136,7 @@ def test_signal_at_any_moment_of_a_block_leaves_no_lock(store):
 def test_acquisition_that_raises_a_signal_leaves_no_lock(store):
     rounds = play_rounds(store, Round.acquire)
     assert all(one.lock.is_held for one in rounds if one.has_returned)
-    # After `acquire` has returned, the lock is the program's, even if its next instruction is interrupted.
+    # Once `acquire` has returned, the program owns the lock, even if its next instruction is interrupted.
     assert_all_are_released([one for one in rounds if one.was_interrupted_in_the_package()])
 
 

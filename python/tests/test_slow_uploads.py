@@ -1,4 +1,4 @@
-"""A large upload may take a quarter of an hour, for which nobody who gives up on it has to wait."""
+"""A large upload may take a quarter of an hour, but a caller that gives up doesn't have to wait for it."""
 
 import signal
 import subprocess
@@ -15,7 +15,7 @@ BLOCKING = """
 with store.lock("x"):
     store.objects().put_new("part", bytes(9_000_000))
 """
-# At Ctrl-C, asyncio cancels the task.
+# On Ctrl-C, asyncio cancels the task.
 CANCELLED = """
 async def upload():
     async with store.lock("x"):
@@ -31,7 +31,7 @@ def test_ctrl_c_ends_a_process_during_a_slow_upload(program, tmp_path):
     has_begun = threading.Event()
 
     def trickle(piece):
-        # The upload must keep moving, or the kernel would end its connection.
+        # Keep the upload moving, or the kernel would close its connection.
         if piece.endswith(bytes(1000)):
             has_begun.set()
             threading.Event().wait(2)

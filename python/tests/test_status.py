@@ -1,4 +1,4 @@
-"""`status`, `history` and `waiters`, which tell whoever is on call what has run and what is stuck."""
+"""`status`, `history` and `waiters`, which tell an on-call engineer what has run and what is stuck."""
 
 import asyncio
 import os
@@ -43,7 +43,7 @@ def assert_has_type(value, kind):
     origin, arguments = get_origin(kind), get_args(kind)
     if origin is Literal:
         assert value in arguments
-    elif origin in (Union, UnionType):  # Each of ours is `X | None`.
+    elif origin in (Union, UnionType):  # All our unions have the form `X | None`.
         if value is not None:
             assert_has_type(value, arguments[0])
     elif origin is NotRequired:
@@ -123,7 +123,7 @@ def test_waiters_are_listed_with_their_locks(shared_url):
         with store.lock("etl/wanted", fair=True, owner="second", timeout=PATIENCE):
             pass
 
-    # A waiter needs no ticket if the holder has used the same `Store`.
+    # Open two stores, because a waiter needs no ticket if the holder uses the same `Store`.
     store, other = leaselock.open(shared_url), leaselock.open(shared_url)
     with ThreadPoolExecutor(1) as pool, other.lock("etl/wanted"), other.lock("etl/unwanted"):
         waiting = pool.submit(wait)

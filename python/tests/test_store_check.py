@@ -1,4 +1,4 @@
-"""The first use of a new prefix waits for the check of the store, which counts towards nobody's timeout."""
+"""The first use of a new prefix waits for the store check, which doesn't count towards any caller's timeout."""
 
 import threading
 import time
@@ -29,7 +29,7 @@ def test_threads_outlast_a_slow_check_of_ministack(tmp_path):
         store = leaselock.open(url)
         calls = [pool.submit(work) for work in [lock, once] * 3]
         assert has_check_begun.wait(PATIENCE)
-        # A real store goes by the real clock, so only this makes the check longer than the timeouts.
+        # A real store uses the real clock, so sleeping is the only way to make the check outlast the timeouts.
         time.sleep(BEYOND_STALL + 1)
         may_check_go_on.set()
         assert [call.result() for call in calls] == ["locked", "done"] * 3

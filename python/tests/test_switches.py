@@ -1,4 +1,4 @@
-"""An argument that is True or False refuses a string, because Python would take "false" for true."""
+"""Boolean arguments reject strings, because Python would treat "false" as true."""
 
 import asyncio
 import inspect
@@ -20,7 +20,7 @@ async def work_async(item):
     work(item)
 
 
-#: For each public function, a call of it that passes on keyword arguments, and its switches.
+#: Maps each public function to a call that forwards keyword arguments to it, and the names of its boolean arguments.
 SWITCHES = {
     "open": (lambda _, **switch: leaselock.open("memory:///", **switch), ["create", "check"]),
     "open, for s3fs": (lambda _, **switch: leaselock.open("s3://locks", client_kwargs=switch), ["use_ssl"]),
@@ -54,7 +54,7 @@ CASES = [(function, switch) for function, (_, switches) in SWITCHES.items() for 
 @pytest.mark.parametrize(("function", "switch"), CASES)
 def test_switch_refuses_a_string(store, function, switch):
     call, _ = SWITCHES[function]
-    # A misspelt switch would raise a TypeError too.
+    # Match the message, because a misspelt argument would also raise a TypeError.
     with pytest.raises(TypeError, match="not an instance of 'bool'|must be True or False"):
         result = call(store, **{switch: "false"})
         if inspect.iscoroutine(result):
@@ -74,5 +74,5 @@ def test_every_parameter_that_defaults_to_a_bool_is_tested():
         for name, parameter in inspect.signature(function).parameters.items()
         if isinstance(parameter.default, bool)
     }
-    # Programs get `Objects` from `Store.objects`, and do not call its constructor.
+    # Programs get `Objects` from `Store.objects` and don't call its constructor.
     assert switches - set(CASES) == {("Objects.__init__", "allow_padding")}

@@ -1,4 +1,4 @@
-"""`leaselock.testing`, and its fixture."""
+"""`leaselock.testing` and its pytest fixture."""
 
 import asyncio
 import subprocess
@@ -11,7 +11,7 @@ import leaselock
 from conftest import PATIENCE
 from leaselock.testing import FakeStore
 
-#: Seconds. No stall of the machine matters beside it, and no test could wait for it in real time.
+#: In seconds. Long enough to make any machine stall negligible, and too long for a test to wait out in real time.
 TTL = 600
 
 
@@ -30,7 +30,7 @@ def test_wait_for_a_busy_lock_times_out_at_once(fake):
 
 @pytest.mark.filterwarnings("error")
 def test_wait_for_the_other_process_is_not_taken_for_a_wait_for_oneself():
-    # The warning comes after a second of real time, so the wait must not be skipped.
+    # The warning is emitted after one second of real time, so the wait must not be skipped.
     with FakeStore(skip_waits=False) as fake, fake.make_busy("a"), pytest.raises(leaselock.Timeout):
         fake.store.lock("a").acquire(timeout=2.5)
 

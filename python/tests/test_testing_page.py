@@ -1,4 +1,4 @@
-"""Follows the section on MinIO and Azurite in the page about tests, with only the addresses and names replaced."""
+"""Runs the MinIO and Azurite section of docs/tasks/testing.md, replacing only the addresses and names."""
 
 import re
 import subprocess
@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 from conftest import PATIENCE, unix_only, url_on
 
-# check.sh copies the documents beside the tests.
+# check.sh copies `docs` next to the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).resolve().parents if (folder / "docs").is_dir())
 PAGE = (DOCS / "tasks/testing.md").read_text(encoding="utf-8")
 FOR_MINIO, FOR_AZURITE, TEST = re.findall(r"test_testing_page.py -->\n```\w+\n(.*?)```", PAGE, re.S)

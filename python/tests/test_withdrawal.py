@@ -1,4 +1,4 @@
-"""A cancelled coroutine leaves the queue before it ends, because its process may be frozen right then."""
+"""A cancelled coroutine leaves the queue before it ends, because its process may be frozen immediately afterwards."""
 
 import asyncio
 import threading
@@ -14,12 +14,12 @@ from slow_link import slow_link
 
 @pytest.fixture
 def link(tmp_path):
-    """One prefix, opened as `near` directly, and as `far` through a slow link that works while `is_up` is set."""
+    """One prefix opened twice: `near` directly, and `far` through a slow link that only works while `is_up` is set."""
     is_up = threading.Event()
     is_up.set()
 
     def hold_up(request):
-        # Without this delay, a cleanup in the background would often be over before the test looks.
+        # Without this delay, a background cleanup would often finish before the test checks.
         time.sleep(0.1)
         is_up.wait(PATIENCE)
 
@@ -49,7 +49,7 @@ def test_cancelled_waiter_has_left_the_queue(link, monkeypatch, kind):
     def lock_on(store):
         return store.semaphore("x", 1) if kind == "semaphore" else store.lock("x", fair=True)
 
-    # The usual bound is too short for a host that stalls.
+    # The default timeout is too short for a host that stalls.
     monkeypatch.setattr("leaselock._asyncio.WITHDRAWAL_TIMEOUT", PATIENCE, raising=False)
     with lock_on(link.near):
         asyncio.run(cancel_in_the_queue(link, lock_on(link.far)))
@@ -57,7 +57,7 @@ def test_cancelled_waiter_has_left_the_queue(link, monkeypatch, kind):
 
 
 def test_cancellation_does_not_wait_for_a_store_that_is_down(link):
-    # With this TTL, the cleanup does not give up within the patience of the test.
+    # With this TTL, the cleanup doesn't give up before the test times out.
     with link.near.semaphore("x", 1):
         asyncio.run(cancel_in_the_queue(link, link.far.semaphore("x", 1, ttl=600), link.is_up.clear))
         assert waiters(link) != []

@@ -1,4 +1,4 @@
-"""The patterns for Python in docs/concepts/work.md, each beside a control that lacks its precaution."""
+"""Tests the Python patterns in docs/concepts/work.md, each with a control that omits its precaution."""
 
 import asyncio
 import concurrent.futures
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from conftest import PATIENCE, unix_only
 
-# check.sh copies the documents beside the tests.
+# check.sh copies `docs` next to the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).parents if (folder / "docs").is_dir())
 WITH_THREADS, WITH_TASKS = re.findall(r"```python\n(.*?)```", (DOCS / "concepts/work.md").read_text("utf-8"), re.DOTALL)
 
@@ -19,12 +19,12 @@ def load_all_from(code, store, load, **names):
     names = {"asyncio": asyncio, "ThreadPoolExecutor": concurrent.futures.ThreadPoolExecutor, **names}
     names.update(store=store, load=load, tables=["other", "slow"])
     exec(code, names)
-    # Only the pattern for asyncio has a handler around its work.
+    # Only the asyncio pattern wraps its work in a request handler.
     return names.get("handle_request", names["load_all"])
 
 
 def does_rival_get_in(store, is_expected):
-    """A rival can only wait for a while to see that it stays out."""
+    """Returns whether a rival acquires the lock. If it's expected to stay out, we can only wait briefly to check."""
     try:
         with store.lock("orders", timeout=PATIENCE if is_expected else 0.5):
             return True
@@ -33,7 +33,7 @@ def does_rival_get_in(store, is_expected):
 
 
 class Parts:
-    """The slow part works until the test ends it. The other one fails, or succeeds, as soon as that has begun."""
+    """The slow part runs until the test ends it. The other part fails or succeeds as soon as the slow one starts."""
 
     def __init__(self, fails):
         self.fails = fails
@@ -50,7 +50,7 @@ class Parts:
 
 
 async def play(store, parts, call, is_control):
-    """Look for a second holder while the slow part works. Without a failing part, the caller gives up."""
+    """Checks for a second holder while the slow part is running. If no part fails, the caller is cancelled instead."""
     caller = asyncio.ensure_future(call)
     try:
         assert await asyncio.to_thread(parts.has_begun.wait, PATIENCE)
@@ -92,7 +92,7 @@ def test_control_with_the_lock_outside_the_thread_lets_a_rival_in(store):
 
 
 class SlowStorage:
-    """A server that receives the slow part's upload whole, but applies it only when the test says so."""
+    """A server that receives the slow part's whole upload, but applies it only when the test allows."""
 
     def __init__(self):
         self.is_sent, self.may_arrive, self.has_arrived = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -116,7 +116,7 @@ async def upload(server, body):
 
 
 async def writes_after_late_upload(store, code, fails, is_control):
-    """The other part fails, or the caller gives up, while an upload is on its way. A rival writes as soon as it can."""
+    """While an upload is in flight, the other part fails or the caller gives up. A rival writes as soon as it can."""
     storage = SlowStorage()
     server = await asyncio.start_server(storage.serve, "127.0.0.1", 0)
 
@@ -183,7 +183,7 @@ def test_shield_of_anyio_protects_a_payment_only_around_the_call(store, shield, 
         with anyio.CancelScope(shield=shield == "inside"):
             charges.append("paid")
             request.cancel()
-            # The cancellation takes some turns of the event loop to arrive.
+            # The cancellation takes a few iterations of the event loop to arrive.
             for _ in range(100):
                 await asyncio.sleep(0)
 

@@ -1,4 +1,4 @@
-"""A typed program, which mypy and pyright check. It does not run."""
+"""A typed program for mypy and pyright to check. It's never run."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ def decorators_keep_the_types_of_arguments(store: leaselock.Store) -> int:
     def guard_last(order: int, guard: leaselock.Run) -> int:
         return order
 
-    # mypy reports these comments as unused if it accepts the calls.
+    # If mypy accepted these calls, it would report the ignore comments as unused.
     guard_first("7")  # type: ignore[arg-type]
     locked("7")  # type: ignore[arg-type]
     return guard_first(order=7) + locked(7) + guard_last(7)
@@ -163,7 +163,7 @@ async def once_checks_the_arguments_of_its_work(
     assert_type(await once.run_async(lambda: asyncio.ensure_future(callback())), str)
     assert_type(await once.run_async(lambda: pool.submit(charge, 7)), str)
 
-    # mypy reports these comments as unused if it accepts the calls.
+    # If mypy accepted these calls, it would report the ignore comments as unused.
     once.run(with_guard)  # type: ignore[call-arg]
     once.run(charge, "7")  # type: ignore[arg-type]
     await once.run_async(charge_async, "7")  # type: ignore[arg-type]
@@ -179,7 +179,7 @@ async def generic_wrapper(
 async def status_has_types(store: leaselock.Store) -> str:
     overview = store.status()
     if not overview:
-        # mypy reports these comments as unused if it accepts the keys.
+        # If mypy accepted these keys, it would report the ignore comments as unused.
         overview["job"]  # type: ignore[call-overload]
         overview["jobs"][0]["helth"]  # type: ignore[typeddict-item]
         return overview["jobs"][0]["health"]

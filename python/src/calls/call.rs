@@ -1,15 +1,18 @@
-//! A future of the library, for which Python can wait in any way.
+//! [`Call`] wraps a library future so that Python can wait for it, either blocking or
+//! asynchronously.
 //!
-//! A thread calls `wait` in a loop, and a task of asyncio calls `watch`. Either then takes the
-//! `outcome`. A caller that is interrupted calls `cancel`, even if it has the outcome already, because
-//! a traceback keeps Python's variables alive and so dropping them releases nothing.
+//! A thread calls `wait` in a loop, while an asyncio task calls `watch`. Both then take the
+//! `outcome`. An interrupted caller must call `cancel`, even if it already has the outcome. It
+//! can't rely on `Drop` to release anything, because the traceback keeps its Python variables
+//! alive.
 //!
 //! ```text
 //! Running ──► Finished ──► Cancelled: the outcome is undone, so a guard releases its lock
 //!    └───────────────────► Cancelled: the future is dropped
 //! ```
 //!
-//! **Invariant.** No future needs the GIL, so a thread that has it may wait for the mutex of a call.
+//! **Invariant.** No future needs the GIL, so it's safe to wait for a call's mutex while holding
+//! the GIL.
 
 use std::mem;
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, Weak};
@@ -29,49 +32,52 @@ use crate::failure::Result;
 use crate::forks::ForkLocal;
 use crate::values::{Seconds, to_json};
 
-/// Dropping a call drops its future, but undoes no outcome.
+/// A library operation that Python can wait for or cancel.
 ///
-/// A call does nothing until it is waited for, with one exception: a release cannot be called off, and
-/// also begins if its call is cancelled or dropped.
+/// Dropping a call drops its future, but doesn't undo its outcome.
+///
+/// A call does nothing until it's waited for. The exception is a release, which can't be called
+/// off: it also starts if its call is cancelled or dropped.
 #[pyclass(frozen)]
 #[must_use = "a call does nothing until Python waits for it"]
 pub(crate) struct Call {
-    /// Unlike a thread, a waiting greenlet lives on in a forked child, where it must neither continue
-    /// nor drop the parent's call.
+    /// Fork-local because a waiting greenlet, unlike a thread, survives in a forked child. There it
+    /// must neither continue nor drop the parent's call.
     task: ForkLocal<Arc<Task>>,
 }
 
 impl Call {
-    /// A call whose outcome is a handle, a bool, bytes or `None`.
+    /// Creates a call whose outcome is a handle, a bool, bytes or `None`.
     pub(crate) fn new<T: for<'py> IntoPyObject<'py> + Send + 'static>(
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Self {
         Self::with_output(work.map_ok(Output::new))
     }
 
-    /// A call whose outcome is a report. Python reads every outcome that is a text as JSON.
+    /// Creates a call whose outcome is a JSON report. Python parses every string outcome as JSON.
     pub(crate) fn json<T: Serialize + 'static>(
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Self {
         Self::new(work.map_ok(to_json))
     }
 
-    /// A call whose outcome is `None`, whatever `work` returns.
+    /// Creates a call that discards the value of `work`, so that its outcome is `None`.
     pub(crate) fn none<T: 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Self {
         Self::new(work.map_ok(|_| None::<bool>))
     }
 
-    /// A call whose outcome may have to be undone.
+    /// Creates a call whose outcome may have to be undone.
     pub(crate) fn with_output(work: impl Future<Output = Result<Output>> + Send + 'static) -> Self {
         let work = work.unwrap_or_else(Output::new);
         let state = Mutex::new(State::Running { work: work.boxed(), listener: None });
-        // A future has to be polled once before anything can wake it.
+        // Start out woken, because nothing can wake a future before its first poll.
         let signal = Signal { is_woken: Mutex::new(true), ..Signal::default() };
         let task = Task { state, signal: Arc::new(signal) };
         Self { task: ForkLocal::new("this call", Arc::new(task)) }
     }
 
-    /// Tells the library which locks the caller holds while it waits. The call must not have begun.
+    /// Tells the library which locks the caller holds while it waits. The call must not have
+    /// started yet.
     pub(crate) fn hold_during(&self, holding: Holding) {
         let Ok(task) = self.task.get() else { return };
         if let State::Running { work, .. } = &mut *lock(&task.state) {
@@ -82,21 +88,22 @@ impl Call {
 
 #[pymethods]
 impl Call {
-    /// Polls the future, sleeps at most once and for at most `limit`, and returns whether the call is over.
+    /// Polls the future, sleeping at most once and for at most `limit`. Returns whether the call is
+    /// over.
     fn wait(&self, py: Python<'_>, limit: Seconds) -> bool {
         let Ok(task) = self.task.get() else { return true };
         py.detach(|| task.wait(limit.into()))
     }
 
-    /// As `wait`, but no other thread of Python can run meanwhile, and so none can fork.
+    /// Like `wait`, but keeps the GIL, so no other Python thread can run or fork in the meantime.
     fn wait_with_gil(&self, limit: Seconds) -> bool {
         let Ok(task) = self.task.get() else { return true };
         task.wait(limit.into())
     }
 
-    /// Lets `next_event` poll the future, and end `listener` when the call is over.
+    /// Has `next_event` poll the future from now on, and ends `listener` when the call is over.
     fn watch(&self, listener: u64) {
-        // If the call is over already, this is dropped at the end, which tells Python so.
+        // If the call is already over, the listener is dropped on return, which notifies Python.
         let new_listener = Listener(listener);
         let Ok(task) = self.task.get() else { return };
         if let State::Running { listener, .. } = &mut *lock(&task.state) {
@@ -106,7 +113,7 @@ impl Call {
         task.signal.request_poll();
     }
 
-    /// The value or the `Failure` of a call that is over. It can be taken once.
+    /// Takes the value or `Failure` of a finished call. The outcome can only be taken once.
     fn outcome(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let task = match self.task.get() {
             Ok(task) => task,
@@ -119,7 +126,7 @@ impl Call {
         value.ok_or_else(|| PyRuntimeError::new_err("this call has no outcome"))?(py)
     }
 
-    /// Drops the future or undoes the outcome, before it returns. It is safe to repeat.
+    /// Synchronously drops the future or undoes the outcome. Safe to call more than once.
     fn cancel(&self) {
         let Ok(task) = self.task.get() else { return };
         let before = mem::replace(&mut *lock(&task.state), State::Cancelled);
@@ -131,7 +138,7 @@ impl Call {
 
 type MakeValue = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
-/// What a future has returned.
+/// A future's result, and the action that undoes it.
 pub(crate) struct Output {
     /// `None` once Python has taken it.
     value: Option<MakeValue>,
@@ -143,7 +150,7 @@ impl Output {
         Self { value: Some(Box::new(move |py| value.into_py_any(py))), undo: Box::new(|| ()) }
     }
 
-    /// Calls `undo` if the call is cancelled, so that the value does not reach the program.
+    /// Sets `undo` to run if the call is cancelled, in which case the program never gets the value.
     pub(crate) fn undone_by(self, undo: impl FnOnce() + Send + 'static) -> Self {
         Self { undo: Box::new(undo), ..self }
     }
@@ -154,7 +161,7 @@ struct Task {
     signal: Arc<Signal>,
 }
 
-/// Leaving the state `Running` drops the listener, which tells Python that the call is over.
+/// Leaving `Running` drops the listener, which tells Python that the call is over.
 enum State {
     Running { work: BoxFuture<'static, Output>, listener: Option<Listener> },
     Finished(Output),
@@ -172,7 +179,8 @@ impl Task {
     /// Polls the future if it has been woken, and returns whether the call is over.
     fn poll(&self) -> bool {
         let mut state = lock(&self.state);
-        // If the future panics, the call stays cancelled. A task would otherwise wait for it forever.
+        // If the future panics, the state stays `Cancelled`, so an asyncio task doesn't wait for
+        // the call forever.
         *state = match mem::replace(&mut *state, State::Cancelled) {
             State::Running { mut work, listener }
                 if mem::take(&mut *lock(&self.signal.is_woken)) =>
@@ -189,12 +197,13 @@ impl Task {
     }
 }
 
-/// The waker of a call. It needs no GIL, so the library's threads can use it.
+/// A call's waker. It doesn't need the GIL, so the library's threads can use it.
 #[derive(Default)]
 struct Signal {
     is_woken: Mutex<bool>,
     changed: Condvar,
-    /// It is weak, because the library keeps wakers, and must not keep a dropped call running.
+    /// Set by `watch`. Weak because the library retains wakers, which must not keep a dropped call
+    /// running.
     watched: OnceLock<Weak<Task>>,
 }
 

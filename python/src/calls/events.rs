@@ -1,8 +1,8 @@
-//! Events for the *listeners* of `leaselock/_threads.py`.
+//! Events for the *listeners* in `leaselock/_threads.py`.
 //!
-//! A listener is a Python function that we know only by a number. It may be asked any number of
-//! [`Question`]s, and is then told of its end exactly once, after which Python forgets it. The
-//! listener of a watched call gets no question, and its end means that the call is over.
+//! A listener is a Python function that the Rust side knows only by number. It receives any number
+//! of [`Question`]s, followed by exactly one end event, after which Python forgets it. A watched
+//! call's listener receives no questions, and its end event means that the call is over.
 
 use std::sync::Mutex;
 
@@ -17,11 +17,12 @@ pub(super) static EVENTS: Queue<Event> = Queue::new();
 pub(super) enum Event {
     /// A watched call can make progress.
     Poll(Box<dyn FnOnce() + Send>),
-    /// The number of a listener, with a question, or with `None` for its end.
+    /// A listener's number, and either a question or `None` to end the listener.
     ForListener(u64, Option<Question>),
 }
 
-/// Polls the watched calls until there is something for a listener. Returns `None` as `Queue::pop` does.
+/// Polls watched calls until there's an event for a listener, and returns that event. Returns
+/// `None` if `Queue::pop` does.
 #[pyfunction]
 pub(crate) fn next_event(py: Python<'_>, wait: bool) -> Option<(u64, Option<Question>)> {
     py.detach(|| {
@@ -34,11 +35,11 @@ pub(crate) fn next_event(py: Python<'_>, wait: bool) -> Option<(u64, Option<Ques
     })
 }
 
-/// The number of a listener. Dropping it ends the listener.
+/// A listener's number. Dropping this value ends the listener.
 pub(crate) struct Listener(pub(crate) u64);
 
 impl Listener {
-    /// Asks about `subject`, which is JSON text.
+    /// Asks the listener about `subject`, which is JSON text.
     pub(crate) fn ask(&self, subject: String) -> impl Future<Output = Answer> + Send + use<> {
         let (reply_to, reply) = oneshot::channel();
         let reply_to = ForkLocal::new("the question", Mutex::new(Some(reply_to)));
@@ -53,10 +54,10 @@ impl Drop for Listener {
     }
 }
 
-/// JSON text, or the reason why there is none.
+/// JSON text, or the reason why the listener couldn't answer.
 type Answer = Result<String, String>;
 
-/// The library's wish for something that only the program knows, such as new credentials.
+/// A request from the library for something that only the program knows, such as new credentials.
 #[pyclass(frozen)]
 pub(crate) struct Question {
     #[pyo3(get)]
@@ -66,7 +67,8 @@ pub(crate) struct Question {
 
 #[pymethods]
 impl Question {
-    /// `text` is JSON, or without `has_answer` the reason why there is none. Only the first reply counts.
+    /// Answers the question. `text` is JSON if `has_answer` is true, and otherwise says why there's
+    /// no answer. Only the first reply counts.
     fn reply(&self, has_answer: bool, text: String) {
         if let Ok(Some(reply_to)) = self.reply_to.get().map(|reply_to| lock(reply_to).take()) {
             // The library may have stopped waiting.

@@ -1,7 +1,7 @@
-//! Passes the library's `tracing` events to the thread that writes Python's log.
+//! Forwards the library's `tracing` events to the thread that writes Python's log.
 //!
-//! An event is often emitted by a thread that renews leases, which must not wait for the GIL. That
-//! thread therefore only formats the text, and puts it into a queue.
+//! Events often come from a thread that renews leases, which must not wait for the GIL. The
+//! emitting thread therefore only formats the message and queues it.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -13,25 +13,25 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::calls::queue::Queue;
 
-/// The level and the text of each message.
+/// Queued messages, as `(level, text)`.
 pub(super) static LOG: Queue<(u8, String)> = Queue::new();
 
-/// Events below this level of `logging` are not forwarded.
+/// Events below this Python `logging` level aren't forwarded.
 static MIN_LEVEL: AtomicU8 = AtomicU8::new(python_level(Level::WARN));
 
-/// Forwards the library's messages from `level` on, which is a level of `logging`.
+/// Forwards the library's messages at or above `level`, which is a Python `logging` level.
 #[pyfunction]
 pub(crate) fn set_log_level(level: u8) {
-    // Only the first call can install the subscriber. Even that one fails if a program that embeds
-    // Python has its own, which then gets the events.
+    // Only the first call can install the subscriber. Even that fails if a program that embeds
+    // Python has installed its own subscriber, which then receives the events.
     let _ = tracing::subscriber::set_global_default(PythonSubscriber);
 
     MIN_LEVEL.store(level, Ordering::Relaxed);
-    // `tracing` remembers for each call site whether it was enabled, by the previous level.
+    // `tracing` caches whether each call site is enabled, and the cache reflects the old level.
     tracing::callsite::rebuild_interest_cache();
 }
 
-/// Returns `None` as `Queue::pop` does.
+/// Returns the next queued message, or `None` if `Queue::pop` does.
 #[pyfunction]
 pub(crate) fn next_log_line(py: Python<'_>, wait: bool) -> Option<(u8, String)> {
     py.detach(|| LOG.pop(wait))
@@ -41,7 +41,7 @@ struct PythonSubscriber;
 
 impl Subscriber for PythonSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // `logging` has no spans, and the events of our dependencies are not ours to report.
+        // `logging` has no spans, and we don't report our dependencies' events.
         metadata.is_event()
             && metadata.target().starts_with("leaselock")
             && python_level(*metadata.level()) >= MIN_LEVEL.load(Ordering::Relaxed)
@@ -63,7 +63,7 @@ impl Subscriber for PythonSubscriber {
     fn exit(&self, _: &Id) {}
 }
 
-/// The message of the event, followed by its other fields as ` name=value`.
+/// Formats the event's message, followed by its other fields as ` name=value`.
 fn format_event(event: &Event<'_>) -> String {
     let mut text = String::new();
     event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
@@ -73,7 +73,7 @@ fn format_event(event: &Event<'_>) -> String {
     text
 }
 
-/// The number that `logging` has for a level. It has none for `TRACE`, which goes below `DEBUG`.
+/// Converts `level` to a `logging` level. `logging` has no `TRACE`, so we put it below `DEBUG`.
 const fn python_level(level: Level) -> u8 {
     match level {
         Level::ERROR => 40,

@@ -1,5 +1,5 @@
-//! How Python waits for the library, and how the library tells Python something without the GIL.
-//! Nothing here knows about locks.
+//! How Python waits for the library, and how the library notifies Python without taking the GIL.
+//! Nothing in this module knows about locks.
 
 pub(crate) mod call;
 pub(crate) mod events;
@@ -8,14 +8,14 @@ pub(crate) mod queue;
 
 use pyo3::prelude::*;
 
-/// See `Queue::open`.
+/// Creates this process's event and log channels. See `Queue::open`.
 #[pyfunction]
 pub(crate) fn open_queues() {
     events::EVENTS.open();
     log::LOG.open();
 }
 
-/// Lets the readers of the two queues end when they have taken what is there now.
+/// Tells both queues' reader threads to exit once they've drained what's already queued.
 #[pyfunction]
 pub(crate) fn close_queues() {
     events::EVENTS.push(None);

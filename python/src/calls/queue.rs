@@ -1,19 +1,23 @@
-//! A queue in which the library leaves something for a thread that `leaselock/_threads.py` starts.
+//! A fork-safe queue from the library to a reader thread started by `leaselock/_threads.py`.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::forks::process_number;
 
-/// Locks a mutex even after a panic, which Python has seen as an exception and may have survived.
+/// Locks a mutex, ignoring poisoning. Python sees a panic as an exception, and may have survived
+/// it.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) struct Queue<T>(OnceLock<Channel<T>>);
 
-/// A forked child needs a channel of its own, because a thread of the parent may have been using this
-/// one at the fork. A `OnceLock` cannot be reset, so they form a list with one for each generation.
+/// One process's channel.
+///
+/// A forked child needs its own, because one of the parent's threads may have been using this one
+/// during the fork. A `OnceLock` can't be reset, so the channels form a linked list with one node
+/// per process generation.
 struct Channel<T> {
     sender: Sender<Option<T>>,
     receiver: Mutex<Receiver<Option<T>>>,
@@ -26,12 +30,13 @@ impl<T: Send> Queue<T> {
         Self(OnceLock::new())
     }
 
-    /// `None` tells the reader to end.
+    /// Queues `item`. `None` tells the reader to exit.
     pub(super) fn push(&self, item: Option<T>) {
         self.channel().sender.send(item).expect("the receiver is never dropped");
     }
 
-    /// Without `wait`, this also returns `None` if the queue is empty or another thread reads it.
+    /// Takes the next item, or returns `None` if the reader should exit. If `wait` is false, also
+    /// returns `None` if the queue is empty or another thread is reading it.
     pub(super) fn pop(&self, wait: bool) -> Option<T> {
         let receiver = &self.channel().receiver;
         if wait {
@@ -41,8 +46,9 @@ impl<T: Send> Queue<T> {
         }
     }
 
-    /// Makes the channel of this process, which Python asks for before it opens a store. A thread
-    /// without the GIL could be making it just when Python forks, and the child would wait for that.
+    /// Creates this process's channel. Python calls this before it opens a store. Otherwise a
+    /// thread without the GIL could be creating the channel just as Python forks, and the child
+    /// would hang waiting for it.
     pub(super) fn open(&self) {
         self.channel();
     }

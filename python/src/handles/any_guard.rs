@@ -1,20 +1,20 @@
-//! One type for all of the library's guards, because Python has one class `Guard` for them.
+//! A single type for all of the library's guards, because Python has a single `Guard` class.
 
 use std::slice;
 
 use leaselock::election::Leadership;
 use leaselock::{LockGuard, MultiLockGuard};
 
-/// A guard of the library. Dropping it releases its locks in the background.
+/// Any of the library's guards. Dropping it releases its locks in the background.
 pub(super) enum AnyGuard {
-    /// A plain lock, a reader or a writer, permits of a semaphore, or a lock on a quorum.
+    /// A plain lock, a read or write lock, semaphore permits, or a quorum lock.
     Lock(LockGuard),
     Multi(MultiLockGuard),
     Leadership(Leadership),
 }
 
 impl AnyGuard {
-    /// The guard of each lock.
+    /// Returns one guard per lock.
     pub(super) fn guards(&self) -> &[LockGuard] {
         match self {
             Self::Lock(guard) => slice::from_ref(guard),
@@ -24,8 +24,8 @@ impl AnyGuard {
     }
 }
 
-/// Evaluates `$call` with `$guard` as a `LockGuard` or as a `MultiLockGuard`. The two have many
-/// methods of the same name, but share no trait.
+/// Evaluates `$call` with `$guard` bound to either a `LockGuard` or a `MultiLockGuard`. The two
+/// types have many method names in common, but share no trait.
 macro_rules! on_either {
     ($any:expr, |$guard:ident| $call:expr) => {
         match $any {
@@ -39,7 +39,7 @@ macro_rules! on_either {
 }
 pub(super) use on_either;
 
-/// Tells the history how the work under `guard` has gone wrong.
+/// Marks the work under `guard` as failed or interrupted, for the lock's history.
 pub(super) fn mark(guard: &LockGuard, has_failed: bool, reason: &str) {
     if has_failed { guard.mark_failed(reason) } else { guard.mark_interrupted(reason) }
 }

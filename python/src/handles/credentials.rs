@@ -1,4 +1,4 @@
-//! Asks a listener for the credentials of a store. The library decides when.
+//! Fetches a store's credentials from a Python listener, whenever the library asks for them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -14,14 +14,15 @@ use crate::calls::queue::lock;
 type Callback =
     dyn Fn(RefreshReason) -> BoxFuture<'static, Result<Credentials, CallbackError>> + Send + Sync;
 
-/// The callbacks that exist, by the ids of the program's functions. Only threads with the GIL lock the
-/// map, so it is never locked when Python forks.
+/// Existing callbacks, keyed by the id of the program's function. Only threads that hold the GIL
+/// lock this map, so it's never locked when Python forks.
 static CALLBACKS: Mutex<BTreeMap<String, Weak<Callback>>> = Mutex::new(BTreeMap::new());
 
-/// The library's callback for the function with this `id`. The same function gets the same callback,
-/// which is how the library knows that two stores have the same credentials.
+/// Returns the library callback for the Python function with this `id`.
 ///
-/// A callback keeps its listener, and so its function, alive. No other function can get its id then.
+/// The same function always gets the same callback, which is how the library knows that two stores
+/// share credentials. A callback keeps its listener alive, and with it the function, so the id
+/// can't be reused while the callback exists.
 pub(super) fn callback_of(id: String, listener: Listener) -> Arc<Callback> {
     let mut callbacks = lock(&CALLBACKS);
     callbacks.retain(|_, callback| callback.strong_count() > 0);
@@ -35,7 +36,8 @@ pub(super) fn callback_of(id: String, listener: Listener) -> Arc<Callback> {
     callback
 }
 
-/// What `leaselock/_credentials.py` answers, beside the expiry in seconds since 1970.
+/// The secret in a reply from `leaselock/_credentials.py`. The reply also has the expiry, in
+/// seconds since 1970.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Secret {
@@ -54,7 +56,7 @@ fn parse(json: &str) -> Result<Credentials, CallbackError> {
         Secret::Token(token) => Credentials::bearer_token(token),
     };
 
-    // A time that the system cannot represent is so far away that it never comes.
+    // Treat an expiry that the system can't represent as "never".
     let since_1970 = expires.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     Ok(match since_1970.and_then(|time| UNIX_EPOCH.checked_add(time)) {
         Some(end) => credentials.expires_at(end),

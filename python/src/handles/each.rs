@@ -1,5 +1,5 @@
-//! A list of items that several workers share. The library chooses the items, and hands out a run for
-//! each.
+//! Handles for a batch of items shared by several workers. The library picks the items and hands
+//! out a run for each.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,8 @@ impl EachHandle {
         let lock_options = options.for_library(dead_if);
         Outcome::of(|| {
             let store = store.store.get()?.clone();
-            // Python checks the prefix, also for its own words for a missing value.
+            // Python validates the prefix, and also checks for Python's own words for a missing
+            // value.
             let mut each = store.each(prefix).options(lock_options).trust_key(true);
             set_given!(each: max_attempts(options.max_attempts), max_failures(options.max_failures));
             set_given!(each: retention(options.retention.map(Duration::from)));
@@ -48,7 +49,7 @@ impl EachHandle {
         Call::json(self.parts.run(async |(_, each)| each.inspect().await))
     }
 
-    /// Makes up to `count` workers for these items. It sends no request.
+    /// Creates up to `count` workers for these items, without sending a request.
     fn start(
         &self,
         py: Python<'_>,
@@ -69,7 +70,7 @@ impl EachHandle {
     }
 }
 
-/// One worker's way through a list.
+/// One worker's progress through a batch.
 #[pyclass(frozen)]
 pub(crate) struct BatchHandle {
     worker: ForkLocal<Arc<Worker>>,
@@ -83,7 +84,7 @@ struct Worker {
 
 #[pymethods]
 impl BatchHandle {
-    /// The outcome is the `RunHandle` of the next item, or `None` at the end.
+    /// Claims the next item. The outcome is its `RunHandle`, or `None` at the end of the batch.
     fn next(&self) -> Call {
         Call::with_output(self.worker.run(async |worker| {
             let mut is_interrupted = worker.is_interrupted.subscribe();
@@ -100,14 +101,16 @@ impl BatchHandle {
         }))
     }
 
-    /// Lets every call of `next` end with `None`, also one that is waiting in another thread.
+    /// Makes every call to `next` yield `None`, including one that's already waiting in another
+    /// thread.
     fn interrupt(&self) {
         if let Ok(worker) = self.worker.get() {
             worker.is_interrupted.send_replace(true);
         }
     }
 
-    /// The report of these workers together, as JSON. All must have ended.
+    /// Merges these workers' reports, and returns the result as JSON. All the workers must have
+    /// finished.
     #[staticmethod]
     fn report(batches: Vec<PyRef<'_, Self>>) -> Outcome<String> {
         Outcome::of(|| {

@@ -1,4 +1,4 @@
-//! Writes under the fencing token of a guard or a run.
+//! Handles for writing under the fencing token of a guard or run.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(crate) struct FenceHandle {
     fence: ForkLocal<Fence>,
 }
 
-/// Where a fence writes, and the headers and the metadata for the objects that it creates.
+/// Where a fence writes, followed by the headers and metadata for the objects it creates.
 #[derive(FromPyObject)]
 pub(crate) struct Destination<'py>(PyRef<'py, ObjectsHandle>, Pairs, Pairs);
 
@@ -72,7 +72,8 @@ pub(crate) struct ClaimedHandle {
     path: String,
     #[pyo3(get)]
     token: u64,
-    /// Locked during a write, because each write builds on the version from the one before.
+    /// Locked during a write, because each write builds on the version that the previous one
+    /// produced.
     claimed: ForkLocal<Arc<Mutex<Claimed>>>,
 }
 
@@ -84,7 +85,7 @@ impl ClaimedHandle {
             Ok(claimed) => claimed,
             Err(failure) => return Ok(Outcome::Failure(failure)),
         };
-        // We have the GIL, so waiting for the write would stop every thread of the program.
+        // We hold the GIL, so waiting for the write would block every Python thread.
         let claimed = claimed.try_lock().map_err(|_| {
             PyRuntimeError::new_err(format!("{} is being written: try again", self.path))
         })?;

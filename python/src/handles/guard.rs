@@ -1,4 +1,4 @@
-//! One acquisition of a lock of any kind. Dropping the handle releases the lock in the background.
+//! The handle for an acquired lock of any kind. Dropping it releases the lock in the background.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,7 @@ use crate::handles::fence::{Destination, FenceHandle};
 use crate::handles::lease::LeaseHandle;
 use crate::values::{JsonPayload, to_json};
 
-/// It has copies of what describes the acquisition, because programs also read that after the release.
+/// Keeps its own copy of the acquisition's details, because programs also read them after release.
 #[pyclass(frozen)]
 pub(crate) struct GuardHandle {
     hold: ForkLocal<Arc<Hold>>,
@@ -27,7 +27,7 @@ pub(crate) struct GuardHandle {
     lease: LeaseHandle,
     #[pyo3(get)]
     tokens: BTreeMap<String, u64>,
-    /// The holder's id in the first lock.
+    /// The holder id in the first lock.
     #[pyo3(get)]
     id: Option<String>,
     /// The previous holder, as JSON.
@@ -37,16 +37,16 @@ pub(crate) struct GuardHandle {
 
 struct Hold {
     name: String,
-    /// Empty after `detach`. A release leaves the guard here, because the library remembers the
-    /// outcome for a second call.
+    /// `None` after `detach`. Releasing leaves the guard in place, because the library remembers
+    /// the outcome for a second release call.
     guard: Mutex<Option<Arc<AnyGuard>>>,
     lease: LeaseHandle,
     is_marked: AtomicBool,
 }
 
 impl GuardHandle {
-    /// The output of an acquisition. Undoing it releases the lock as if nobody had held it, so that the
-    /// next holder still learns how the last real one has ended.
+    /// Builds the output of an acquisition. Undoing it releases the lock as if it had never been
+    /// held, so the next holder still learns how the last real hold ended.
     pub(super) fn output(name: String, guard: AnyGuard) -> Output {
         let lease =
             LeaseHandle::new(format!("the lease of {name}"), on_either!(&guard, |it| it.watch()));
@@ -62,12 +62,12 @@ impl GuardHandle {
         Output::new(handle).undone_by(move || shared.release_unused())
     }
 
-    /// The library's guard, unless it was detached or belongs to the parent process.
+    /// Returns the library's guard, unless it was detached or belongs to the parent process.
     fn guard(&self) -> Option<Arc<AnyGuard>> {
         self.hold.get().ok()?.guard()
     }
 
-    /// The library's guard, as long as the program may use it.
+    /// Returns the library's guard, or fails if the program may no longer use it.
     fn held_guard(&self) -> Result<Arc<AnyGuard>> {
         match self.guard() {
             Some(guard) if self.lease.is_in_use() => Ok(guard),
@@ -75,12 +75,13 @@ impl GuardHandle {
         }
     }
 
-    /// A call that runs `operation` on the guard of each lock.
+    /// Returns a call that runs `operation` on each lock's guard.
     fn operation(
         &self,
         operation: impl Fn(&LockGuard) -> BoxFuture<'_, leaselock::Result<()>> + Send + 'static,
     ) -> Call {
-        // A program can make a coroutine and never await it. That must not keep the lock held.
+        // Use a weak reference, so that a coroutine that's never awaited doesn't keep the lock
+        // held.
         let guard = self.held_guard().map(|guard| Arc::downgrade(&guard));
         let lease = self.lease.clone();
         Call::none(async move {
@@ -108,14 +109,16 @@ impl GuardHandle {
         if self.lease.is_given_up() { None } else { Some(microseconds(since)) }
     }
 
-    /// The outcome is `wanted_since`, or `None` if the lease ends first.
+    /// Waits until the lock is wanted. The outcome is `wanted_since`, or `None` if the lease ends
+    /// first.
     fn wanted(&self) -> Call {
         let watch = self.lease.watch();
         let wanted = self.guard().map(|guard| on_either!(&*guard, |it| it.wanted().boxed()));
         Call::new(async move {
             let watch = watch?;
             Ok(tokio::select! {
-                // If both are ready, the end wins. The time would describe a lease that is gone.
+                // If both are ready, prefer `ended`: the timestamp would describe a lease that's
+                // gone.
                 biased;
                 _ = watch.ended() => None,
                 Some(since) = OptionFuture::from(wanted) => Some(microseconds(since)),
@@ -140,7 +143,7 @@ impl GuardHandle {
         self.operation(move |guard| guard.set_payload(payload.clone()).boxed())
     }
 
-    /// The call lasts as long as the lease.
+    /// The returned call runs until the lease ends.
     fn confirm_at_each_renewal(&self) -> Call {
         let confirmations = self
             .held_guard()
@@ -148,7 +151,7 @@ impl GuardHandle {
         Call::none(async move { Ok(confirmations?.await) })
     }
 
-    /// `name` is that of one of the locks.
+    /// Creates a fence for the lock `name`, which must be one of this guard's locks.
     fn fence(&self, name: &str, destination: Destination<'_>) -> Outcome<FenceHandle> {
         destination.fence(|objects| match &*self.held_guard()? {
             AnyGuard::Multi(guard) => Ok(guard.fence(name, objects).expect("Python has checked")),
@@ -156,17 +159,19 @@ impl GuardHandle {
         })
     }
 
-    /// With `by_default`, an earlier mark stays, because the program's own reason says more than ours.
+    /// Marks the work as failed or interrupted. With `by_default`, an earlier mark is kept, because
+    /// the program's own reason is more informative than ours.
     fn mark(&self, has_failed: bool, reason: &Bound<'_, PyString>, by_default: bool) {
         if let Ok(hold) = self.hold.get() {
             hold.mark(has_failed, &reason.to_string_lossy(), by_default);
         }
     }
 
-    /// Gives the lease up now. The release begins when the call is waited for, so that operations
-    /// which were started before it go first, or else when the call is cancelled.
+    /// Gives the lease up immediately, and returns a call that releases it.
     ///
-    /// The outcome says whether the store has confirmed it. With `quietly`, it is never a failure.
+    /// The release only starts when the call is waited for or cancelled, so that operations started
+    /// earlier go first. The outcome is whether the store confirmed the release. With `quietly`,
+    /// the outcome is never a failure.
     fn release(&self, quietly: bool) -> Call {
         let (watch, lease) = (self.lease.watch(), self.lease.clone());
         lease.give_up();
@@ -187,7 +192,8 @@ impl GuardHandle {
         Call::new(release.map(move |result| if quietly { result.or(Ok(false)) } else { result }))
     }
 
-    /// Only for the guard of a plain lock. Returns `None` while another call is using the guard.
+    /// Detaches the guard, which must be for a plain lock. Returns `None` while another call is
+    /// using the guard.
     fn detach(&self) -> Outcome<Option<Call>> {
         Outcome::of(|| {
             let mut slot = lock(&self.hold.get()?.guard);
@@ -239,7 +245,8 @@ impl Drop for Hold {
     }
 }
 
-/// For a program that wrote `store.lock(name).acquire()`, and believes that it holds the lock.
+/// Returns the warning for a program that wrote `store.lock(name).acquire()` and believes it still
+/// holds the lock.
 #[pyfunction]
 pub(crate) fn drop_warning(name: &str) -> String {
     format!(
@@ -248,7 +255,7 @@ pub(crate) fn drop_warning(name: &str) -> String {
     )
 }
 
-/// A release that the program has asked for. Dropping it begins the release too.
+/// A release that the program has requested. Dropping this also starts the release.
 struct PendingRelease(Option<Arc<AnyGuard>>);
 
 impl PendingRelease {

@@ -1,4 +1,4 @@
-//! A stream of the library, of which each call takes one item.
+//! Exposes a library stream to Python, one item per call.
 
 use std::sync::Arc;
 
@@ -14,16 +14,16 @@ use crate::values::to_json;
 
 #[pyclass(frozen)]
 pub(crate) struct ItemsHandle {
-    /// Several threads or tasks can ask for the next item at once. The mutex makes them take turns.
+    /// Several threads or tasks can ask for the next item at once, so a mutex serializes them.
     source: ForkLocal<Arc<Mutex<Source>>>,
 }
 
-/// JSON text, or an error that does not end the stream.
+/// JSON text, or an error. An error doesn't end the stream.
 type Item = Result<String>;
 
 struct Source {
     fresh: BoxStream<'static, Item>,
-    /// The items whose readers were cancelled. They come first.
+    /// Items put back by cancelled calls. These are delivered before `fresh` items.
     returned: mpsc::UnboundedReceiver<Item>,
     return_to: mpsc::UnboundedSender<Item>,
 }
@@ -45,7 +45,8 @@ impl ItemsHandle {
 
 #[pymethods]
 impl ItemsHandle {
-    /// The outcome is `None` after the last item. Cancelling the call puts its item back.
+    /// Takes the next item. The outcome is `None` at the end of the stream. Cancelling the call
+    /// puts its item back.
     fn next(&self) -> Call {
         Call::with_output(self.source.run(async |source| {
             let Source { fresh, returned, return_to } = &mut *source.lock().await;

@@ -1,19 +1,19 @@
-//! Observes a lease, without keeping it alive.
+//! Observes a lease without keeping it alive.
 //!
-//! A Python guard or run must still answer `is_held` and `loss` after the library's object has gone.
+//! A Python guard or run must still report `is_held` and `loss` after the library's object is gone.
 //!
-//! The program *gives a lease up* by releasing, detaching or dropping it, which is not the same as its
-//! end:
+//! The program *gives a lease up* by releasing, detaching or dropping it. We track that separately
+//! from whether the lease has ended:
 //!
 //! | given up | lease | meaning |
 //! | --- | --- | --- |
 //! | no | held | the program holds the lock |
-//! | no | lost | the program has yet to release the guard, which raises `Lost` |
-//! | no | released | *ended early*: a shutdown has released the lock |
+//! | no | lost | the program hasn't released the guard yet, and doing so raises `Lost` |
+//! | no | released | *ended early*: a store shutdown released the lock |
 //! | yes | any | the program is done with the lease, or this process is a forked child |
 //!
-//! To the library, an early end is an ordinary release. But the program's `with` block went on without
-//! the lock, so we report it as `Lost`.
+//! The library treats an early end as an ordinary release. We report it as `Lost`, because the
+//! program's `with` block kept running without the lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,17 +25,17 @@ use crate::calls::call::Call;
 use crate::failure::{Failure, Result};
 use crate::forks::ForkLocal;
 
-/// Whether the interpreter is releasing all locks because it exits.
+/// Whether the interpreter is exiting and releasing all locks.
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
-/// From now on, a lease that ends early does not count as lost. A callback of `on_lost` often ends
-/// the process with an error, and would do that to a program that has finished in good order.
+/// Stops treating leases that end early as lost. `on_lost` callbacks often exit the process with an
+/// error, which would make a program fail although it finished normally.
 #[pyfunction]
 pub(crate) fn begin_exit() {
     IS_EXITING.store(true, Ordering::SeqCst);
 }
 
-/// Tells the library that the caller keeps `leases` while it waits for `call`.
+/// Tells the library that the caller holds `leases` while it waits for `call`.
 #[pyfunction]
 pub(crate) fn hold_during(call: &Call, leases: Vec<LeaseHandle>) {
     let watches = leases.iter().filter_map(|lease| lease.watch.get().ok());
@@ -45,11 +45,11 @@ pub(crate) fn hold_during(call: &Call, leases: Vec<LeaseHandle>) {
 #[pyclass(frozen, from_py_object)]
 #[derive(Clone)]
 pub(crate) struct LeaseHandle {
-    /// What error messages call the lease, such as "the lease of etl/nightly".
+    /// How error messages refer to the lease, such as "the lease of etl/nightly".
     #[pyo3(get)]
     pub(super) description: String,
-    /// A forked child must not read this. Its copy would say "held" until the lease expires, even
-    /// after the parent has released it.
+    /// Fork-local because a child's copy would report "held" until the lease expired, even after
+    /// the parent had released it.
     watch: Arc<ForkLocal<LeaseWatch>>,
     is_given_up: Arc<AtomicBool>,
 }
@@ -60,8 +60,8 @@ impl LeaseHandle {
         Self { description, watch, is_given_up: Arc::default() }
     }
 
-    /// Notes that the program is about to end the lease itself, so that this is not taken for an
-    /// early end. Call it before the library's object is released or dropped.
+    /// Records that the program is about to end the lease itself, so that this isn't mistaken for
+    /// an early end. Must be called before the library's object is released or dropped.
     pub(super) fn give_up(&self) {
         if !self.is_released() {
             self.is_given_up.store(true, Ordering::SeqCst);
@@ -76,7 +76,7 @@ impl LeaseHandle {
         self.is_released() && !self.is_given_up()
     }
 
-    /// Returns `None` in a forked child.
+    /// Returns the lease's phase, or `None` in a forked child.
     fn phase(&self) -> Option<LeasePhase> {
         self.watch.get().ok().map(|watch| watch.status().phase)
     }
@@ -99,7 +99,8 @@ impl LeaseHandle {
         self.phase() == Some(LeasePhase::AtRisk)
     }
 
-    /// Whether the lease has ended without being lost, at the program's request or not.
+    /// Whether the lease ended without being lost, regardless of whether the program asked for
+    /// that.
     #[getter]
     fn is_released(&self) -> bool {
         self.phase() == Some(LeasePhase::Released)
@@ -110,13 +111,14 @@ impl LeaseHandle {
         self.is_given_up.load(Ordering::SeqCst) || self.is_of_parent()
     }
 
-    /// Whether the lease is held, and the program has not begun to release it.
+    /// Whether the lease is held and the program hasn't started to release it.
     #[getter]
     pub(super) fn is_in_use(&self) -> bool {
         !self.is_given_up() && self.is_held()
     }
 
-    /// Why the lease has ended without the program's request: it was lost, or has ended early.
+    /// Returns why the lease ended, if it was lost or ended early rather than at the program's
+    /// request.
     #[getter]
     fn loss(&self) -> Option<String> {
         if let LeasePhase::Lost(reason) = self.phase()? {
@@ -126,7 +128,7 @@ impl LeaseHandle {
         is_unwanted.then(|| "the store was shut down".to_owned())
     }
 
-    /// The failure of an attempt to use the lease after its end, or in a forked child.
+    /// Returns the failure for using the lease after it has ended, or in a forked child.
     pub(super) fn not_held(&self) -> Failure {
         match self.phase() {
             Some(LeasePhase::Lost(reason)) => Failure::lost(&reason),
@@ -136,7 +138,7 @@ impl LeaseHandle {
         }
     }
 
-    /// Waits for the end of the lease. The outcome is its `loss`.
+    /// Waits for the lease to end. The outcome is its `loss`.
     fn ended(&self) -> Call {
         let lease = self.clone();
         Call::json(async move {
@@ -145,7 +147,7 @@ impl LeaseHandle {
         })
     }
 
-    /// The outcome is true when the lease is at risk, or false when it has ended.
+    /// Waits until the lease is at risk (the outcome is true) or has ended (false).
     fn at_risk(&self) -> Call {
         let watch = self.watch();
         Call::new(async move {

@@ -1,4 +1,5 @@
-//! A lock of any kind. Python makes a new handle for each call, which sends no request.
+//! The handle for a lock of any kind. Python builds a new one for each call, and building one sends
+//! no request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +23,13 @@ use crate::values::{Seconds, to_json};
 
 #[pyclass(frozen)]
 pub(crate) struct LockHandle {
-    /// For several locks, their names with commas between them.
+    /// For several locks, their comma-separated names.
     name: String,
     lock: ForkLocal<Arc<AnyLock>>,
 }
 
 enum AnyLock {
-    /// A plain lock, one side of a read-write lock, or permits of a semaphore.
+    /// A plain lock, one side of a read-write lock, or semaphore permits.
     Single(Lock),
     Multi(MultiLock),
     Quorum(QuorumLock),
@@ -36,7 +37,8 @@ enum AnyLock {
 }
 
 impl AnyLock {
-    /// The lock with the one record of this lock. Python does not ask the other kinds for it.
+    /// Returns the underlying `Lock` of a kind that has a single record. Python never triggers this
+    /// for the other kinds.
     fn single(&self) -> Lock {
         match self {
             Self::Single(lock) => lock.clone(),
@@ -53,7 +55,7 @@ impl AnyLock {
 
 #[pymethods]
 impl LockHandle {
-    /// `kind` is the name of the method of `Store` that makes such a lock, or "quorum".
+    /// `kind` is the name of the `Store` method that creates this kind of lock, or "quorum".
     #[staticmethod]
     fn build(
         kind: &str,
@@ -87,7 +89,7 @@ impl LockHandle {
         })
     }
 
-    /// A `timeout` of zero does not wait, and `None` waits forever.
+    /// Acquires the lock. A zero `timeout` doesn't wait, and `None` waits forever.
     fn acquire(&self, timeout: Option<Seconds>) -> Call {
         let (name, timeout) = (self.name.clone(), timeout.map(Duration::from));
         Call::with_output(self.lock.run(async move |lock| {

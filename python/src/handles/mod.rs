@@ -1,7 +1,7 @@
-//! The library's objects, as the package's Python classes hold them.
+//! Handles through which the package's Python classes hold the library's objects.
 //!
-//! Those classes have the docstrings and check the arguments, as `leaselock/_guard.py` does for `guard.rs`.
-//! A method that waits returns a `Call`.
+//! Docstrings and argument checks live in the Python classes: for example, `leaselock/_guard.py`
+//! wraps `guard.rs`. Any method that has to wait returns a `Call`.
 
 mod any_guard;
 mod credentials;

@@ -1,4 +1,4 @@
-//! The program's own objects, without a lock.
+//! Reads and writes the program's own objects, without a lock.
 
 use std::sync::Mutex;
 
@@ -36,8 +36,11 @@ impl ObjectsHandle {
         Call::none(self.objects.run(async |objects| objects.put_new(path, data).await))
     }
 
-    /// The outcome is a [`PausedUpdate`] whenever the program's function is needed, so that Python can
-    /// call that on whatever thread suits it. In the end it is what was written, if anything.
+    /// Starts a read-modify-write of `path`.
+    ///
+    /// Whenever the program's function has to run, the outcome is a [`PausedUpdate`], so that
+    /// Python can call the function on any thread it likes. The final outcome is the content that
+    /// was written, if any.
     fn update(&self, path: String) -> Call {
         let (pause, pauses) = mpsc::unbounded_channel();
         let change = move |old: Option<&Bytes>| {
@@ -56,7 +59,7 @@ struct Update {
     pauses: mpsc::UnboundedReceiver<Pause>,
 }
 
-/// The update has read `old`, and waits for the new content.
+/// A point at which the update has read `old` and is waiting for the new content.
 struct Pause {
     old: Option<Bytes>,
     reply_to: oneshot::Sender<Option<Bytes>>,
@@ -81,7 +84,7 @@ impl Update {
     }
 }
 
-/// An update that writes nothing unless it is resumed.
+/// An update that's waiting for its new content. It writes nothing unless it's resumed.
 #[pyclass(frozen)]
 pub(crate) struct PausedUpdate {
     old: Option<Bytes>,
@@ -95,7 +98,8 @@ impl PausedUpdate {
         self.old.as_deref()
     }
 
-    /// Goes on as `ObjectsHandle.update`. Python calls it at most once.
+    /// Continues the update, with the same outcomes as `ObjectsHandle.update`. Python calls this at
+    /// most once.
     fn resume(&self, new: Option<&[u8]>) -> Call {
         let new = new.map(Bytes::copy_from_slice);
         let rest = self.rest.get().map(|rest| lock(rest).take().expect("it is resumed once"));

@@ -1,4 +1,5 @@
-//! A key of work that runs once. Python makes a new handle for each call, which sends no request.
+//! The handle for a `once` key. Python builds a new one for each call, and building one sends no
+//! request.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(crate) struct OnceHandle {
 
 #[pymethods]
 impl OnceHandle {
-    /// `schedule` has the text of a schedule, and its time zone.
+    /// `schedule` is the schedule's text and its time zone.
     #[staticmethod]
     fn build(
         store: &StoreHandle,
@@ -44,17 +45,18 @@ impl OnceHandle {
             set_given!(once: retention(options.retention.map(Duration::from)));
             set_given!(once: retry_after(options.retry_after.map(Duration::from)));
             set_given!(once: record_timeout(options.record_timeout.map(Duration::from)));
-            // Python checks the key. It adds its own words for a missing value, and knows which parts
-            // the decorator has escaped.
+            // Python validates the key, because it also checks for Python's own words for a missing
+            // value, and knows which parts the decorator escaped.
             let once = once.options(lock_options).trust_key(true);
             Ok(Self { parts: ForkLocal::new("the key", (store, once)) })
         })
     }
 
-    /// The outcome is a `RunHandle`. If the work has succeeded before, it is a tuple of two JSON texts,
-    /// which describe that run and its result. The second is a `Failure` if the result is missing.
+    /// Claims the key. The outcome is a `RunHandle`, unless the work has already succeeded. In that
+    /// case it's a tuple of two JSON strings: the earlier run and its result. If the result is
+    /// missing, the second element is a `Failure`.
     ///
-    /// The fingerprint is either `request_bytes` or `request_json`.
+    /// The fingerprint is passed as either `request_bytes` or `request_json`.
     fn claim(
         &self,
         timeout: Option<Seconds>,

@@ -1,7 +1,7 @@
-//! The options of locks, keys and batches.
+//! Options for locks, keys and batches.
 //!
-//! An option that is not set keeps its default, so the defaults and the valid ranges exist only in the
-//! library.
+//! An unset option keeps the library's default, so defaults and valid ranges are defined only in
+//! the library.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use crate::calls::events::Listener;
 use crate::values::{JsonPayload, Seconds, set_given, to_json};
 
-/// Python sets the options as attributes, under the names that its users know.
+/// Python sets the options as attributes, using their public Python names.
 #[pyclass(set_all)]
 #[derive(Default)]
 pub(crate) struct OptionsHandle {
@@ -30,7 +30,7 @@ pub(crate) struct OptionsHandle {
     /// The minimum and maximum polling interval.
     polling: Option<(Seconds, Seconds)>,
 
-    // The library takes these in other ways than by `LockOptions`.
+    // These options aren't part of `LockOptions`, and are passed to the library separately.
     pub(super) permits: Option<u32>,
     pub(super) retention: Option<Seconds>,
     pub(super) max_attempts: Option<u32>,
@@ -48,7 +48,8 @@ impl OptionsHandle {
 }
 
 impl OptionsHandle {
-    /// `dead_if` is the listener that says whether a holder is dead.
+    /// Builds the library's `LockOptions`. `dead_if` is the number of the listener that decides
+    /// whether a holder is dead.
     pub(super) fn for_library(&self, dead_if: Option<u64>) -> LockOptions {
         let mut options = LockOptions::new();
         options.ttl = self.ttl.map(Duration::from);
@@ -68,25 +69,27 @@ impl OptionsHandle {
 
         let Some(number) = dead_if else { return options };
         let listener = Listener(number);
-        // A wrong "dead" gives the lock two holders, so no answer at all means "alive".
+        // Treat no answer as "alive", because a wrong "dead" would give the lock two holders.
         options.dead_if(move |holder| {
             listener.ask(to_json(holder)).map(|answer| answer.is_ok_and(|json| json == "true"))
         })
     }
 }
 
-/// The minimum and maximum interval of the library's default polling, or of its fast one, in seconds.
+/// Returns the minimum and maximum interval, in seconds, of the library's default or fast polling
+/// policy.
 #[pyfunction]
 pub(crate) fn polling_bounds(is_fast: bool) -> (f64, f64) {
     let (shortest, longest) = if is_fast { PollPolicy::fast() } else { PollPolicy::new() }.bounds();
     (shortest.as_secs_f64(), longest.as_secs_f64())
 }
 
-/// The arguments of `break_lease` and `forget`, from `operator_request` in `leaselock/_arguments.py`.
+/// The arguments to `break_lease` and `forget`, built by `operator_request` in
+/// `leaselock/_arguments.py`.
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct OperatorRequest {
-    /// `None` applies to any token.
+    /// The expected fencing token. `None` matches any token.
     expect: Option<u64>,
     reason: Option<String>,
     by: Option<String>,

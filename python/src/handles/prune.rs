@@ -1,4 +1,4 @@
-//! `Store.prune`, and its counts while it runs.
+//! `Store.prune` and its progress counts.
 
 use leaselock::prune::{PruneOptions, PruneProgress};
 use pyo3::prelude::*;
@@ -25,7 +25,7 @@ impl ProgressHandle {
         Outcome::of(|| Ok(to_json(self.progress.get()?.report())))
     }
 
-    /// Prunes `store`, and shows the counts in this handle.
+    /// Prunes `store`, reporting progress through this handle.
     fn prune(
         &self,
         store: &StoreHandle,
@@ -40,7 +40,8 @@ impl ProgressHandle {
         set_given!(options: older_than(older_than.map(Into::into)));
         Call::json(async move {
             let report = store?.prune(&prefix, &options.progress(&progress?)).await?;
-            // A nightly job rarely looks at the result, and would never notice that nothing goes.
+            // Report an unfit store as an error. A nightly job rarely looks at the result, and
+            // would never notice that nothing is being deleted.
             match report.unfit {
                 Some(unfit) => Err(unfit.into()),
                 None => Ok(report),

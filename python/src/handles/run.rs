@@ -1,11 +1,11 @@
-//! One attempt at work that runs once.
+//! The handle for one attempt at `once` work.
 //!
-//! A run holds the lease of its key. `finish` records a success, after which the work never runs
-//! again. `end` only releases the lease, and so does dropping the handle.
+//! A run holds its key's lease. `finish` records a success, after which the work never runs again.
+//! `end` only releases the lease, as does dropping the handle.
 //!
-//! A cancellation can come between the store's grant and the work. That must not count as an attempt,
-//! or a key with `max_attempts=1` would be given up although its work never ran. So a run is released
-//! as unused until `has_begun` is set.
+//! A cancellation can arrive after the store grants the lease but before the work starts. That must
+//! not count as an attempt, or a key with `max_attempts=1` would be given up although its work
+//! never ran. Until `has_begun` is set, a run is therefore released as unused.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -36,28 +36,29 @@ pub(crate) struct RunHandle {
     token: u64,
     #[pyo3(get)]
     attempt: u32,
-    /// Its start and its end in RFC 3339.
+    /// The period's start and end, in RFC 3339 format.
     #[pyo3(get)]
     period: Option<(String, String)>,
     #[pyo3(get)]
     missed_periods: u32,
-    /// As JSON.
+    /// The previous holder, as JSON.
     #[pyo3(get)]
     previous: String,
 }
 
 struct State {
-    /// Empty once the run has ended.
+    /// `None` once the run has ended.
     run: Mutex<Option<Run>>,
     has_begun: AtomicBool,
-    /// Set by `finish`. It is shared, because the exit may have to wait for it after its caller.
+    /// The future that records the success, set by `finish`. Shared because the exit handler may
+    /// have to wait for it after the original caller has gone.
     recording: OnceLock<Shared<BoxFuture<'static, leaselock::Result<()>>>>,
     lease: LeaseHandle,
     store: Store,
 }
 
 impl RunHandle {
-    /// The output of a claim. Undoing it ends the run, unless that has been done.
+    /// Builds the output of a claim. Undoing it ends the run, if it hasn't ended already.
     pub(super) fn output(store: Store, key: String, run: Run) -> Output {
         let guard = run.guard();
         let lease = LeaseHandle::new(format!("the run of {key}"), guard.watch());
@@ -78,7 +79,8 @@ impl RunHandle {
         Output::new(handle).undone_by(move || shared.discard())
     }
 
-    /// Applies `read` to the run, unless that has ended or belongs to the parent process.
+    /// Applies `read` to the run. Returns `None` if the run has ended or belongs to the parent
+    /// process.
     fn read<T>(&self, read: impl FnOnce(&Run) -> T) -> Option<T> {
         lock(&self.state.get().ok()?.run).as_ref().map(read)
     }
@@ -91,8 +93,8 @@ impl RunHandle {
         self.state.get().is_ok_and(|state| state.has_begun.load(Ordering::SeqCst))
     }
 
-    // This is an attribute because Python can raise a cancellation after any call, but not after an
-    // assignment.
+    // A setter rather than a method, because Python can raise a cancellation after any call, but
+    // not after an assignment.
     #[setter]
     fn set_has_begun(&self, has_begun: bool) {
         if let Ok(state) = self.state.get() {
@@ -110,8 +112,10 @@ impl RunHandle {
         self.read(|run| any_guard::mark(run.guard(), has_failed, &reason));
     }
 
-    /// Begins to record the success, which nothing stops after that. `text` is the result as JSON, or
-    /// without `has_result` the reason why there is none. Returns false if the run had ended.
+    /// Starts recording the success, which can't be cancelled afterwards. Returns false if the run
+    /// had already ended.
+    ///
+    /// `text` is the JSON result if `has_result` is true, and otherwise says why there's no result.
     fn finish(&self, has_result: bool, text: &Bound<'_, PyString>) -> bool {
         let text = text.to_string_lossy().into_owned();
         let Ok(state) = self.state.get() else { return false };
@@ -121,8 +125,8 @@ impl RunHandle {
             let result = if has_result { Ok(text.as_str()) } else { Err(text.clone()) };
             run.record(result).await.outcome
         };
-        // The first poll begins the write. Without it, a caller that is cancelled now would drop the
-        // run unrecorded, and the next caller would do the work again.
+        // Poll once to start the write. Otherwise, a caller cancelled at this point would drop the
+        // run unrecorded, and the next caller would repeat the work.
         state.recording.get_or_init(|| record.boxed().shared()).clone().now_or_never();
         true
     }
@@ -134,11 +138,11 @@ impl RunHandle {
         Call::none(async move { Ok(recording?.await?) })
     }
 
-    /// Releases the lease, so that the work can run again. It does nothing if the run has ended. The
-    /// first poll begins the release, and after that nothing stops it.
+    /// Releases the lease so that the work can run again. Does nothing if the run has already
+    /// ended. The release starts on the first poll, and can't be cancelled afterwards.
     ///
-    /// With a `failure`, the history shows the run as failed for that reason. Otherwise the store keeps
-    /// the `output`. With `quietly`, the outcome is never a failure.
+    /// If `failure` is given, the history shows the run as failed for that reason. Otherwise the
+    /// store keeps `output`. With `quietly`, the call's outcome is never a failure.
     fn end(&self, failure: Option<String>, output: Option<String>, quietly: bool) -> Call {
         let state = self.state.get().cloned();
         let key = self.key.clone();
@@ -152,7 +156,8 @@ impl RunHandle {
                 (None, None) => run.abandon().await,
             };
             match ended {
-                // After a loss the work can run again too, which is all that the caller wants.
+                // Ignore a lost lease. The work can run again anyway, which is all the caller
+                // wants.
                 Err(error) if !quietly && error.loss_reason().is_none() => Err(error.into()),
                 _ => Ok(()),
             }
@@ -161,7 +166,7 @@ impl RunHandle {
 }
 
 impl State {
-    /// Moves the run out in order to end it. Only the first caller gets it.
+    /// Takes the run so that it can be ended. Only the first caller gets it.
     fn take_run(&self) -> Option<Run> {
         self.lease.give_up();
         lock(&self.run).take()
@@ -171,7 +176,7 @@ impl State {
         if let Some(run) = self.take_run()
             && !self.has_begun.load(Ordering::SeqCst)
         {
-            // The call starts the release. Its future would only report the outcome.
+            // Calling `release_unused` starts the release. Its future only reports the outcome.
             drop(run.release_unused());
         }
     }

@@ -1,4 +1,4 @@
-//! An open store, and its calls that concern no single lock.
+//! The handle for an open store, with the operations that aren't tied to a single lock.
 
 use std::env;
 use std::ffi::OsString;
@@ -22,13 +22,13 @@ use crate::values::{Pairs, Seconds, set_given};
 #[pyclass(frozen)]
 pub(crate) struct StoreHandle {
     pub(super) store: ForkLocal<Store>,
-    /// It is free of credentials and options.
+    /// The store's URL, without credentials or options.
     #[pyo3(get)]
     url: String,
-    /// The environment at `open`. A forked child or a copy opens the store again with these variables, because the
-    /// current ones may name another server.
+    /// The environment at the time of `open`. A forked child or a copy reopens the store with these
+    /// variables, because the current ones may point to another server.
     variables: Vec<(OsString, OsString)>,
-    /// The store's [`Store::address_digest`]. It is kept here because a forked child cannot use `store`.
+    /// The store's [`Store::address_digest`], cached because a forked child can't use `store`.
     address: Option<u64>,
 }
 
@@ -52,10 +52,12 @@ impl StoreHandle {
 
 #[pymethods]
 impl StoreHandle {
-    /// `provider` has the id of the program's function for credentials, and its listener.
+    /// Opens a store. `provider` is the id of the program's credential function, and its listener's
+    /// number.
     ///
-    /// A forked child or a copy passes the handle of its `original`. It then gets a store at the same address
-    /// or an error, because elsewhere it could acquire the locks that are held on the original.
+    /// A forked child or a copy passes the `original` handle, and gets either a store at the same
+    /// address or an error. At a different address, it could acquire locks that are held in the
+    /// original store.
     #[staticmethod]
     fn open(
         url: &str,
@@ -81,7 +83,7 @@ impl StoreHandle {
         }
         Call::new(async move {
             let opened = Self::new(builder.open().await?, variables);
-            // The variables are the same, but a profile or a symbolic link may have changed.
+            // The variables are the same, but a profile or symbolic link may have changed.
             if original_address.is_some() && opened.address != original_address {
                 return Err(address_has_changed(&opened.url).into());
             }
@@ -95,8 +97,8 @@ impl StoreHandle {
         Call::none(async move { Ok(join_all(stores?.iter().map(Store::shutdown)).await) })
     }
 
-    /// Waits until cancelled acquisitions of this name have undone their writes. All kinds of locks and
-    /// keys with one name have the same record, so a plain lock serves for each.
+    /// Waits until cancelled acquisitions of `name` have undone their writes. Locks of every kind
+    /// and keys share one record per name, so flushing a plain lock covers them all.
     fn flush(&self, name: String) -> Call {
         Call::none(self.store.run(async move |store| store.lock(&name).flush().map(Ok).await))
     }
@@ -114,7 +116,7 @@ impl StoreHandle {
     }
 
     fn list(&self, prefix: &str, since: Option<Seconds>, only_keys: bool) -> Outcome<ItemsHandle> {
-        // An unreadable record has no kind, and may be a key.
+        // An unreadable record has no kind. Include it, because it may be a key.
         let is_wanted = move |kind| !only_keys || matches!(kind, Some(Kind::Once) | None);
         Outcome::of(|| {
             let records = self.listing(prefix, since)?.records();

@@ -1,4 +1,4 @@
-//! The fake store of `leaselock.testing`.
+//! The handle behind the fake store in `leaselock.testing`.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ pub(crate) struct FakeHandle {
 
 #[pymethods]
 impl FakeHandle {
-    /// A new fake, the store of the code under test, and that of the other process.
+    /// Returns a new fake, the store for the code under test, and the store for the simulated other
+    /// process.
     #[staticmethod]
     fn build(skip_waits: bool) -> Outcome<(Self, StoreHandle, StoreHandle)> {
         Outcome::of(|| {

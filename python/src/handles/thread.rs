@@ -1,7 +1,8 @@
-//! Identifies a thread, for `leaselock/_caller.py`.
+//! Thread identity for `leaselock/_caller.py`.
 //!
-//! Python's own means would not do. It gives the id of a thread that has ended to the next one, which
-//! would then inherit its holds. And gevent replaces both the ids and `threading.local`.
+//! Python's own mechanisms aren't reliable enough. It reuses the id of a finished thread, so a new
+//! thread would inherit the old one's holds. And gevent replaces both thread ids and
+//! `threading.local`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,7 +12,7 @@ use pyo3::prelude::*;
 #[pyclass(frozen)]
 #[derive(Default)]
 pub(crate) struct ThreadHandle {
-    /// No other thread of this process ever has it.
+    /// Unique to this thread, and never reused within the process.
     #[pyo3(get)]
     number: u64,
     thread: Weak<u64>,
@@ -19,13 +20,13 @@ pub(crate) struct ThreadHandle {
 
 #[pymethods]
 impl ThreadHandle {
-    /// The calling thread.
+    /// Returns a handle for the calling thread.
     #[new]
     fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         thread_local!(static NUMBER: Arc<u64> = Arc::new(NEXT.fetch_add(1, Ordering::Relaxed)));
 
-        // This fails only while the thread ends.
+        // `try_with` only fails while the thread is exiting.
         let handle = NUMBER.try_with(|own| Self { number: **own, thread: Arc::downgrade(own) });
         handle.unwrap_or_default()
     }
