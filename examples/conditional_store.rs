@@ -1,5 +1,7 @@
-//! Locks on a custom storage backend: implement the four methods of `ConditionalStore`. Two processes take
-//! turns with a lock here. The program needs no async runtime of its own.
+//! Adds a custom storage backend by implementing the four methods of `ConditionalStore`.
+//!
+//! Two simulated processes then take turns holding a lock on it. The program doesn't need its own
+//! async runtime.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
@@ -13,7 +15,8 @@ use leaselock::{Store, block_on};
 
 type Reply<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// All objects by key, and the number of writes so far. That number is the version of the object.
+/// An in-memory backend: a map from key to object, and a write counter. Each write increments the
+/// counter and uses the new value as the object's version.
 #[derive(Default)]
 pub(crate) struct Table(Mutex<(BTreeMap<String, StoredObject>, u64)>);
 
@@ -23,8 +26,8 @@ impl ConditionalStore for Table {
     }
 
     // In SQL: UPDATE objects SET … WHERE key = :key AND version = :expected
-    // That finds no row for a new key. So without an expected version, use an INSERT, which
-    // fails if another writer has created the key first.
+    // An UPDATE matches no row for a new key, so use an INSERT when `expected` is `None`. The
+    // INSERT fails if another writer created the key first.
     async fn write(
         &self,
         key: &str,

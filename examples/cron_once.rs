@@ -1,5 +1,6 @@
-//! Three hosts start the same cron job, and one of them runs it:
-//! `cargo run --features schedule --example cron_once`.
+//! Three hosts start the same cron job, but only one of them runs it.
+//!
+//! Run with `cargo run --features schedule --example cron_once`.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir()?;
     let url = format!("file://{}", directory.path().display());
 
-    // Each task is one host, and opens the store itself.
+    // Each task simulates one host, so it opens its own store handle.
     let hosts = HOSTS.map(|host| tokio::spawn(cron(host, url.clone())));
     for host in hosts {
         host.await??;
@@ -22,7 +23,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// What cron starts on each host, at 03:00 in Berlin.
+/// The program that cron starts on each host at 03:00 Berlin time.
 async fn cron(host: &'static str, url: String) -> leaselock::Result<()> {
     let store = leaselock::open(url).await?;
     let schedule = Schedule::parse("0 3 * * *", Some("Europe/Berlin"))?;
@@ -38,10 +39,11 @@ async fn cron(host: &'static str, url: String) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// The job, which must succeed only once a day.
+/// Makes the backup. This is the job that must succeed only once a day.
 #[allow(clippy::disallowed_methods, reason = "the job takes real time")]
 async fn back_up(host: &str, guard: &LockGuard) -> leaselock::Result<String> {
-    // Unlike the clock, the period gives the backup the same name however late the job starts.
+    // Name the backup after the period rather than the current time, so that the name is the same
+    // however late the job starts.
     let period = guard.period().expect("the job has a schedule");
     tokio::time::sleep(Duration::from_millis(300)).await;
     Ok(format!("backup {period} made by {host}"))

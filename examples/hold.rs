@@ -1,4 +1,6 @@
-//! Two workers share one lock: `cargo run --example hold -- [STORE-URL]`.
+//! Two workers share one lock. The second waits until the first releases it.
+//!
+//! Run with `cargo run --example hold -- [STORE-URL]`.
 
 use std::time::Duration;
 

@@ -1,11 +1,16 @@
-//! A lock in an AWS Lambda handler: `cargo run --example lambda_handler -- [STORE-URL]`.
+//! Uses a lock in an AWS Lambda handler.
 //!
-//! The platform freezes a function as soon as its handler returns, and drops the event if that was a
-//! success. So the handler releases the lock on every path before it returns, and fails whenever its
-//! work was not done. `docs/tasks/functions.md` explains these rules.
+//! Run with `cargo run --example lambda_handler -- [STORE-URL]`.
 //!
-//! With the crate `lambda_runtime`, open the store once in `main`. Pass it to `handle` with the payload
-//! of each `LambdaEvent`, and with the time that is left until the deadline in its context.
+//! Lambda freezes a function as soon as its handler returns, and discards the event if the handler
+//! succeeded. The handler therefore follows two rules, which `docs/tasks/functions.md` explains:
+//!
+//! - Release the lock before returning, on every path.
+//! - Return an error whenever the work wasn't done.
+//!
+//! If you use the `lambda_runtime` crate, open the store once in `main`. For each `LambdaEvent`,
+//! call `handle` with the store, the event's payload, and the time left until the deadline in the
+//! event's context.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -14,12 +19,13 @@ use futures::FutureExt;
 use leaselock::inspect::LockState;
 use leaselock::{ErrorKind, LockGuard, Store};
 
-/// The function's time limit. After a call was killed, the next one needs time to wait out the TTL and
-/// then to work.
+/// The function timeout. If an invocation is killed, the next one needs enough time to wait out the
+/// TTL and still do the work.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
-/// The lease is renewed while the call runs, so the work may take longer than this.
+/// The lease's TTL. The work can take longer, because the lease is renewed during the invocation.
 const TTL: Duration = Duration::from_secs(10);
-/// Up to 20 s for the work, and one TTL for a release that the store does not answer.
+/// Time that we don't spend waiting for the lock: up to 20 s for the work, plus one TTL in case the
+/// store doesn't respond to the release.
 const RESERVE: Duration = Duration::from_secs(30);
 
 pub(crate) const LOCK: &str = "examples/lambda_handler";
@@ -34,7 +40,7 @@ async fn main() -> Result<(), Failure> {
     let url = std::env::args().nth(1).unwrap_or(default);
     let store = leaselock::open(&url).await?;
 
-    // The platform may deliver an event twice.
+    // Lambda can deliver the same event twice.
     for order in ["1", "2", "2"] {
         handle(&store, order, TIME_LIMIT).await?;
         println!("order {order} is in the table");
@@ -56,14 +62,17 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Handles one call. A busy lock is an error too, so that the platform retries the event. Lambda
-/// does that only twice, so give the function an on-failure destination.
+/// Handles one invocation.
+///
+/// A busy lock is reported as an error too, so that Lambda retries the event. Lambda only retries
+/// twice, so configure an on-failure destination for the function.
 pub(crate) async fn handle(store: &Store, order: &str, time_left: Duration) -> Result<(), Failure> {
     let lock = store.lock(LOCK).ttl(TTL);
     let guard = lock.acquire_timeout(time_left.saturating_sub(RESERVE)).await?;
 
-    // `with` awaits the release, also after an error. But a panic would leave the release to the
-    // background, where the platform freezes it, so we turn a panic into an error.
+    // `with` awaits the release even if the work returns an error. After a panic, though, the
+    // release would run in the background, where Lambda would freeze it. So convert panics to
+    // errors.
     let work = async |guard: &LockGuard| {
         let outcome = AssertUnwindSafe(append(store, guard, order)).catch_unwind().await;
         outcome.unwrap_or_else(|_| Err("the work has panicked".into()))
@@ -71,12 +80,12 @@ pub(crate) async fn handle(store: &Store, order: &str, time_left: Duration) -> R
     guard.with(work).await
 }
 
-/// Adds an order to the table, unless an earlier delivery of the event has done so.
+/// Adds an order to the table, unless an earlier delivery of the same event already added it.
 async fn append(store: &Store, guard: &LockGuard, order: &str) -> Result<(), Failure> {
     assert!(!order.is_empty(), "every event has an order");
     let row = order.parse::<u64>()?;
 
-    // If this call stalls and another one claims the table, the store refuses our write.
+    // If this invocation stalls and another one claims the table, the store rejects our write.
     let mut table = guard.fence(&store.objects()).claim(TABLE).await?;
     let mut rows: Vec<u64> = match table.bytes() {
         Some(json) => serde_json::from_slice(json)?,

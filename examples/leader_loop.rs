@@ -1,6 +1,9 @@
-//! Leader election with two candidates, one leader at a time, and an observer:
-//! `cargo run --example leader_loop`. An operator removes the first leader, and later shuts both
+//! Runs a leader election with two candidates and an observer.
+//!
+//! Only one candidate leads at a time. An operator removes the first leader, and later shuts both
 //! candidates down gracefully.
+//!
+//! Run with `cargo run --example leader_loop`.
 
 use std::time::Duration;
 
@@ -32,7 +35,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     });
 
-    // A service would stop on a signal instead, such as `tokio::signal::ctrl_c()`.
+    // A real service would stop on a signal instead, such as `tokio::signal::ctrl_c()`.
     let (stop, stopped) = watch::channel(());
     let ada = tokio::spawn(serve(candidate(&url, "ada").await?, stopped.clone()));
     let grace = tokio::spawn(serve(candidate(&url, "grace").await?, stopped));
@@ -40,15 +43,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let election = operator.election("orders");
     let first = leader_after(&election, None).await?;
 
-    // An operator removes the leader. It notices that at its next renewal, and campaigns again. The next
-    // leader begins only after that.
+    // An operator breaks the leader's lease. The leader notices at its next renewal and campaigns
+    // again. The next term doesn't start until the leader has noticed.
     let options = Break::force().reason("to show what happens");
     operator.lock("orders").break_lease(options).await?;
     println!("operator: removed the leader");
     leader_after(&election, Some(first)).await?;
     pause(BATCH * 3 / 2).await;
 
-    // The standby returns at once. The leader finishes its batch, and resigns.
+    // On shutdown, the standby returns immediately. The leader finishes its batch, then resigns.
     println!("operator: stops both candidates");
     stop.send(())?;
     let (ada, grace) = (ada.await??, grace.await??);
@@ -58,17 +61,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// A candidate in its own process would open the store like this.
+/// Sets up a candidate with its own store handle, as a separate process would.
 async fn candidate(url: &str, name: &'static str) -> leaselock::Result<Election> {
     let store = leaselock::open(url).await?;
     let address = Payload::from_serialize(&format!("{name}.example:8080"))?;
-    // Short, for this example. With the default, a dead leader is replaced after 30 s.
+    // Use a short TTL for this example. With the default, a dead leader is replaced after 30 s.
     let ttl = Duration::from_secs(6);
     Ok(store.election("orders").ttl(ttl).owner(name).payload(address))
 }
 
-/// Works whenever this candidate leads, until it is stopped. Returns the number of batches in its last
-/// term, or `None` if it was a standby by then.
+/// Processes batches whenever this candidate is the leader, until `stopped` fires.
+///
+/// Returns the number of batches in the final term, or `None` if the candidate was a standby when
+/// it was stopped.
 async fn serve(
     election: Election,
     mut stopped: watch::Receiver<()>,
@@ -101,7 +106,7 @@ async fn leader_after(
     }
 }
 
-/// Prints a line when the work ends, also if the library stops it after a loss.
+/// Prints a line when the work ends, even if the library drops the work because the lease was lost.
 struct ReportEnd(FencingToken);
 
 impl Drop for ReportEnd {

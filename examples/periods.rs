@@ -1,4 +1,4 @@
-//! Prints the periods of a schedule, to see what it does at a daylight saving time change.
+//! Prints a schedule's periods, for example to check how it handles a daylight saving time change.
 //!
 //! ```sh
 //! cargo run --example periods -- '30 2 * * *' Europe/Berlin 2026-03-28T00:00:00Z 2026-03-31T00:00:00Z

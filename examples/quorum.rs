@@ -1,12 +1,18 @@
-//! Workers increment a counter under a quorum lock over three stores, while one of the stores fails
-//! and recovers: `cargo run --example quorum -- [SECONDS]`.
-//!
-//! The stores are directories, and one of them becomes unreachable. With `--emulators` they are servers, and
-//! one gets SIGKILL and restarts (see `localstack/README.md`).
-//!
-//! Fails if two workers hold the lock concurrently, if an increment is lost, if a token does not increase, if
-//! the work stops without the failed store, or if a store does not take part, either at the start or after it
+//! Workers increment a counter under a quorum lock across three stores, while one store fails and
 //! recovers.
+//!
+//! Run with `cargo run --example quorum -- [SECONDS]`.
+//!
+//! By default the stores are directories, and one is made unreachable. With `--emulators` they're
+//! servers, and one is killed with SIGKILL and restarted (see `localstack/README.md`).
+//!
+//! The run fails if:
+//!
+//! - two workers hold the lock at the same time;
+//! - an increment is lost;
+//! - a token doesn't increase;
+//! - the workers make no progress while the store is down;
+//! - a store doesn't take part in the quorum, either at the start or after it recovers.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -24,9 +30,9 @@ use tokio::process::Command;
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
 const WORKERS: usize = 4;
-/// Long enough that a busy host does not cost a worker its lease.
+/// Long enough that a worker doesn't lose its lease on a busy host.
 const TTL: Duration = Duration::from_secs(10);
-/// No wait is longer, even without one of the stores.
+/// Longer than any acquisition should take, even with one store down.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::main]
@@ -52,30 +58,31 @@ async fn main() -> Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// The state that all workers share. Only the lock protects `counter`.
+/// State shared by all workers. Only the quorum lock protects `counter` against lost updates.
 #[derive(Default)]
 struct Shared {
     counter: AtomicU64,
-    /// Increments that were made under the lock.
+    /// Number of increments made while holding the lock.
     increments: AtomicU64,
     lost: AtomicU64,
-    /// Releases without the confirmation of a majority. That can happen if a store fails when only two stores
-    /// have the entry.
+    /// Number of releases that no majority confirmed. This can happen if the holder's entry is on
+    /// only two stores and one of them fails.
     unconfirmed: AtomicU64,
     failed: AtomicU64,
     stopped: AtomicBool,
 }
 
 async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
-    // The first use of a store checks that it can hold locks, which takes some seconds. On a busy machine
-    // that could use up the whole first phase below, so we get it done before we start to count.
+    // Using a store for the first time runs the store check, which takes a few seconds. On a busy
+    // machine it could take up the whole first phase below, so get it done before we start
+    // counting.
     if !all_take_part(stores).await? {
         return Ok(vec!["not all stores take part at the start".into()]);
     }
     let (checker, shared) = (ExclusionChecker::recording(), Arc::new(Shared::default()));
     let mut workers = Vec::new();
     for number in 0..WORKERS {
-        // Each worker opens the stores itself, as a separate process does.
+        // Each worker opens its own store handles, as a separate process would.
         let lock = stores.lock().await?.owner(format!("worker {number}"));
         workers.push(tokio::spawn(work(lock, checker.clone(), Arc::clone(&shared))));
     }
@@ -86,7 +93,7 @@ async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
     }
     let before = increments();
     println!("three stores: {before} increments");
-    // On a busy host, a short outage may pass without any increment, so we then try a longer one.
+    // On a busy host, a short outage may end before any increment. If so, retry with a longer one.
     let mut without = increments_during_outage(stores, &shared, time / 3).await?;
     if without == 0 {
         without = increments_during_outage(stores, &shared, ACQUIRE_TIMEOUT).await?;
@@ -116,7 +123,7 @@ async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
     Ok(violations)
 }
 
-/// Lets one store fail for `time`, and returns the number of increments that the workers made meanwhile.
+/// Takes one store down for `time`, and returns how many increments the workers made meanwhile.
 async fn increments_during_outage(stores: &Stores, shared: &Shared, time: Duration) -> Result<u64> {
     println!("now one store fails");
     let back = stores.interrupt_one(time).await?;
@@ -140,7 +147,7 @@ async fn work(lock: QuorumLock, checker: ExclusionChecker, shared: Arc<Shared>) 
             }
         };
         let hold = checker.enter(guard.token().get());
-        // Read, pause, write: a second holder at the same time would lose an increment.
+        // This read-modify-write is deliberately racy: a concurrent holder would lose an increment.
         let count = shared.counter.load(Ordering::SeqCst);
         pause(Duration::from_millis(2)).await;
         if guard.is_held() {
@@ -157,7 +164,7 @@ async fn work(lock: QuorumLock, checker: ExclusionChecker, shared: Arc<Shared>) 
     }
 }
 
-/// Whether the entry of a new holder soon is on all stores.
+/// Acquires the lock, and returns whether the new holder's entry soon appears on every store.
 async fn all_take_part(stores: &Stores) -> Result<bool> {
     let lock = stores.lock().await?;
     let guard = lock.acquire().await?;
@@ -179,13 +186,13 @@ async fn all_take_part(stores: &Stores) -> Result<bool> {
     Ok(count == 3)
 }
 
-/// Three stores, one of which can fail.
+/// Three stores, one of which can be taken down.
 enum Stores {
     Directories([Bucket; 3]),
     Emulators { scripts: PathBuf, files: PathBuf, urls: Vec<String>, prefix: String },
 }
 
-/// The first server gets SIGKILL. Its records survive that.
+/// The emulators to run. The first is the one we kill with SIGKILL, and its records survive.
 const EMULATORS: [&str; 3] = ["ministack", "minio", "azurite"];
 
 impl Stores {
@@ -195,7 +202,8 @@ impl Stores {
         Ok(Self::Directories([remote(open("a")?), remote(open("b")?), remote(open("c")?)]))
     }
 
-    /// Starts new servers for this run. `scripts` is empty or `=DIRECTORY`, the directory of the scripts.
+    /// Starts fresh servers for this run. `scripts` is the text after `--emulators`: either empty,
+    /// or `=DIRECTORY` to say where the scripts are.
     async fn on_emulators(scripts: &str, files: PathBuf) -> Result<Self> {
         let default = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("localstack");
         let scripts = scripts.strip_prefix('=').map_or(default, PathBuf::from);
@@ -243,7 +251,8 @@ impl Stores {
         Ok(Quorum::new(stores)?.lock("examples/quorum").ttl(TTL))
     }
 
-    /// Stops the first store, and starts it again after `time`. The returned task ends then.
+    /// Stops the first store, and returns a task that finishes once it has restarted the store
+    /// after `time`.
     async fn interrupt_one(&self, time: Duration) -> Result<tokio::task::JoinHandle<Result<()>>> {
         Ok(match self {
             Self::Directories(directories) => {

@@ -1,4 +1,6 @@
-//! The job of `docs/start/rust.md`: `cargo run --example report -- [--slow] [--no-wait]`.
+//! The report job from the tutorial in `docs/start/rust.md`.
+//!
+//! Run with `cargo run --example report -- [--slow] [--no-wait]`.
 
 #![allow(clippy::disallowed_methods, reason = "the job takes real time")]
 

@@ -1,12 +1,13 @@
-// Writes the JavaScript of the package into dist/. `tsc` adds the types.
+// Builds the package's JavaScript into dist/. `tsc` adds the type declarations.
 //
-// All code is in one file, because each further one costs a cold start about half a millisecond. The entry points for
-// `import` and `require` only pass its exports on, so a program that uses both has one copy of each class.
+// All the code goes in one bundle, because each extra file adds about half a millisecond to a cold start. The `import`
+// and `require` entry points just re-export from that bundle, so a program that uses both still gets one copy of each
+// class.
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { buildSync } from "esbuild";
 
-/** The files of ts/ that package.json exports. */
+/** The files in ts/ that package.json exports. */
 const entries = ["index", "testing"];
 
 process.chdir(fileURLToPath(new URL(".", import.meta.url)));
@@ -37,7 +38,8 @@ for (const entry of entries) {
     `dist/${entry}.js`,
     `"use strict";\nconst { ${names} } = require("./bundle.js").${entry};\nmodule.exports = { ${names} };\n`,
   );
-  // Node.js scans each CommonJS file that is imported for its exports. For the bundle, that would take 15 ms.
+  // Re-export from the small wrapper: Node.js scans every imported CommonJS file to find its exports, which would take
+  // 15 ms for the bundle.
   writeFileSync(`dist/${entry}.mjs`, `export { ${names} } from "./${entry}.js";\n`);
   writeFileSync(`dist/${entry}.d.mts`, `export * from "./${entry}.js";\n`);
 }

@@ -1,4 +1,4 @@
-//! Tells the linker that Node.js provides the functions of Node-API, and never to unload the addon.
+//! Sets linker flags so that Node-API symbols come from Node.js, and the addon is never unloaded.
 
 fn main() {
     napi_build::setup();

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# Builds and tests the package. LEASELOCK_ADDON is the native part (default: a new build), and LEASELOCK_COMMAND the
-# command. `python3` must find the Python package. Uses the stores in the variables of localstack/env.sh.
+# Builds and tests the Node.js package.
+#
+# LEASELOCK_ADDON is the path of the native addon (default: a fresh build), and LEASELOCK_COMMAND is the path of the
+# CLI. `python3` must be able to import the Python package. The tests use the stores that localstack/env.sh exports.
 #
 #   node/check.sh               lints the package, and tests its API and types on the oldest Node.js; needs MinIO
 #   node/check.sh --slow        tests the API on the current Node.js, and the payment service and test/hazards on both
@@ -20,7 +22,7 @@ case $mode in
         ;;
 esac
 
-# Users also build dist/, perhaps on macOS or Windows, where the host's npm has to do.
+# Users also build dist/, possibly on macOS or Windows, where we have to make do with the host's npm.
 if [[ $mode != --javascript ]] || ! command -v npm >/dev/null; then
     install_node
 fi
@@ -39,7 +41,7 @@ if [[ -z $addon ]]; then
     cargo build -p leaselock-node
     addon=${CARGO_TARGET_DIR:-$repository/target}/debug/libleaselock_node.so
 fi
-# Writing into the file would crash a process that has loaded it.
+# Replace the file rather than overwriting it in place, which would crash any process that has it loaded.
 rm -f leaselock.node
 cp "$addon" leaselock.node
 [[ $mode != --build ]] || exit 0
@@ -47,7 +49,7 @@ cp "$addon" leaselock.node
 run_tests() ( # installer-of-Node.js files…
     "$1"
     echo "-- Node.js $(node --version)"
-    # The tests mostly wait, so more of them can run at once than there are cores.
+    # The tests mostly wait, so we can run more of them at once than we have cores.
     node --test --test-concurrency=6 --test-reporter=dot "${@:2}"
 )
 

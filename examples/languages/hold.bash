@@ -1,26 +1,28 @@
 #!/usr/bin/env bash
-# Works under a lock: bash hold.bash LOCK SECONDS
+# Runs work while holding a lock. Usage: bash hold.bash LOCK SECONDS
 #
-# Needs Bash 4 and jq. A loss ends the script between two steps. Only `leaselock run` can stop a step.
+# Requires Bash 4 and jq. If the lock is lost, the script exits between steps. Only `leaselock run` can stop a step that
+# is already running.
 set -euo pipefail
 
 coproc HOLD { exec leaselock hold -- "$1"; }
-# Bash closes the originals when leaselock exits, with its last event unread.
+# Duplicate the descriptors: Bash closes the originals when leaselock exits, before we've read its last event.
 exec {events}<&"${HOLD[0]}" {requests}>&"${HOLD[1]}"
 hold=$!
 
-# After a loss, leaselock may have exited, and a write must not end the script before it reads `lost`.
-# Don't use `trap '' PIPE`: children would inherit it, and their pipelines could hang.
+# If the lock is lost, leaselock may already have exited. Catch SIGPIPE so that a write doesn't kill the script before
+# it reads the `lost` event. Don't use `trap '' PIPE`: children would inherit it, and their pipelines could hang.
 trap : PIPE
 send() { echo "$1" >&"$requests" || true; }
 
-# Reads into $line up to the event $1. Fails if the lock may be lost.
+# Reads events until the one named $1, which it leaves in $line. Fails if the lock may have been lost.
 await() {
     while read -r -u "$events" line; do
         case $(jq -r .event <<<"$line") in
             "$1") return 0 ;;
             lost | unconfirmed)
-                # No step is running, so the next holder need not wait for the end of a broken lease.
+                # No step is running, so end the lease now. Then the next holder doesn't have to wait for a broken lease
+                # to expire.
                 send "interrupt the lock was not confirmed"
                 wait "$hold" || true
                 return 1

@@ -1,6 +1,6 @@
-// Works under a lock: go run hold.go LOCK SECONDS
+// Runs work while holding a lock. Usage: go run hold.go LOCK SECONDS
 //
-// Needs Go 1.21.
+// Requires Go 1.21.
 package main
 
 import (
@@ -16,8 +16,10 @@ import (
 	"time"
 )
 
-// withLock runs work under the lock. The work must stop when its context ends.
-// Cancelling ctx ends the wait or the work's context. The lock is kept until the work returns.
+// withLock runs work while holding the named lock. The work must stop when its context is done.
+//
+// Cancelling ctx aborts the wait for the lock or, once the work has started, cancels the work's context.
+// The lock isn't released until the work returns.
 func withLock(ctx context.Context, name string, work func(ctx context.Context, token uint64) error) error {
 	// Don't use exec.CommandContext, which would kill leaselock during the work.
 	hold := exec.Command("leaselock", "hold", "--", name)
@@ -32,7 +34,7 @@ func withLock(ctx context.Context, name string, work func(ctx context.Context, t
 		Token uint64
 	}
 	events := json.NewDecoder(output)
-	// This line ends the wait, or frees the lock if it has just been acquired.
+	// On cancellation, "interrupt" aborts the wait, or releases the lock if it was just acquired.
 	stop := context.AfterFunc(ctx, func() { fmt.Fprintln(input, "interrupt cancelled") })
 	readErr := events.Decode(&line)
 	if !stop() || readErr != nil || line.Event != "held" {
@@ -49,7 +51,7 @@ func withLock(ctx context.Context, name string, work func(ctx context.Context, t
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(input, "interrupt cancelled")
 	} else if err != nil {
-		// Everyone who can read the store sees the reason, so it is only the error's type.
+		// Report only the error's type, because anyone who can read the store can see the reason.
 		fmt.Fprintf(input, "fail %T\n", err)
 	} else {
 		fmt.Fprintln(input, "release")

@@ -1,16 +1,21 @@
-//! Several processes append to the partitions of one table on an object store. With `--chaos`, some are frozen
-//! and killed: `cargo run --release --example pipeline_writers -- --writers 6 --seconds 30 --chaos`
+//! Several processes append to the partitions of one table in an object store.
 //!
-//! `--help` lists all options, such as `--store s3://bucket/prefix`.
+//! With `--chaos`, some of the processes are frozen or killed along the way:
+//! `cargo run --release --example pipeline_writers -- --writers 6 --seconds 30 --chaos`
 //!
-//! Each partition belongs to one live writer at a time. A writer acknowledges a batch of rows only after the store
-//! has confirmed that the partition was still its own. At the end, every acknowledged row must be in the table
-//! exactly once.
+//! `--help` lists the other options, such as `--store s3://bucket/prefix`.
 //!
-//! - `seats.rs` shares the partitions among the writers that are alive, with plain locks.
-//! - `writer.rs` appends to one partition behind a fence. It uses `table.rs`, and gets its rows from `source.rs`.
-//! - `unconfirmed.rs` only checks the lease before each batch, as is common. It loses rows with `--unconfirmed --chaos`.
-//! - `harness/` starts the processes, injects faults, checks the table and draws who had which partition.
+//! Each partition belongs to one live writer at a time. A writer acknowledges a batch of rows only
+//! after the store confirms that the writer still owned the partition. At the end, every
+//! acknowledged row must be in the table exactly once.
+//!
+//! - `seats.rs` uses plain locks to divide the partitions among the live writers.
+//! - `writer.rs` makes fenced appends to one partition. It reads rows from `source.rs`, and writes
+//!   them to the table defined in `table.rs`.
+//! - `unconfirmed.rs` shows the common mistake of only checking the lease before each batch. Run
+//!   with `--unconfirmed --chaos` to see it lose rows.
+//! - `harness/` starts the processes, injects faults, audits the table, and draws a timeline of
+//!   partition ownership.
 
 mod harness;
 mod seats;
@@ -31,7 +36,7 @@ use harness::process::{self, Config};
 use harness::{supervisor, timeline};
 use table::{Error, Table};
 
-// Single-threaded: the kernel kills a child when the thread that started it ends.
+// Use a single thread, because the kernel kills a writer when the thread that spawned it exits.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let done = if std::env::args().nth(1).as_deref() == Some(process::ARGUMENT) {
@@ -50,14 +55,15 @@ async fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // `{:?}` of the library's errors includes their causes.
+            // For the library's errors, `{:?}` includes the causes.
             eprintln!("pipeline_writers: {error:?}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Returns whether the table has every acknowledged row once.
+/// Runs the writers, then returns whether the audit passed. Its main check is that every
+/// acknowledged row is in the table exactly once.
 async fn run(options: &Options) -> Result<bool, Error> {
     let directory = tempfile::Builder::new().prefix("pipeline-writers-").tempdir()?;
     let local = || format!("file://{}", directory.path().display());

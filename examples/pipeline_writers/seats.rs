@@ -1,10 +1,13 @@
-//! **The part to copy** if workers share partitions: it needs only plain locks.
+//! Divides partitions among workers using only plain locks. **Copy this file** if your workers
+//! share partitions.
 //!
-//! Each worker holds a *seat*, which is the first free one of the locks `seats/0`, `seats/1` and so on. It keeps
-//! counting the seats that are held. If its own is the second of three, its *share* is the second third of the
-//! partitions, and it locks each of those. The seat of a dead worker expires, so the shares of the others grow.
+//! Each worker holds a *seat*: the first free lock among `seats/0`, `seats/1` and so on. It
+//! periodically counts the held seats to work out its *share* of the partitions. For example, the
+//! worker in the second of three held seats gets the middle third, and locks each partition in it.
+//! When a worker dies, its seat expires and the other workers' shares grow.
 //!
-//! Workers count at different moments, so two may briefly want the same partition. Its lock lets only one have it.
+//! Workers count at different times, so two may briefly want the same partition. The partition's
+//! lock ensures that only one of them gets it.
 
 #![allow(clippy::disallowed_methods, reason = "a program may use tokio's timers")]
 
@@ -34,7 +37,7 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    /// False once another worker should get the partition.
+    /// Whether the partition is still in our share. If not, another worker should get it.
     pub(crate) fn is_in_share(&self) -> bool {
         self.share.borrow().contains(&self.number)
     }
@@ -45,14 +48,15 @@ impl Worker {
         Self { store, partitions, ttl, share: watch::Sender::new(0..0) }
     }
 
-    /// Calls `work` for each partition that this worker gets. It ends only with an error, so drop it to stop.
+    /// Calls `work` for each partition that this worker locks. This only returns on error, so drop
+    /// the future to stop it.
     pub(crate) async fn run(&self, work: impl AsyncFn(Partition)) -> Result<()> {
         let partitions = (0..self.partitions).map(|number| self.serve(number, &work));
         tokio::try_join!(self.follow_seats(), try_join_all(partitions))?;
         Ok(())
     }
 
-    /// Locks the partition and works on it whenever it is in our share.
+    /// Whenever partition `number` is in our share, locks it and runs `work` on it.
     async fn serve(&self, number: u32, work: impl AsyncFn(Partition)) -> Result<()> {
         let name = format!("partitions/{number}");
         loop {
@@ -64,7 +68,8 @@ impl Worker {
         }
     }
 
-    /// Keeps our share up to date. A pause that is longer than the TTL costs us the seat, so we take another.
+    /// Keeps our share up to date. If this process stalls for longer than the TTL, we lose our seat
+    /// and take a new one.
     async fn follow_seats(&self) -> Result<()> {
         loop {
             let seat = self.take_seat().await?;
@@ -95,8 +100,9 @@ impl Worker {
             if seat.state != LockState::Held || seat.name == own_seat.name() {
                 continue;
             }
-            // A listing goes by a bucket's coarse clock, and shows a dead worker's seat as held for some seconds
-            // too long. An attempt to lock the seat succeeds after one TTL, and dropping the guard then frees it.
+            // A listing relies on the bucket's coarse clock, so it shows a dead worker's seat as
+            // held for a few seconds too long. Trying to lock the seat is quicker: it succeeds
+            // after one TTL, and dropping the guard then frees the seat.
             if self.try_lock(&seat.name).await?.is_none() {
                 workers += 1;
                 rank += u32::from(seat.name.as_str() < own_seat.name());
@@ -110,7 +116,7 @@ impl Worker {
     }
 }
 
-/// Returns `None` for an error after which we simply try again later.
+/// Converts errors that we can simply retry later into `None`.
 fn unless_temporary<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -1,5 +1,5 @@
-//! Where the rows come from. It stands for a log or queue that can redeliver what was not
-//! acknowledged.
+//! The source of the rows. It stands in for a log or queue that can redeliver unacknowledged
+//! messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ pub(crate) const ROWS: u64 = 100;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Source {
-    /// With `--chaos`: freeze this process before its next write.
+    /// Set by `--chaos` to make this process freeze before its next write.
     pub(crate) freeze: Arc<AtomicBool>,
 }
 
@@ -28,11 +28,11 @@ pub(crate) struct Rows {
     pub(crate) partition: u32,
     pub(crate) number: u64,
     pub(crate) token: FencingToken,
-    /// When a worker read them, on the clock that all processes share.
+    /// When a worker read the rows, according to the clock that all processes share.
     pub(crate) read_at: Duration,
 }
 
-/// The rows of the batch `number`, one per line. They are the same each time.
+/// Returns the rows of batch `number`, one per line. The result is deterministic.
 pub(crate) fn text(number: u64) -> String {
     (number * ROWS..(number + 1) * ROWS).map(|row| format!("{row}\n")).collect()
 }
@@ -44,7 +44,7 @@ impl Rows {
 }
 
 impl Source {
-    /// Waits for the rows of a batch.
+    /// Waits for batch `number` to arrive, and returns its rows.
     pub(crate) async fn read(&self, partition: &Partition, number: u64) -> Rows {
         sleep(Duration::from_millis(fastrand::u64(100..300))).await;
         let token = partition.guard.token();
@@ -56,7 +56,7 @@ impl Source {
         rows
     }
 
-    /// From now on the source may forget these rows.
+    /// Acknowledges the rows, which allows the source to discard them.
     pub(crate) fn acknowledge(&self, rows: Rows) {
         Event::Acknowledged(rows).report();
     }

@@ -1,4 +1,5 @@
-//! The table. Each partition has numbered batches, and a manifest that says whose batches count.
+//! The table's layout. Each partition has numbered batches, and a manifest that records which
+//! worker's batches are valid.
 
 use bytes::Bytes;
 use leaselock::FencingToken;
@@ -12,7 +13,8 @@ pub(crate) struct Table {
     pub(crate) objects: Objects,
 }
 
-/// From the batch `first` on, only batches of the worker with this token count, until the next term.
+/// One worker's tenure of a partition. From batch `first` until the start of the next term, only
+/// batches written with `token` are valid.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Term {
     pub(crate) token: FencingToken,
@@ -20,24 +22,25 @@ pub(crate) struct Term {
 }
 
 impl Term {
-    /// All terms of a manifest. A new partition has none.
+    /// Parses the terms in a manifest. A new partition has no terms.
     pub(crate) fn parse(manifest: Option<&Bytes>) -> Result<Vec<Self>, Error> {
         Ok(manifest.map(|json| serde_json::from_slice(json)).transpose()?.unwrap_or_default())
     }
 }
 
-/// The path of a partition's terms.
+/// Returns the path of a partition's manifest, which lists its terms.
 pub(crate) fn manifest(partition: u32) -> String {
     format!("table/{partition}/manifest.json")
 }
 
-/// The path of a batch. Two workers never write the same one.
+/// Returns the path of a batch. It includes the token, so two workers never write the same path.
 pub(crate) fn batch(partition: u32, token: FencingToken, number: u64) -> String {
     format!("table/{partition}/{token}/{number}")
 }
 
 impl Table {
-    /// The number after the last batch. The batches of a term have no gaps, so this is a binary search.
+    /// Returns the number that follows the last batch. Batch numbers within a term have no gaps, so
+    /// we can use a binary search.
     pub(crate) async fn end(&self, partition: u32, terms: &[Term]) -> Result<u64, Error> {
         let Some(Term { token, first: mut end }) = terms.last().copied() else { return Ok(0) };
         let mut step = 1;
@@ -48,7 +51,7 @@ impl Table {
         Ok(end)
     }
 
-    /// All batches that count, with the tokens of their workers.
+    /// Returns all valid batches in a partition, each with the token of the worker that wrote it.
     pub(crate) async fn read(&self, partition: u32) -> Result<Vec<(FencingToken, Bytes)>, Error> {
         let found = self.objects.read(manifest(partition)).await?;
         let terms = Term::parse(found.as_ref().map(Object::bytes))?;

@@ -1,11 +1,11 @@
-//! **Do not copy this.** It is the common way to write under a lease, and it can lose rows.
+//! **Do not copy this file.** It shows the common way to write under a lease, which can lose rows.
 
 use crate::seats::Partition;
 use crate::source::Source;
 use crate::table::{Error, Table, batch};
 use crate::writer::take_over;
 
-/// Does the same as [`append`](crate::writer::append), but checks the lease before each write, and not after it.
+/// Like [`append`](crate::writer::append), but checks the lease before each write instead of after.
 pub(crate) async fn append(
     table: &Table,
     partition: &Partition,

@@ -1,11 +1,13 @@
-//! **The part to copy** for fenced writes: a worker appends to its partitions of a table, while others append to theirs.
+//! Appends to one worker's partitions of a table, while other workers append to theirs. **Copy this
+//! file** if you need fenced writes.
 
 use crate::seats::Partition;
 use crate::source::Source;
 use crate::table::{Error, Table, Term, batch, manifest};
 
-/// Appends batches until another worker should get the partition. After an error, drop the partition: the next
-/// worker continues after the last batch that counts.
+/// Appends batches until the partition leaves our share.
+///
+/// On error, drop the partition. The next worker resumes after the last valid batch.
 pub(crate) async fn append(
     table: &Table,
     partition: &Partition,
@@ -14,13 +16,13 @@ pub(crate) async fn append(
     let mut number = take_over(table, partition).await?;
     while partition.is_in_share() {
         let rows = source.read(partition, number).await;
-        // This process may pause here, and write after another worker has taken over. Readers ignore such a
-        // batch.
+        // If this process stalls here, the write may land after another worker has taken over.
+        // That's safe, because readers ignore such a batch.
         table
             .objects
             .put_new(batch(partition.number, partition.guard.token(), number), rows.text())
             .await?;
-        // `Ok` proves that this batch was applied before any other worker took over. So it counts.
+        // `Ok` proves that the batch was written before any other worker took over, so it's valid.
         partition.guard.confirm().await?;
         source.acknowledge(rows);
         number += 1;
@@ -28,9 +30,10 @@ pub(crate) async fn append(
     Ok(())
 }
 
-/// Returns the number of the first batch to append. From now on, late batches of earlier workers do not count.
+/// Starts our term in the partition's manifest, and returns the first batch number to append. After
+/// this, readers ignore late batches from earlier workers.
 pub(crate) async fn take_over(table: &Table, partition: &Partition) -> Result<u64, Error> {
-    // The store refuses `put` if a later worker has claimed the manifest in the meantime.
+    // The store rejects the `put` below if a later worker claims the manifest in the meantime.
     let mut claimed =
         partition.guard.fence(&table.objects).claim(manifest(partition.number)).await?;
     let mut terms = Term::parse(claimed.bytes())?;

@@ -1,18 +1,18 @@
-// A payment service that charges once for each idempotency key, however many processes serve it.
+// A payment service that charges once per idempotency key, no matter how many processes are serving requests.
 //
 //     export LEASELOCK_STORE=s3://my-bucket/locks PROVIDER_URL=https://provider.example
 //     node payment-service.mjs
 //     curl localhost:8000/payments -H 'Idempotency-Key: order-7' --json '{"user": "ana", "cents": 999}'
 //
-// Three things work together:
+// It combines three safeguards:
 //
-// 1. `once` lets only one copy of a request reach the provider, and gives all copies the same receipt.
-// 2. `check()` keeps a process that was frozen beyond its lease from charging when it wakes up.
-// 3. The provider's own idempotency key is made from the key of the `once`. If a process dies after the charge, but
-//    before it has recorded the receipt, the next attempt calls the provider again. No lock can prevent that, but
-//    the provider recognises the key and does not charge again.
+// 1. `once` lets only one copy of a request reach the provider, and gives every copy the same receipt.
+// 2. `check()` stops a process that was frozen past its lease from charging when it resumes.
+// 3. The provider gets its own idempotency key, derived from the `once` key. If a process dies after charging but
+//    before recording the receipt, the next attempt calls the provider again. No lock can prevent that, but the
+//    provider recognises the key and doesn't charge twice.
 //
-// It needs the packages express and leaselock. node/test/payment-service.test.mjs runs it in four processes.
+// Requires the express and leaselock packages. node/test/payment-service.test.mjs runs the service in four processes.
 import { createHash } from "node:crypto";
 
 import express from "express";
@@ -24,16 +24,16 @@ if (!LEASELOCK_STORE || !PROVIDER_URL) throw new Error("set LEASELOCK_STORE and 
 const store = leaselock.open(LEASELOCK_STORE);
 
 function pay(idempotencyKey, payment) {
-  // Clients choose their keys, so two users may choose the same one.
+  // Scope the key to the user. Clients choose their own keys, so two users may pick the same one.
   const name = `payments/user-${leaselock.escape(payment.user)}/key-${leaselock.escape(idempotencyKey)}`;
   const once = store.once(name, {
-    // The same key with another amount is an error. With all of `payment`, a deployment that adds a field with a
-    // default would refuse the retries of earlier payments.
+    // Reusing a key with a different amount is an error. Don't fingerprint the whole `payment`: if a deployment added a
+    // field with a default, retries of earlier payments would be rejected.
     fingerprint: { cents: payment.cents },
     retentionMs: 30 * 24 * 60 * 60_000, // After 30 days, a repeated request is a new payment.
     ttlMs: Number(LEASE_TTL_MS), // After a crash, the next attempt waits about this long.
-    maxHoldMs: 120_000, // A provider that hangs must not keep the key busy forever.
-    timeoutMs: 10_000, // A duplicate waits this long for the receipt.
+    maxHoldMs: 120_000, // Don't let a hung provider keep the key busy forever.
+    timeoutMs: 10_000, // A duplicate request waits this long for the receipt.
   });
 
   return once.run(async ({ key, signal, check }) => {
@@ -42,23 +42,30 @@ function pay(idempotencyKey, payment) {
     check();
     const charge = await callProvider("/charges", {
       method: "POST",
-      // The key is the same in every attempt. The fencing token is not, so the provider would charge again for that.
+      // Send the key, which is the same for every attempt. The fencing token changes, so it would cause a second
+      // charge.
       headers: { "Idempotency-Key": shorten(key), "Content-Type": "application/json" },
       body: JSON.stringify({ customer: customer.id, cents: payment.cents }),
       signal,
     });
-    // An attempt that crashed has left no fingerprint, but the provider may return its charge.
+    // A crashed attempt leaves no fingerprint, but the provider may return that attempt's charge. So check the amount.
     if ("cents" in charge && charge.cents !== payment.cents) throw new ProviderError("FingerprintMismatch", charge);
     return { charge: charge.id, cents: payment.cents, paidAt: new Date().toISOString() };
   });
 }
 
-/** Providers limit the length of a key, some to 40 characters. A digest fits, and is the same in every attempt. */
+/**
+ * Hashes a key to fit providers' length limits, which can be as low as 40 characters. The digest is the same for every
+ * attempt.
+ */
 function shorten(key) {
   return createHash("sha256").update(key).digest("hex").slice(0, 32);
 }
 
-/** Its `code` is a key of `REFUSALS_BY_CODE`. It is "ProviderFailed" if we cannot tell whether the user has paid. */
+/**
+ * An error from the provider. `code` is a key of `REFUSALS_BY_CODE`, and is "ProviderFailed" if we can't tell whether
+ * the user was charged.
+ */
 class ProviderError extends Error {
   constructor(code, cause) {
     super("the request to the payment provider has failed", { cause });
@@ -74,18 +81,21 @@ async function callProvider(path, request) {
   } catch (cause) {
     throw new ProviderError("ProviderFailed", cause);
   }
-  // Only a 402 for the charge says that nothing was charged. After a 409, for example, an earlier attempt may still be
-  // in flight. If we reported that as a refusal, the client would pay again under a new key.
+  // Only a 402 response to the charge request proves that nothing was charged. After a 409, for example, an earlier
+  // attempt may still be in flight. If we reported that as declined, the client would pay again under a new key.
   const isDeclined = path === "/charges" && response.status === 402;
   throw new ProviderError(isDeclined ? "Declined" : "ProviderFailed", response.status);
 }
 
-/** The charge may or may not have happened. A retry with the same key is safe, and finds out. */
+/**
+ * The response when we don't know whether the charge happened. Retrying with the same key is safe, and resolves the
+ * doubt.
+ */
 const TRY_AGAIN = { status: 503, message: "please try again with the same key", retry: true };
 
 const REFUSALS_BY_CODE = {
   InvalidName: { status: 400, message: "the user or the key looks like a missing value" },
-  // The client can try another card under a new key, because the provider may repeat its refusal for this one.
+  // To try another card, the client should use a new key, because the provider may replay the decline for this one.
   Declined: { status: 402, message: "the provider has declined the payment" },
   Busy: { status: 409, message: "this payment is still under way", retry: true },
   ResultMissing: { status: 410, message: "this payment was made, but its receipt was not stored" },
@@ -100,7 +110,7 @@ const app = express();
 
 app.post("/payments", express.json(), async (request, response) => {
   const key = request.get("Idempotency-Key");
-  // A real service takes the user from its authentication, and not from the body.
+  // A real service would get the user from authentication, not from the request body.
   const { user, cents } = request.body ?? {};
   if (!key || typeof user !== "string" || !Number.isSafeInteger(cents) || cents <= 0) {
     response.status(400).json({ message: "send an Idempotency-Key, a user, and a positive number of cents" });
@@ -111,7 +121,7 @@ app.post("/payments", express.json(), async (request, response) => {
     response.json(await pay(key, { user, cents }));
   } catch (error) {
     const refusal = REFUSALS_BY_CODE[error.code];
-    if (!refusal) throw error; // A configuration error, such as missing credentials. It belongs in the log.
+    if (!refusal) throw error; // A configuration error, such as missing credentials. Let Express log it.
     if (refusal.retry) response.set("Retry-After", "1");
     response.status(refusal.status).json({ message: refusal.message });
   }
@@ -122,5 +132,5 @@ const server = app.listen(Number(PORT), "127.0.0.1", (error) => {
   console.log("listening on", JSON.stringify(server.address()));
 });
 
-// Without a handler, a deployment would end the payments in flight, and their keys would stay busy for the TTL.
+// Shut down gracefully. Otherwise a deployment would kill in-flight payments, leaving their keys busy for the TTL.
 process.once("SIGTERM", () => server.close());

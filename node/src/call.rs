@@ -1,9 +1,9 @@
-//! [`Call`]: a future of the library, which `ts/call.ts` turns into a promise.
+//! [`Call`] wraps a library future so that `ts/call.ts` can turn it into a promise.
 //!
-//! The library's futures only wait, while its own thread sends the requests and renews the leases.
-//! So the JavaScript thread can poll them itself, and a future's waker merely asks it to poll again.
-//! That saves a second runtime. It also lets an abort drop the future at once, so that no lock can
-//! be granted between the abort and the rejection.
+//! The library's futures only wait: its own thread sends the requests and renews the leases. The
+//! JavaScript thread can therefore poll the futures directly, and a waker just asks that thread to
+//! poll again. This avoids a second runtime. It also lets an abort drop the future immediately, so
+//! a lock can't be granted between the abort and the promise's rejection.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
@@ -20,10 +20,10 @@ use crate::errors;
 use crate::listener::{Listener, Notifier, notifier};
 use crate::thread::{self, Owned};
 
-/// How long an aborted call waits for its cleanup, which goes on in the background after that.
+/// How long an aborted call waits for its cleanup. After that, cleanup continues in the background.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Makes the JavaScript value of a result.
+/// Converts a call's result to a JavaScript value.
 type Output = Box<dyn for<'env> FnOnce(&'env Env) -> napi::Result<Unknown<'env>>>;
 
 type Work = LocalBoxFuture<'static, napi::Result<Output>>;
@@ -33,7 +33,7 @@ fn boxed<T: ToNapiValue + 'static>(work: impl Future<Output = napi::Result<T>> +
     work.map(move |result| result.map(to_output)).boxed_local()
 }
 
-/// An asynchronous operation, which does nothing until it is polled.
+/// An asynchronous operation. Like a future, it does nothing until polled.
 #[napi]
 pub struct Call {
     work: Owned<Work>,
@@ -48,15 +48,17 @@ impl Call {
         Self { work: Owned::new(boxed(work)), cleanup: None, wakeup: Arc::default() }
     }
 
-    /// A read of the store that results in JSON text, for `fromJson` in `ts/info.ts`.
+    /// Wraps a store read, and serialises its result as JSON for `fromJson` in `ts/info.ts`.
     pub(crate) fn reporting(
         read: impl Future<Output = leaselock::Result<impl Serialize>> + 'static,
     ) -> Self {
         Self::new(async move { errors::to_json(&read.await.map_err(errors::from_library)?) })
     }
 
-    /// Lets an abort wait for `cleanup`, such as `Lock::flush`. A serverless function is frozen when
-    /// it returns, and its place in a queue would then keep others from a free lock.
+    /// Makes an abort wait for `cleanup`, such as `Lock::flush`.
+    ///
+    /// This matters in a serverless function, which is frozen as soon as it returns. Its leftover
+    /// place in the queue would block other waiters even when the lock is free.
     pub(crate) fn with_cleanup(mut self, cleanup: impl Future<Output = ()> + 'static) -> Self {
         self.cleanup = Some(cleanup.boxed_local());
         self
@@ -65,19 +67,20 @@ impl Call {
 
 #[napi]
 impl Call {
-    /// Has `listener` called whenever it is time to poll, and keeps the process alive until `close`.
+    /// Registers `listener` to be called whenever the operation should be polled again. Keeps the
+    /// process alive until `close`.
     #[napi(catch_unwind)]
     pub fn listen(&self, listener: Listener<false>) {
         self.wakeup.set(Some(notifier(listener)));
     }
 
-    /// As `listen`, but lets the process end.
+    /// Like `listen`, but doesn't keep the process alive.
     #[napi(catch_unwind)]
     pub fn listen_weakly(&self, listener: Listener<true>) {
         self.wakeup.set(Some(notifier(listener)));
     }
 
-    /// Returns null while the operation is pending, and then an array with its one result.
+    /// Returns null while the operation is pending, and then its result in a one-element array.
     #[napi(catch_unwind)]
     pub fn poll<'env>(&self, env: &'env Env) -> napi::Result<Option<Vec<Unknown<'env>>>> {
         let waker = Waker::from(Arc::clone(&self.wakeup));
@@ -88,7 +91,7 @@ impl Call {
         }
     }
 
-    /// Drops the operation. From now on, `poll` says whether its cleanup is over.
+    /// Drops the operation. After this, `poll` reports whether the cleanup has finished.
     #[napi(catch_unwind)]
     pub fn cancel(&mut self) {
         let cleanup = self.cleanup.take();
@@ -101,7 +104,7 @@ impl Call {
         self.work.with(|work| *work = wait);
     }
 
-    /// Lets go of the operation and the listener, without waiting for the garbage collector.
+    /// Drops the operation and the listener now, rather than waiting for the garbage collector.
     #[napi(catch_unwind)]
     pub fn close(&mut self) {
         self.wakeup.set(None);
@@ -110,7 +113,8 @@ impl Call {
     }
 }
 
-/// Waits for a turn of the event loop. Unlike `setImmediate`, the fake timers of tests do not affect it.
+/// Waits for one turn of the event loop. Unlike `setImmediate`, this isn't affected by fake timers
+/// in tests.
 #[napi(catch_unwind)]
 pub fn next_turn() -> Call {
     let mut has_yielded = false;
@@ -124,8 +128,10 @@ pub fn next_turn() -> Call {
     }))
 }
 
-/// The library may keep a waker long after the call. The listener can therefore be taken out of it,
-/// or the process would stay alive.
+/// A waker that notifies the JavaScript listener.
+///
+/// The library may keep a waker long after the call has finished, so the listener must be
+/// removable. Otherwise it would keep the process alive.
 #[derive(Default)]
 struct Wakeup {
     notifier: Mutex<Option<Notifier>>,

@@ -1,7 +1,7 @@
-//! Gets the credentials of a store from a JavaScript function, the option `credentials`.
+//! Fetches a store's credentials from the JavaScript function in the `credentials` option.
 //!
-//! The library caches them until they expire. That matters here, because the function cannot run
-//! while the event loop is blocked, and renewals must not wait for it.
+//! The library caches credentials until they expire. That matters here, because the function can't
+//! run while the event loop is blocked, and renewals must not wait for it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,18 +22,21 @@ type Answer = Result<Credentials, CallbackError>;
 
 type Callback = dyn Fn(RefreshReason) -> BoxFuture<'static, Answer> + Send + Sync;
 
-/// A function that answers the request later. It is weak, so that it does not keep the process alive.
+/// The JavaScript function that answers a request asynchronously. The reference is weak, so it
+/// doesn't keep the process alive.
 pub(crate) type Provider =
     ThreadsafeFunction<CredentialsRequest, (), CredentialsRequest, Status, false, true>;
 
 thread_local! {
-    /// The callbacks that exist, by the ids that `ts/credentials.ts` gives to the program's functions.
+    /// Live callbacks, keyed by the id that `ts/credentials.ts` assigns to each user function.
     static CALLBACKS: RefCell<BTreeMap<String, Weak<Callback>>> =
         const { RefCell::new(BTreeMap::new()) };
 }
 
-/// The library's callback for a function. The same function gets the same callback, which is how the
-/// library knows that two stores can share their credentials and connections.
+/// Returns the library callback for the JavaScript function with this `id`.
+///
+/// The same function always maps to the same callback. That's how the library knows that two stores
+/// can share credentials and connections.
 pub(crate) fn callback_of(id: String, provider: Provider) -> Arc<Callback> {
     CALLBACKS.with_borrow_mut(|callbacks| {
         callbacks.retain(|_, callback| callback.strong_count() > 0);
@@ -49,7 +52,7 @@ pub(crate) fn callback_of(id: String, provider: Provider) -> Arc<Callback> {
 
 fn ask(provider: &Provider) -> BoxFuture<'static, Answer> {
     let (reply_to, reply) = oneshot::channel();
-    // A call that fails drops the request, which the receiver notices.
+    // If the call fails, it drops the request, which closes the channel and wakes the receiver.
     let request = CredentialsRequest { reply_to: Some(reply_to) };
     provider.call(request, ThreadsafeFunctionCallMode::NonBlocking);
 
@@ -57,7 +60,7 @@ fn ask(provider: &Provider) -> BoxFuture<'static, Answer> {
     reply.map(move |answer| answer.unwrap_or_else(unanswered)).boxed()
 }
 
-/// The library's wish for new credentials. Only the first answer counts.
+/// A request from the library for fresh credentials. Only the first answer is used.
 #[napi]
 pub struct CredentialsRequest {
     reply_to: Option<oneshot::Sender<Answer>>,
@@ -69,19 +72,19 @@ struct AwsKeys {
     access_key_id: String,
     secret_access_key: String,
     session_token: Option<String>,
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     expires_at: Option<f64>,
 }
 
 #[napi]
 impl CredentialsRequest {
-    /// Answers with the JSON text of `AwsKeys`.
+    /// Answers the request with `AwsKeys`, encoded as JSON.
     #[napi(catch_unwind)]
     pub fn resolve(&mut self, json: String) -> napi::Result<()> {
         let keys: AwsKeys = options::parse(&json)?;
         let mut credentials =
             Credentials::aws_keys(keys.access_key_id, keys.secret_access_key, keys.session_token);
-        // A time that the system cannot represent is so far away that it never comes.
+        // An expiry too far away for the system to represent is treated as no expiry.
         if let Some(end) =
             keys.expires_at.and_then(|ms| UNIX_EPOCH.checked_add(options::duration(ms)))
         {
@@ -91,7 +94,7 @@ impl CredentialsRequest {
         Ok(())
     }
 
-    /// Says why there are no credentials.
+    /// Fails the request. `message` explains why there are no credentials.
     #[napi(catch_unwind)]
     pub fn reject(&mut self, message: String) {
         self.answer(Err(message.into()));

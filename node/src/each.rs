@@ -1,4 +1,4 @@
-//! [`Each`]: a list of items that several workers share. `ts/each.ts` calls the program's work.
+//! [`Each`] shares a list of items among several workers. `ts/each.ts` calls the user's work.
 
 use std::rc::Rc;
 
@@ -13,14 +13,14 @@ use crate::once::{Attempt, AttemptOptions};
 use crate::store::Store;
 use crate::{errors, options};
 
-/// The options that `each` has beyond those of `once`.
+/// The options that `each` takes in addition to those of `once`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct BatchOptions {
     max_failures: Option<u32>,
 }
 
-/// The prefix of a batch, with its options.
+/// A batch's key prefix and options.
 #[napi]
 pub struct Each {
     each: leaselock::each::Each,
@@ -28,7 +28,7 @@ pub struct Each {
 
 #[napi]
 impl Each {
-    /// `options` is the JSON text of `EachOptions`.
+    /// Creates the handle. `options` is `EachOptions` as JSON.
     #[napi(constructor, catch_unwind)]
     pub fn new(store: &Store, prefix: String, options: String) -> napi::Result<Self> {
         let given: AttemptOptions = options::parse(&options)?;
@@ -54,7 +54,7 @@ impl Each {
         Ok(Self { each })
     }
 
-    /// Makes up to `count` workers for these items. It sends no request.
+    /// Creates up to `count` workers for `items`. Sends no requests.
     #[napi(catch_unwind)]
     pub fn start(&self, items: Vec<String>, count: u32, wait: bool) -> napi::Result<Vec<Batch>> {
         let each = self.each.clone().wait(wait);
@@ -62,7 +62,7 @@ impl Each {
         Ok(batches.into_iter().map(|batch| Batch { batch: Rc::new(Mutex::new(batch)) }).collect())
     }
 
-    /// Results in the JSON text of a `BatchInfo`, or of null.
+    /// Resolves to JSON for a `BatchInfo` or null.
     #[napi(catch_unwind)]
     pub fn inspect(&self) -> Call {
         let each = self.each.clone();
@@ -70,21 +70,21 @@ impl Each {
     }
 }
 
-/// Makes one report of those of several workers. All are JSON texts.
+/// Merges the reports of several workers into one. The inputs and the result are JSON.
 #[napi(catch_unwind)]
 pub fn merge_reports(reports: Vec<String>) -> napi::Result<String> {
     let reports: napi::Result<Vec<Report>> = reports.iter().map(|it| options::parse(it)).collect();
     errors::to_json(&reports?.into_iter().reduce(Report::merge))
 }
 
-/// An item that the caller is to run.
+/// An item that the caller has claimed and should now run.
 #[napi(object, object_from_js = false)]
 pub struct Claim {
     pub item: String,
     pub attempt: Attempt,
 }
 
-/// One worker's way through a list.
+/// One worker's progress through the list of items.
 #[napi]
 pub struct Batch {
     batch: Rc<Mutex<leaselock::each::Batch>>,
@@ -92,7 +92,7 @@ pub struct Batch {
 
 #[napi]
 impl Batch {
-    /// Results in a `Claim`, or at the end in the JSON text of the report.
+    /// Resolves to the next `Claim`, or to the report as JSON when there's nothing left to claim.
     #[napi(catch_unwind)]
     pub fn claim(&self) -> Call {
         let batch = Rc::clone(&self.batch);

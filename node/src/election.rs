@@ -1,4 +1,4 @@
-//! [`Election`]: the ways to see who leads. A campaign is the acquisition of a [`Lock`].
+//! [`Election`] reports who the leader is. Campaigning is done by acquiring a [`Lock`].
 
 use std::rc::Rc;
 use std::task::Poll;
@@ -15,7 +15,7 @@ use crate::store::Store;
 use crate::thread::Owned;
 use crate::{errors, options};
 
-/// An election of the library, with the options of this candidate.
+/// A library election, configured with this candidate's options.
 #[napi]
 pub struct Election {
     election: leaselock::election::Election,
@@ -23,26 +23,26 @@ pub struct Election {
 
 #[napi]
 impl Election {
-    /// `options` is the JSON text of the options that every primitive takes.
+    /// Creates the handle. `options` is JSON for the options common to all primitives.
     #[napi(constructor, catch_unwind)]
     pub fn new(store: &Store, name: String, options: String) -> napi::Result<Self> {
         Ok(Self { election: store.inner.election(name).options(options::lease_options(&options)?) })
     }
 
-    /// The lock whose holder leads.
+    /// Returns the lock whose holder is the leader.
     #[napi(catch_unwind)]
     pub fn lock(&self) -> Lock {
         Lock::of_election(self.election.clone())
     }
 
-    /// Results in the JSON text of the leader, or of null.
+    /// Resolves to JSON for the current leader, or for null if there is none.
     #[napi(catch_unwind)]
     pub fn leader(&self) -> Call {
         let election = self.election.clone();
         Call::reporting(async move { election.leader().await })
     }
 
-    /// Begins to poll the record.
+    /// Starts polling the election's record for leader changes.
     #[napi(catch_unwind)]
     pub fn observe(&self) -> Observer {
         Observer { changes: Rc::new(Owned::new(self.election.observe().boxed_local())) }
@@ -51,7 +51,7 @@ impl Election {
 
 type Changes = LocalBoxStream<'static, leaselock::Result<Option<Leader>>>;
 
-/// The changes of leader. The library polls for as long as their stream exists.
+/// A stream of leader changes. The library keeps polling for as long as the stream exists.
 #[napi]
 pub struct Observer {
     changes: Rc<Owned<Changes>>,
@@ -59,7 +59,8 @@ pub struct Observer {
 
 #[napi]
 impl Observer {
-    /// Results in the JSON text of the next leader or of null, and at the end in no text.
+    /// Resolves to the next leader as JSON, which is `"null"` if there is no leader. Once the
+    /// stream has ended, resolves to `None` instead.
     #[napi(catch_unwind)]
     pub fn change(&self) -> Call {
         let changes = Rc::clone(&self.changes);
@@ -72,7 +73,7 @@ impl Observer {
         })
     }
 
-    /// Stops the polling, without waiting for the garbage collector.
+    /// Stops polling now, rather than waiting for the garbage collector.
     #[napi(catch_unwind)]
     pub fn close(&self) {
         drop(self.changes.take());

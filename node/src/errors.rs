@@ -1,13 +1,13 @@
-//! Errors on their way to JavaScript.
+//! Encodes errors for JavaScript.
 //!
-//! An error of napi-rs has only a message, so ours carry JSON in it. `ts/errors.ts` makes the real
-//! error from that, with its class, its properties and the caller's stack.
+//! A napi-rs error has only a message, so we put JSON in it. `ts/errors.ts` decodes that JSON and
+//! builds the real error, with the right class, its properties and the caller's stack.
 
 use leaselock::{Error, ErrorKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// An error of the library. Its message includes the causes and the hint.
+/// Converts a library error. The message includes the causes and the hint.
 pub(crate) fn from_library(error: Error) -> napi::Error {
     let details = match error.kind() {
         ErrorKind::Busy => json!({ "holder": error.holder() }),
@@ -24,20 +24,20 @@ pub(crate) fn from_library(error: Error) -> napi::Error {
     encode(error.kind(), &message, details)
 }
 
-/// The reason of a `LostError` for a lease that this program has ended.
+/// The `LostError` reason for a lease that this program ended itself.
 pub(crate) const RELEASED: &str = "released";
 
-/// A `LostError`.
+/// Creates an error that becomes a `LostError` in JavaScript.
 pub(crate) fn lost(message: &str, reason: &str) -> napi::Error {
     encode(ErrorKind::Lost, message, json!({ "reason": reason }))
 }
 
-/// An error that the binding has found itself.
+/// Creates an error that originates in the binding rather than the library.
 pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> napi::Error {
     from_library(Error::new(kind, message))
 }
 
-/// The JSON text of a report, for `fromJson` in `ts/info.ts`.
+/// Serialises a report as JSON for `fromJson` in `ts/info.ts`.
 pub(crate) fn to_json(report: &impl Serialize) -> napi::Result<String> {
     serde_json::to_string(report).map_err(|error| new(ErrorKind::Internal, error.to_string()))
 }

@@ -1,6 +1,6 @@
-//! The program's own objects, and writes to them under a fencing token.
+//! Access to the user's own objects, including writes protected by a fencing token.
 //!
-//! Content is copied at the call, because the program may change its buffer during the write.
+//! Writes copy their data up front, because the caller may modify its buffer during the write.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use crate::guard::Guard;
 use crate::store::Store;
 use crate::{errors, options};
 
-/// The objects of a store.
+/// A handle for the user's objects in a store.
 #[napi]
 pub struct Objects {
     objects: fencing::Objects,
@@ -26,13 +26,13 @@ pub struct Objects {
 
 #[napi]
 impl Objects {
-    /// This sends no request.
+    /// Creates the handle. Sends no requests.
     #[napi(constructor, catch_unwind)]
     pub fn new(store: &Store, allow_padding: bool) -> Self {
         Self { objects: store.inner.objects().allow_padding(allow_padding) }
     }
 
-    /// Results in the content, or in null.
+    /// Resolves to the object's content, or null if it doesn't exist.
     #[napi(catch_unwind)]
     pub fn read(&self, path: String) -> Call {
         let objects = self.objects.clone();
@@ -42,7 +42,7 @@ impl Objects {
         })
     }
 
-    /// Creates an object.
+    /// Creates a new object.
     #[napi(catch_unwind)]
     pub fn put_new(&self, path: String, data: Uint8ArraySlice<'_>) -> Call {
         let objects = self.objects.clone();
@@ -60,7 +60,7 @@ struct FenceOptions {
     metadata: BTreeMap<String, String>,
 }
 
-/// Writes objects with the token of one lock.
+/// Writes objects using one lock's fencing token.
 #[napi]
 pub struct Fence {
     fence: fencing::Fence,
@@ -68,13 +68,14 @@ pub struct Fence {
 
 #[napi]
 impl Fence {
-    /// `options` is the JSON text of `FenceOptions`.
+    /// Creates a fence for one of `guard`'s locks. `options` is `FenceOptions` as JSON.
     #[napi(constructor, catch_unwind)]
     pub fn new(guard: &Guard, objects: &Objects, options: String) -> napi::Result<Self> {
         let FenceOptions { name, headers, metadata } = options::parse(&options)?;
         let attributes = fencing::attributes(headers, metadata).map_err(errors::from_library)?;
 
-        // Tokens of different locks cannot be compared, so we never guess which lock is meant.
+        // Tokens from different locks aren't comparable, so never guess which lock the caller
+        // means.
         let hold = guard.hold()?;
         let meant = match (hold.guards(), name) {
             (guards, Some(name)) => guards.iter().find(|guard| guard.name() == name),
@@ -89,13 +90,13 @@ impl Fence {
         Ok(Self { fence: meant.fence(&objects.objects).attributes(attributes) })
     }
 
-    /// Tokens end below 2^53, so this is exact.
+    /// Returns the fencing token. Tokens stay below 2^53, so an `f64` holds them exactly.
     #[napi(catch_unwind)]
     pub fn token(&self) -> f64 {
         self.fence.token().get() as f64
     }
 
-    /// Creates an object.
+    /// Creates a new object.
     #[napi(catch_unwind)]
     pub fn put_new(&self, path: String, data: Uint8ArraySlice<'_>) -> Call {
         let fence = self.fence.clone();
@@ -111,7 +112,7 @@ impl Fence {
         Call::new(async move { fence.put_fenced(path, data).await }.map_err(errors::from_library))
     }
 
-    /// Results in a `ClaimedObject`.
+    /// Claims an object with our token, and resolves to a `ClaimedObject`.
     #[napi(catch_unwind)]
     pub fn claim(&self, path: String) -> Call {
         let fence = self.fence.clone();
@@ -125,17 +126,17 @@ impl Fence {
     }
 }
 
-/// The result of a claim.
+/// The result of a claim: the object's current content, if any, and a handle for replacing it.
 #[napi(object, object_from_js = false)]
 pub struct ClaimedObject {
     pub data: Option<Buffer>,
     pub writer: Claimed,
 }
 
-/// An object that has a holder's token on it.
+/// An object that a holder has marked with its token.
 #[napi]
 pub struct Claimed {
-    /// Locked during a write, because each write builds on the version from the one before.
+    /// Locked during each write, because a write is conditional on the previous write's version.
     claimed: Rc<Mutex<fencing::Claimed>>,
 }
 

@@ -1,4 +1,4 @@
-//! [`Guard`]: one class for all of the library's guards. `ts/lease.ts` adds the signal.
+//! [`Guard`] wraps every kind of library guard in one class. `ts/lease.ts` adds the abort signal.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,18 +16,18 @@ use crate::store::Store;
 use crate::thread::Owned;
 use crate::{errors, options};
 
-/// A guard of the library. Dropping it releases its locks in the background.
+/// Any of the library's guards. Dropping it releases its locks in the background.
 pub(crate) enum Hold {
-    /// A plain lock, a reader or a writer, permits of a semaphore, or a lock on a quorum.
+    /// A plain lock, a read or write lock, semaphore permits, or a quorum lock.
     Lock(LockGuard),
     Multi(MultiLockGuard),
     Leadership(Leadership),
-    /// An attempt at work that runs once. A release leaves it without a success.
+    /// An attempt at run-once work. Releasing it ends the attempt without recording a success.
     Run(Run),
 }
 
 impl Hold {
-    /// The guard of each lock.
+    /// Returns one guard per lock.
     pub(crate) fn guards(&self) -> &[LockGuard] {
         match self {
             Self::Lock(guard) => slice::from_ref(guard),
@@ -82,14 +82,15 @@ impl Hold {
     }
 }
 
-/// A hold that the program has not ended. It is dropped only if its thread ends.
+/// A hold that the program hasn't ended yet. It's only dropped if its JavaScript thread exits.
 struct Unreleased {
-    /// Shared with the requests that are in flight, such as a renewal.
+    /// Shared with in-flight requests, such as a renewal.
     hold: Rc<Hold>,
     on_drop: MarkOnDrop,
 }
 
-/// Tells the next holder that the work may be half done. The library would call a drop a release.
+/// Marks the hold as interrupted on drop, to tell the next holder that the work may be half done.
+/// Without this, the library would record the drop as a normal release.
 struct MarkOnDrop(Option<Rc<Hold>>);
 
 impl MarkOnDrop {
@@ -106,16 +107,16 @@ impl Drop for MarkOnDrop {
     }
 }
 
-/// The name and the fencing token of one lock.
+/// One lock's name and fencing token.
 #[napi(object)]
 #[derive(Clone)]
 pub struct Token {
     pub name: String,
-    /// Tokens end below 2^53, so this is exact.
+    /// Tokens stay below 2^53, so an `f64` holds them exactly.
     pub token: f64,
 }
 
-/// A lease, which can still be asked about after its end.
+/// A handle to a lease. It can still be queried after the lease has ended.
 #[napi]
 pub struct Guard {
     unreleased: Owned<Unreleased>,
@@ -123,7 +124,7 @@ pub struct Guard {
     tokens: Vec<Token>,
     previous: Option<PastHolder>,
     limit: u32,
-    /// The text that the release of an attempt stores, and where.
+    /// The output to store when an attempt is released, and the store to write it to.
     output: Cell<Option<(Rc<leaselock::Store>, String)>>,
 }
 
@@ -147,12 +148,13 @@ impl Guard {
         }
     }
 
-    /// Fails with `Lost` once the program has ended the lease.
+    /// Returns the hold, or fails with `Lost` if the program has already ended the lease.
     pub(crate) fn hold(&self) -> napi::Result<Rc<Hold>> {
         self.unreleased.with(|it| Rc::clone(&it.hold)).ok_or_else(|| self.not_held_error())
     }
 
-    /// Takes the hold, in order to end it. `Lease.end` has waited for the requests that share it.
+    /// Takes the hold so that the caller can end it. In-flight requests share the hold, but
+    /// `Lease.end` has already waited for them.
     pub(crate) fn take(&self) -> napi::Result<Hold> {
         let Unreleased { hold, mut on_drop } =
             self.unreleased.take().ok_or_else(|| self.not_held_error())?;
@@ -169,7 +171,7 @@ impl Guard {
         }
     }
 
-    /// Sends a request for each lock.
+    /// Calls `send` for every lock concurrently.
     fn request(
         &self,
         send: impl AsyncFn(&LockGuard) -> leaselock::Result<()> + 'static,
@@ -191,25 +193,25 @@ impl Guard {
 
 #[napi]
 impl Guard {
-    /// One for each lock.
+    /// Returns one token per lock.
     #[napi(catch_unwind)]
     pub fn tokens(&self) -> Vec<Token> {
         self.tokens.clone()
     }
 
-    /// The JSON text of the hold before this one, or of null.
+    /// Returns JSON for the previous hold, or for null if there was none.
     #[napi(catch_unwind)]
     pub fn previous(&self) -> napi::Result<String> {
         errors::to_json(&self.previous)
     }
 
-    /// The limit that the store had for the semaphore when it granted these permits.
+    /// Returns the semaphore limit that was in the store when these permits were granted.
     #[napi(catch_unwind)]
     pub fn limit(&self) -> u32 {
         self.limit
     }
 
-    /// Reads the clocks, and sends no request.
+    /// Returns whether the lease is held. This only reads the clocks, and sends no requests.
     #[napi(catch_unwind)]
     pub fn is_held(&self) -> bool {
         self.watch.is_held()
@@ -221,13 +223,13 @@ impl Guard {
         if self.watch.is_held() { Ok(()) } else { Err(self.not_held_error()) }
     }
 
-    /// Whether the lease is held, but half of its TTL has passed without a renewal.
+    /// Returns whether the lease is still held, but half its TTL has passed without a renewal.
     #[napi(catch_unwind)]
     pub fn is_at_risk(&self) -> bool {
         self.watch.status().phase == LeasePhase::AtRisk
     }
 
-    /// For how long the lease is certainly held.
+    /// Returns how much longer the lease is certain to be held.
     #[napi(catch_unwind)]
     pub fn remaining_ms(&self) -> f64 {
         let shortest =
@@ -235,7 +237,7 @@ impl Guard {
         shortest.flatten().unwrap_or_default().as_millis() as f64
     }
 
-    /// Completes when the lease is lost or released.
+    /// Resolves when the lease is lost or released.
     #[napi(catch_unwind)]
     pub fn ended(&self) -> Call {
         let ended = self.watch.ended();
@@ -245,7 +247,7 @@ impl Guard {
         })
     }
 
-    /// Asks the store whether the lease is held.
+    /// Asks the store whether the lease is still held.
     #[napi(catch_unwind)]
     pub fn confirm(&self) -> napi::Result<Call> {
         self.request(async |guard| guard.confirm().await)
@@ -257,41 +259,42 @@ impl Guard {
         self.request(async |guard| guard.renew().await)
     }
 
-    /// Sets the payload to this JSON text.
+    /// Sets the payload from a JSON string.
     #[napi(catch_unwind)]
     pub fn set_payload(&self, json: String) -> napi::Result<Call> {
         let payload = options::payload(&json)?;
         self.request(async move |guard| guard.set_payload(payload.clone()).await)
     }
 
-    /// Lets the release say that the work has failed.
+    /// Makes the release record that the work failed.
     #[napi(catch_unwind)]
     pub fn mark_failed(&self, reason: String) {
         self.mark(|hold| hold.mark_failed(&reason));
     }
 
-    /// Lets the release say that the work was stopped.
+    /// Makes the release record that the work was interrupted.
     #[napi(catch_unwind)]
     pub fn mark_interrupted(&self, reason: String) {
         self.mark(|hold| hold.mark_interrupted(&reason));
     }
 
-    /// Lets the release of an attempt store why it has failed.
+    /// Makes the release of an attempt store `text`, which explains why the attempt failed.
     #[napi(catch_unwind)]
     pub fn keep_output(&self, store: &Store, text: String) {
         self.output.set(Some((Rc::clone(&store.inner), text)));
     }
 
-    /// Lets the end of the thread be an ordinary release, because the program has run to its end.
+    /// Makes thread exit count as a normal release. Called when the program has run to completion.
     #[napi(catch_unwind)]
     pub fn mark_finished(&self) {
         self.unreleased.with(|unreleased| unreleased.on_drop.disarm());
     }
 
-    /// Releases the locks. Fails with `Lost` if the lease has ended before.
+    /// Releases the locks. Fails with `Lost` if the lease had already ended.
     #[napi(catch_unwind)]
     pub fn release(&self) -> napi::Result<Call> {
-        // To the library a shutdown is a release, but the program has gone on without its lock.
+        // The library treats a shutdown as a release. We report it as a loss, because the program
+        // kept running without its lock.
         let was_shut_down = self.watch.status().phase == LeasePhase::Released;
         let early_end = was_shut_down.then(|| self.not_held_error());
 
@@ -309,8 +312,9 @@ impl Guard {
         }))
     }
 
-    /// Leaves the lease to another process, and results in its JSON text. A refusal releases the lock,
-    /// so `ts/guard.ts` checks first that it can be detached.
+    /// Detaches the lease for another process to use, and resolves to the detached lease as JSON.
+    ///
+    /// If the lease can't be detached, this releases the lock, so `ts/guard.ts` checks first.
     #[napi(catch_unwind)]
     pub fn detach(&self) -> napi::Result<Call> {
         let Hold::Lock(guard) = self.take()? else {
@@ -319,7 +323,8 @@ impl Guard {
         Ok(Call::reporting(guard.detach()))
     }
 
-    /// Releases locks under which no work has begun, so that the next holder's `previous` skips them.
+    /// Releases locks under which no work was started. The next holder's `previous` skips this
+    /// hold.
     #[napi(catch_unwind)]
     pub fn release_unused(&self) -> napi::Result<Call> {
         let hold = self.take()?;

@@ -1,14 +1,14 @@
-//! The native half of the Node.js package. Only `ts/` uses it, and `ts/native.ts` has its types.
+//! The native half of the Node.js package. Only `ts/` calls it, using the types in `ts/native.ts`.
 //!
-//! The halves divide the work like this:
+//! The two halves split the work as follows:
 //!
-//! - TypeScript checks the arguments, makes all promises and errors, and calls the program's work.
-//!   Rust cannot do the last, because dropping a future does not stop a promise.
-//! - Rust owns the library's objects, and has no thread of its own. An asynchronous method returns
-//!   a `Call`, which the JavaScript thread polls.
-//! - Options, reports and errors cross as JSON text.
+//! - TypeScript validates arguments, creates all promises and errors, and calls the user's work.
+//!   Rust can't call the work, because dropping a future doesn't stop a promise.
+//! - Rust owns the library's objects, and starts no thread of its own. An asynchronous method
+//!   returns a `Call`, which the JavaScript thread polls.
+//! - Options, reports and errors cross the boundary as JSON strings.
 //!
-//! Every exported function has `catch_unwind`, because a panic would otherwise abort the process.
+//! Every exported function uses `catch_unwind`, because a panic would otherwise abort the process.
 
 #![allow(unreachable_pub, reason = "napi-rs exports only what is `pub`")]
 #![allow(missing_debug_implementations, reason = "only JavaScript sees these types")]
@@ -32,13 +32,13 @@ mod warnings;
 use napi::bindgen_prelude::Uint8ArraySlice;
 use napi_derive::napi;
 
-/// The version of the addon, which must be that of the JavaScript half.
+/// Returns the addon's version, which must match the JavaScript half's.
 #[napi(catch_unwind)]
 pub fn version() -> &'static str {
     env!("CARGO_PKG_VERSION")
 }
 
-/// Escapes these bytes into one part of a name.
+/// Escapes `text` for use as one component of a name.
 #[napi(catch_unwind)]
 pub fn escape(text: Uint8ArraySlice<'_>) -> napi::Result<String> {
     leaselock::escape(&*text).map_err(errors::from_library)

@@ -1,4 +1,4 @@
-//! [`Lock`]: one class for everything that is acquired and gives a guard.
+//! [`Lock`] wraps everything that can be acquired for a guard in one class.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::guard::{Guard, Hold};
 use crate::store::Store;
 use crate::{errors, options};
 
-/// A lock of the library.
+/// Any of the library's locks.
 #[derive(Clone)]
 enum AnyLock {
-    /// A plain lock, one side of a read-write lock, or permits of a semaphore.
+    /// A plain lock, one side of a read-write lock, or semaphore permits.
     Single(leaselock::Lock),
     Multi(MultiLock),
     Quorum(QuorumLock),
@@ -37,11 +37,13 @@ impl AnyLock {
     }
 }
 
-/// In all constructors, `options` is the JSON text of the options that every primitive takes.
+/// A lock of any kind.
+///
+/// Every constructor takes `options`, which is JSON for the options common to all primitives.
 #[napi]
 pub struct Lock {
     lock: AnyLock,
-    /// A lock for each record that an acquisition may write to, for the cleanup after an abort.
+    /// One lock for each record that an acquisition may write. Used to clean up after an abort.
     records: Vec<leaselock::Lock>,
 }
 
@@ -55,7 +57,9 @@ impl Lock {
         Self { records: vec![election.to_lock()], lock: AnyLock::Election(election) }
     }
 
-    /// The lock on which a detached lease can be. The library refuses the other kinds with one record.
+    /// Returns the lock to use for a detached lease, which only a plain lock can have.
+    ///
+    /// `Single` also covers read-write locks and semaphores, but the library rejects those itself.
     fn detachable(&self) -> napi::Result<leaselock::Lock> {
         match &self.lock {
             AnyLock::Single(lock) => Ok(lock.clone()),
@@ -71,25 +75,25 @@ fn parse_holder(text: &str) -> napi::Result<HolderId> {
 
 #[napi]
 impl Lock {
-    /// A plain lock.
+    /// Creates a plain lock.
     #[napi(factory, catch_unwind)]
     pub fn plain(store: &Store, name: String, options: String) -> napi::Result<Self> {
         Self::single(store.inner.lock(name), &options)
     }
 
-    /// A read-write lock, to be held as a reader.
+    /// Creates the read side of a read-write lock.
     #[napi(factory, catch_unwind)]
     pub fn reader(store: &Store, name: String, options: String) -> napi::Result<Self> {
         Self::single(store.inner.rwlock(name).reader(), &options)
     }
 
-    /// A read-write lock, to be held as the writer.
+    /// Creates the write side of a read-write lock.
     #[napi(factory, catch_unwind)]
     pub fn writer(store: &Store, name: String, options: String) -> napi::Result<Self> {
         Self::single(store.inner.rwlock(name).writer(), &options)
     }
 
-    /// Some permits of a semaphore.
+    /// Creates a lock that takes `permits` of a semaphore's `limit` permits.
     #[napi(factory, catch_unwind)]
     pub fn permits(
         store: &Store,
@@ -101,7 +105,7 @@ impl Lock {
         Self::single(store.inner.semaphore(name, limit).permits(permits), &options)
     }
 
-    /// Several locks, all or none.
+    /// Creates a set of locks that are acquired together: all or none.
     #[napi(factory, catch_unwind)]
     pub fn all(store: &Store, names: Vec<String>, options: String) -> napi::Result<Self> {
         let records = names.iter().map(|name| store.inner.lock(name)).collect();
@@ -109,7 +113,7 @@ impl Lock {
         Ok(Self { lock: AnyLock::Multi(locks), records })
     }
 
-    /// A lock on a majority of several stores.
+    /// Creates a lock that is held on a majority of the quorum's stores.
     #[napi(factory, catch_unwind)]
     pub fn on_quorum(quorum: &Quorum, name: String, options: String) -> napi::Result<Self> {
         let records = quorum.stores.iter().map(|store| store.lock(&name)).collect();
@@ -117,7 +121,9 @@ impl Lock {
         Ok(Self { lock: AnyLock::Quorum(lock), records })
     }
 
-    /// Results in a `Guard`. A timeout of zero tries once, and none waits forever.
+    /// Acquires the lock, and resolves to a `Guard`.
+    ///
+    /// A zero timeout makes a single attempt, and `None` waits forever.
     #[napi(catch_unwind)]
     pub fn acquire(&self, timeout_ms: Option<f64>) -> Call {
         let lock = self.lock.clone();
@@ -132,7 +138,7 @@ impl Lock {
         })
     }
 
-    /// Renews a detached lease, and results in its `Guard`.
+    /// Renews a detached lease, and resolves to its `Guard`.
     #[napi(catch_unwind)]
     pub fn resume(&self, holder: String) -> napi::Result<Call> {
         let lock = self.detachable()?;
@@ -153,7 +159,7 @@ impl Lock {
         ))
     }
 
-    /// Results in the JSON text of the lock's record. Fails if it has several.
+    /// Resolves to the lock's record as JSON. Fails if the lock has several records.
     #[napi(catch_unwind)]
     pub fn inspect(&self) -> napi::Result<Call> {
         let several = |advice: &str| {
@@ -170,7 +176,7 @@ impl Lock {
     }
 }
 
-/// Several independent stores.
+/// A set of independent stores for quorum locks.
 #[napi]
 pub struct Quorum {
     inner: leaselock::quorum::Quorum,
@@ -179,7 +185,7 @@ pub struct Quorum {
 
 #[napi]
 impl Quorum {
-    /// Fails if the stores do not form a quorum.
+    /// Creates the quorum, or fails if the stores don't form a valid one.
     #[napi(constructor, catch_unwind)]
     pub fn new(stores: Vec<ClassInstance<'_, Store>>) -> napi::Result<Self> {
         let stores: Vec<_> = stores.iter().map(|store| (*store.inner).clone()).collect();
@@ -187,7 +193,7 @@ impl Quorum {
         Ok(Self { inner, stores })
     }
 
-    /// Results in the JSON text of the records that the lock `name` has on all stores.
+    /// Resolves to JSON for the record of lock `name` on every store.
     #[napi(catch_unwind)]
     pub fn inspect(&self, name: String) -> Call {
         let lock = self.inner.lock(name);

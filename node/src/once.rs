@@ -1,4 +1,4 @@
-//! [`Once`]: work that runs once for each key or period. `ts/once.ts` calls the program's work.
+//! [`Once`] runs work once per key or period. `ts/once.ts` calls the user's work.
 
 use leaselock::ErrorKind;
 use leaselock::once::{Run, Start};
@@ -14,7 +14,7 @@ use crate::guard::{Guard, Hold};
 use crate::store::Store;
 use crate::{errors, options};
 
-/// The options that `once` and `each` take beside those of a lease.
+/// The options that `once` and `each` take in addition to the lease options.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AttemptOptions {
@@ -32,11 +32,11 @@ struct ScheduleOptions {
     timezone: Option<String>,
 }
 
-/// An attempt that the caller is to make.
+/// An attempt that the caller should now run.
 #[napi(object, object_from_js = false)]
 pub struct Attempt {
     pub guard: Guard,
-    /// The JSON text of what a `Run` has beyond a guard.
+    /// The properties that a `Run` adds to a guard, as JSON.
     pub details: String,
 }
 
@@ -56,7 +56,7 @@ impl Attempt {
     }
 }
 
-/// A key of the library, with its options.
+/// A library `Once`: a key and its options.
 #[napi]
 pub struct Once {
     once: leaselock::once::Once,
@@ -64,7 +64,8 @@ pub struct Once {
 
 #[napi]
 impl Once {
-    /// `options` is the JSON text of all options but the fingerprint, and of the schedule.
+    /// Creates the handle. `options` is JSON for the schedule and all options except the
+    /// fingerprint.
     #[napi(constructor, catch_unwind)]
     pub fn new(store: &Store, key: String, options: String) -> napi::Result<Self> {
         let ScheduleOptions { schedule, timezone } = options::parse(&options)?;
@@ -93,13 +94,13 @@ impl Once {
         Ok(Self { once })
     }
 
-    /// Ties the key to a request that is given as bytes.
+    /// Sets the request's fingerprint from raw bytes.
     #[napi(catch_unwind)]
     pub fn fingerprint_bytes(&mut self, request: Uint8ArraySlice<'_>) {
         self.once = self.once.clone().fingerprint(&*request);
     }
 
-    /// Ties the key to a request that is given as JSON text, which the library makes canonical.
+    /// Sets the request's fingerprint from JSON, which the library canonicalises.
     #[napi(catch_unwind)]
     pub fn fingerprint_json(&mut self, request: String) -> napi::Result<()> {
         let request: Box<RawValue> = options::parse(&request)?;
@@ -107,7 +108,7 @@ impl Once {
         Ok(())
     }
 
-    /// Results in an `Attempt`, or in the JSON text of the result if the work has succeeded before.
+    /// Resolves to an `Attempt`, or to the stored result as JSON if the work has already succeeded.
     #[napi(catch_unwind)]
     pub fn start(&self, timeout_ms: Option<f64>) -> Call {
         let once = self.once.clone();
@@ -126,14 +127,14 @@ impl Once {
         Call::new(start).with_cleanup(async move { once.flush().await })
     }
 
-    /// Results in the JSON text of the key's record.
+    /// Resolves to the key's record as JSON.
     #[napi(catch_unwind)]
     pub fn inspect(&self) -> Call {
         let once = self.once.clone();
         Call::reporting(async move { once.inspect().await })
     }
 
-    /// Erases the success or the failed attempts, and results in their JSON text.
+    /// Erases the success or the failed attempts, and resolves to what was erased, as JSON.
     #[napi(catch_unwind)]
     pub fn forget(&self, options: String) -> napi::Result<Call> {
         let once = self.once.clone();
@@ -142,13 +143,14 @@ impl Once {
     }
 }
 
-/// Records the success of an attempt, with the result in this JSON text, and ends its lease.
+/// Records a successful attempt with its JSON `result`, and ends the lease.
 #[napi(catch_unwind)]
 pub fn record_result(guard: &Guard, result: String) -> napi::Result<Call> {
     record(guard, Ok(result))
 }
 
-/// As `record_result`, for a result that cannot be stored. It fails with `ResultMissing` at best.
+/// Like `record_result`, but for a result that can't be stored. The call always fails: even if the
+/// success is recorded, the error is `ResultMissing`.
 #[napi(catch_unwind)]
 pub fn record_without_result(guard: &Guard, reason: String) -> napi::Result<Call> {
     record(guard, Err(reason))

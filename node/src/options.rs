@@ -1,6 +1,7 @@
-//! Reads the options that `ts/arguments.ts` has checked and written as JSON.
+//! Parses the options that `ts/arguments.ts` has validated and encoded as JSON.
 //!
-//! An absent option keeps its default, so the defaults and the ranges exist only in the library.
+//! An absent option keeps its default, so defaults and valid ranges are defined only in the
+//! library.
 
 use std::time::Duration;
 
@@ -11,13 +12,13 @@ use serde::de::DeserializeOwned;
 
 use crate::errors;
 
-/// Reads the fields of `T`, and ignores all others.
+/// Parses `json` as a `T`, ignoring unknown fields.
 pub(crate) fn parse<T: DeserializeOwned>(json: &str) -> napi::Result<T> {
     serde_json::from_str(json)
         .map_err(|error| errors::new(ErrorKind::InvalidOptions, error.to_string()))
 }
 
-/// A number of milliseconds, which is not negative. What is too long becomes the longest duration.
+/// Converts a non-negative number of milliseconds to a duration, saturating at `Duration::MAX`.
 pub(crate) fn duration(ms: f64) -> Duration {
     Duration::try_from_secs_f64(ms / 1000.0).unwrap_or(Duration::MAX)
 }
@@ -35,14 +36,14 @@ struct LeaseOptions {
     max_hold_ms: Option<f64>,
     owner: Option<String>,
     note: Option<String>,
-    /// JSON text, so that a payload of `null` differs from none.
+    /// The payload as a JSON string, to distinguish a `null` payload from no payload.
     payload: Option<String>,
     fair: Option<bool>,
     store_clock: Option<bool>,
     local_handoff: Option<bool>,
 }
 
-/// The options that every primitive takes.
+/// Parses the options common to all primitives.
 pub(crate) fn lease_options(json: &str) -> napi::Result<LockOptions> {
     let given: LeaseOptions = parse(json)?;
 
@@ -69,14 +70,14 @@ struct ForgetOptions {
     by: Option<String>,
 }
 
-/// The options of `forget`. If both `expect` and `force` are given, the token applies.
+/// Parses the options for `forget`. If both `expect` and `force` are given, `expect` wins.
 pub(crate) fn forget(json: &str) -> napi::Result<Forget> {
     let given: ForgetOptions = parse(json)?;
 
     let mut request = match given.expect.map(FencingToken::new) {
         Some(Some(token)) => Forget::expecting(token),
         None if given.force => Forget::force(),
-        // A number that is no valid token selects nothing, even with `force`.
+        // An `expect` that isn't a valid token is an error, even with `force`.
         Some(None) | None => {
             let message = "forget() needs { force: true }, or for a key { expect: token }";
             return Err(errors::new(ErrorKind::InvalidOptions, message));

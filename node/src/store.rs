@@ -1,4 +1,4 @@
-//! [`Store`], and the [`StoreBuilder`] that opens one.
+//! [`Store`], and the [`StoreBuilder`] that opens it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,7 +20,7 @@ struct OpenOptions {
     check: Option<bool>,
 }
 
-/// The library's builder, which `open` uses up.
+/// Wraps the library's builder. Calling `open` consumes it.
 #[napi]
 pub struct StoreBuilder {
     builder: Option<leaselock::StoreBuilder>,
@@ -28,11 +28,12 @@ pub struct StoreBuilder {
 
 #[napi]
 impl StoreBuilder {
-    /// `options` is the JSON text of `OpenOptions`.
+    /// Creates the builder. `options` is `OpenOptions` as JSON.
     #[napi(constructor, catch_unwind)]
     pub fn new(url: String, options: String) -> napi::Result<Self> {
         let options: OpenOptions = options::parse(&options)?;
-        // In workers, Jest and Bun, `process.env` is not the environment of the process.
+        // Pass `process.env` explicitly: in workers, Jest and Bun, it isn't the real process
+        // environment.
         let mut builder = leaselock::Store::builder(url)
             .options(options.storage_options)
             .environment(options.env);
@@ -45,26 +46,27 @@ impl StoreBuilder {
         Ok(Self { builder: Some(builder) })
     }
 
-    /// Whether the store needs certificates, and the system has none.
+    /// Returns whether the store needs root certificates but the system has none.
     #[napi(catch_unwind)]
     pub fn lacks_root_certificates(&self) -> bool {
         self.builder.as_ref().is_some_and(leaselock::StoreBuilder::lacks_root_certificates)
     }
 
-    /// Trusts these certificates beside those of the system.
+    /// Trusts these certificates in addition to the system's.
     #[napi(catch_unwind)]
     pub fn root_certificates(&mut self, pem: String) {
         self.builder = self.builder.take().map(|builder| builder.root_certificates(pem));
     }
 
-    /// Gets credentials from `provider`. Equal ids stand for the same function of the program.
+    /// Fetches credentials from `provider`. Equal ids refer to the same JavaScript function.
     #[napi(catch_unwind)]
     pub fn credentials(&mut self, id: String, provider: Provider) {
         let callback = credentials::callback_of(id, provider);
         self.builder = self.builder.take().map(|builder| builder.credentials(callback));
     }
 
-    /// Blocks while the library reads its configuration files. It sends no request.
+    /// Opens the store. Blocks while the library reads its configuration files, but sends no
+    /// requests.
     #[napi(catch_unwind)]
     pub fn open(&mut self) -> napi::Result<Store> {
         let used = || errors::new(ErrorKind::Internal, "the builder has been used");
@@ -75,7 +77,7 @@ impl StoreBuilder {
     }
 }
 
-/// The library's store. The classes that need one take it as an argument of their constructors.
+/// Wraps the library's store. Classes that need a store take this as a constructor argument.
 #[napi]
 pub struct Store {
     pub(crate) inner: Rc<leaselock::Store>,
@@ -83,19 +85,19 @@ pub struct Store {
 
 #[napi]
 impl Store {
-    /// The URL, without credentials and options.
+    /// Returns the store's URL, without credentials or options.
     #[napi(catch_unwind)]
     pub fn url(&self) -> String {
         self.inner.url().to_owned()
     }
 
-    /// Whether a name certainly means the same record in both stores.
+    /// Returns whether any given name is certain to refer to the same record in both stores.
     #[napi(catch_unwind)]
     pub fn has_same_records(&self, other: &Store) -> bool {
         self.inner.has_same_records(&other.inner)
     }
 
-    /// Results in the JSON text of the verdicts on the jobs with these `names`, or else on all.
+    /// Resolves to JSON verdicts for the jobs in `names`, or for all jobs if `names` is empty.
     #[napi(catch_unwind)]
     pub fn status(&self, names: Vec<String>, grace_ms: Option<f64>, age_ms: Option<f64>) -> Call {
         let mut status = self.inner.status().of(names);
@@ -108,14 +110,14 @@ impl Store {
         Call::reporting(async move { status.read().await })
     }
 
-    /// Takes a job off the list of `status`.
+    /// Removes a job from the list that `status` reports on.
     #[napi(catch_unwind)]
     pub fn retire(&self, name: String) -> Call {
         let store = Rc::clone(&self.inner);
         Call::new(async move { store.retire(&name).await.map_err(errors::from_library) })
     }
 
-    /// Releases all locks and ends all waits.
+    /// Releases all locks and cancels all waits.
     #[napi(catch_unwind)]
     pub fn shutdown(&self) -> Call {
         let store = Rc::clone(&self.inner);

@@ -1,4 +1,4 @@
-//! The native half of `FakeStore`, which `ts/testing.ts` explains.
+//! The native half of `FakeStore`. See `ts/testing.ts` for its documentation.
 
 use std::rc::Rc;
 
@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::store::Store;
 use crate::{errors, options};
 
-/// A store in memory with a clock of its own.
+/// An in-memory store with its own clock.
 #[napi]
 pub struct FakeStore {
     fake: Rc<leaselock::testing::FakeStore>,
@@ -17,7 +17,8 @@ pub struct FakeStore {
 
 #[napi]
 impl FakeStore {
-    /// With `skip_waits`, the clock jumps for as long as this object exists.
+    /// Creates the store. With `skip_waits`, the clock jumps over waits, but only for as long as
+    /// this object exists.
     #[napi(constructor, catch_unwind)]
     pub fn new(skip_waits: bool) -> napi::Result<Self> {
         let fake = leaselock::testing::FakeStore::with_runtime(TaskRuntime::Dedicated)
@@ -25,38 +26,38 @@ impl FakeStore {
         Ok(Self { fake: Rc::new(if skip_waits { fake.skip_waits() } else { fake }) })
     }
 
-    /// The store of the code under test.
+    /// Returns the store handle for the code under test.
     #[napi(catch_unwind)]
     pub fn store(&self) -> Store {
         Store { inner: Rc::new(self.fake.store().clone()) }
     }
 
-    /// The same locks, as another process sees them.
+    /// Returns a handle to the same locks that behaves like another process.
     #[napi(catch_unwind)]
     pub fn other_process(&self) -> Store {
         Store { inner: Rc::new(self.fake.other_process().clone()) }
     }
 
-    /// Takes a lock or a key away from the code under test.
+    /// Makes the code under test lose its lease on a lock or key.
     #[napi(catch_unwind)]
     pub fn lose_lease(&self, name: String) -> Call {
         let fake = Rc::clone(&self.fake);
         Call::new(async move { fake.lose_lease(&name).await.map_err(errors::from_library) })
     }
 
-    /// Lets every request of `store` fail.
+    /// Makes every request through `store` fail.
     #[napi(catch_unwind)]
     pub fn start_outage(&self) {
         self.fake.start_outage();
     }
 
-    /// Lets requests succeed again.
+    /// Ends the outage, so that requests succeed again.
     #[napi(catch_unwind)]
     pub fn end_outage(&self) {
         self.fake.end_outage();
     }
 
-    /// Lets time pass.
+    /// Advances the fake clock by `ms`.
     #[napi(catch_unwind)]
     pub fn advance(&self, ms: f64) -> Call {
         let fake = Rc::clone(&self.fake);

@@ -1,11 +1,12 @@
-//! What happens to locks when a JavaScript thread ends: a worker, or the program's main thread.
+//! Releases a JavaScript thread's locks when it exits, whether it's a worker or the main thread.
 //!
-//! The library's thread belongs to the whole process, and would go on renewing the leases of a
-//! terminated worker. Finalizers cannot prevent that, because Deno runs none there. So a cleanup hook
-//! drops all that the thread has [`Owned`], and shuts its stores down.
+//! The library's thread belongs to the whole process, so it would keep renewing a terminated
+//! worker's leases. We can't rely on finalizers to stop that, because Deno doesn't run them for a
+//! terminated worker. Instead, a cleanup hook drops all of the thread's [`Owned`] values and shuts
+//! down its stores.
 //!
-//! Node.js runs no hook after `process.exit()`, a fatal signal or an uncaught exception of the main
-//! thread. The leases then expire, as after any crash.
+//! Node.js doesn't run the hook after `process.exit()`, a fatal signal, or an uncaught exception on
+//! the main thread. In those cases the leases expire, as they do after any crash.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,20 +23,23 @@ use napi_derive::napi;
 
 use crate::warnings;
 
-/// How long the end of a thread waits for its stores. What is not released by then may expire.
+/// How long an exiting thread waits for its stores to shut down. A lease that hasn't been released
+/// by then may be left to expire.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 thread_local! {
     static HAS_HOOK: Cell<bool> = const { Cell::new(false) };
-    /// The slot of each `Owned`, by its address.
+    /// The slot of each `Owned`, keyed by address.
     static SLOTS: RefCell<BTreeMap<usize, Weak<dyn Slot>>> = const { RefCell::new(BTreeMap::new()) };
-    /// Only the cleanup hook drops these. After `process.exit()` no hook runs, and the thread's own
-    /// destructors must not run the library's code in a process that is half gone.
+    /// The stores to shut down. Only the cleanup hook drops these. The hook doesn't run after
+    /// `process.exit()`, and thread-local destructors must not run library code in a process that
+    /// is partly torn down.
     static STORES: ManuallyDrop<RefCell<Vec<Rc<leaselock::Store>>>> =
         const { ManuallyDrop::new(RefCell::new(Vec::new())) };
 }
 
-/// A value of a JavaScript object that must not outlive the thread, because it holds or awaits a lock.
+/// A value that belongs to a JavaScript object, but must not outlive the thread because it holds or
+/// waits for a lock.
 pub(crate) struct Owned<T: 'static> {
     slot: Rc<RefCell<Option<T>>>,
 }
@@ -48,7 +52,7 @@ impl<T> Owned<T> {
         owned
     }
 
-    /// Returns `None` if the value has been taken.
+    /// Calls `use_value` on the value. Returns `None` if the value has been taken.
     pub(crate) fn with<R>(&self, use_value: impl FnOnce(&mut T) -> R) -> Option<R> {
         self.slot.borrow_mut().as_mut().map(use_value)
     }
@@ -64,14 +68,15 @@ impl<T> Owned<T> {
 
 impl<T> Drop for Owned<T> {
     fn drop(&mut self) {
-        // A finalizer may run while the thread's variables are being destroyed.
+        // Use `try_with`, because a finalizer may run while thread-locals are being destroyed.
         let _ = SLOTS.try_with(|slots| slots.borrow_mut().remove(&self.address()));
         self.slot.clear();
     }
 }
 
 trait Slot {
-    /// Drops the value. Finalizers and hooks call this, where a panic would abort the process.
+    /// Drops the value and catches any panic. This runs in finalizers and hooks, where a panic
+    /// would abort the process.
     fn clear(&self);
 }
 
@@ -81,10 +86,11 @@ impl<T> Slot for RefCell<Option<T>> {
     }
 }
 
-/// Has `store` shut down at the end of the thread.
+/// Registers `store` to be shut down when this thread exits.
 ///
-/// We keep it beyond its JavaScript object, until the next store is opened. An orderly exit of Deno
-/// may finalize guards and stores before the hook runs, which must still wait for their releases.
+/// We keep the store alive after its JavaScript object is gone, until the next store is opened. On
+/// an orderly exit, Deno may finalize guards and stores before running the hook, and the hook must
+/// still be able to wait for their releases.
 pub(crate) fn shut_down_at_end(store: &Rc<leaselock::Store>) {
     STORES.with(|stores| {
         let mut stores = stores.borrow_mut();
@@ -93,8 +99,8 @@ pub(crate) fn shut_down_at_end(store: &Rc<leaselock::Store>) {
     });
 }
 
-/// Installs the cleanup hook and begins to collect warnings, unless another copy of the JavaScript
-/// half has done so.
+/// Installs the cleanup hook and starts collecting warnings. Does nothing if another copy of the
+/// JavaScript half has already called this on the same thread.
 #[napi(catch_unwind)]
 pub fn clean_up_with_thread(env: &Env) -> napi::Result<()> {
     if !HAS_HOOK.get() {
@@ -112,7 +118,8 @@ fn clean_up() {
         slot.clear();
     }
 
-    // The drops have only begun their releases, and the process may end right after this thread.
+    // Dropping the guards only started their releases. Wait for them, because the process may exit
+    // right after this thread.
     let stores = STORES.with(|stores| stores.take());
     if !stores.is_empty() {
         let shutdowns = join_all(stores.iter().map(|store| store.shutdown()));
@@ -120,7 +127,7 @@ fn clean_up() {
     }
 }
 
-/// Waits for `work`, but for no longer than `limit`. The fake timers of tests do not affect that.
+/// Waits up to `limit` for `work`. The timeout isn't affected by fake timers in tests.
 pub(crate) async fn at_most(limit: Duration, work: impl Future) {
     let deadline = SystemClock.now().boot.plus(limit);
     select(pin!(work), SystemClock.sleep_until(deadline)).await;

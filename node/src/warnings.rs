@@ -1,7 +1,8 @@
 //! Collects the library's warnings for `ts/warnings.ts`.
 //!
-//! A warning often comes from the thread that renews the leases, which must not wait for an event
-//! loop. So it only goes into the inbox of a JavaScript thread, which takes it out when it has time.
+//! Warnings often come from the thread that renews leases, which must never wait for an event loop.
+//! So we only queue each warning in a JavaScript thread's inbox, and that thread drains the inbox
+//! when it can.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -16,8 +17,8 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::listener::{Listener, Notifier, notifier};
 
-/// The targets of the events that no error and no guard reports, each with its code in Node.js.
-/// The command prints the same ones.
+/// The `tracing` targets that we forward, each with its Node.js warning code. They cover events
+/// that no error or guard reports. The CLI prints them too.
 const CODES: [(&str, &str); 6] = [
     ("leaselock::store_check", "LEASELOCK_STORE_CHECK"),
     ("leaselock::schedule", "LEASELOCK_SCHEDULE"),
@@ -27,10 +28,10 @@ const CODES: [(&str, &str); 6] = [
     ("leaselock::proxy", "LEASELOCK_PROXY"),
 ];
 
-/// The inbox of each JavaScript thread that has loaded the addon.
+/// One inbox for each JavaScript thread that has loaded the addon.
 static INBOXES: LazyLock<Mutex<HashMap<ThreadId, Inbox>>> = LazyLock::new(Mutex::default);
 
-/// The arguments of `process.emitWarning`.
+/// The arguments for `process.emitWarning`.
 #[napi(object, object_from_js = false)]
 #[derive(Clone, PartialEq)]
 pub struct Warning {
@@ -38,7 +39,7 @@ pub struct Warning {
     pub code: String,
 }
 
-/// Empties the inbox of this thread.
+/// Drains this thread's inbox.
 #[napi(catch_unwind)]
 pub fn take_warnings() -> Vec<Warning> {
     match inboxes().get_mut(&thread::current().id()) {
@@ -47,8 +48,8 @@ pub fn take_warnings() -> Vec<Warning> {
     }
 }
 
-/// Has `listener` called after each warning, in place of this thread's last one. It does not keep
-/// the process alive.
+/// Registers `listener` to be called after each warning, replacing this thread's previous listener.
+/// The listener doesn't keep the process alive.
 #[napi(catch_unwind)]
 pub fn listen_for_warnings(listener: Listener<true>) {
     if let Some(inbox) = inboxes().get_mut(&thread::current().id()) {
@@ -56,9 +57,9 @@ pub fn listen_for_warnings(listener: Listener<true>) {
     }
 }
 
-/// Begins to collect warnings for this thread.
+/// Starts collecting warnings for this thread.
 pub(crate) fn open_inbox() {
-    // This fails if another thread came first, whose subscriber serves us too.
+    // This fails if another thread installed the subscriber first. That's fine: it serves us too.
     let _ = tracing::subscriber::set_global_default(Collector);
     inboxes().insert(thread::current().id(), Inbox::default());
 }
@@ -79,7 +80,8 @@ struct Inbox {
 
 impl Inbox {
     fn deliver(&mut self, warning: Warning) {
-        // Some warnings come at each acquisition, and would pile up for a thread that never looks.
+        // Skip duplicates. Some warnings fire on every acquisition, and would pile up if the thread
+        // never drained its inbox.
         if self.warnings.contains(&warning) {
             return;
         }
@@ -119,14 +121,15 @@ impl Subscriber for Collector {
         if let Some(own) = inboxes.get_mut(&thread::current().id()) {
             own.deliver(warning);
         } else {
-            // The library's thread works for all JavaScript threads, and does not say for which.
+            // We're on the library's thread, which serves every JavaScript thread. We can't tell
+            // which one the warning is for, so send it to all of them.
             for inbox in inboxes.values_mut() {
                 inbox.deliver(warning.clone());
             }
         }
     }
 
-    // No span is ever enabled, so the remaining methods have nothing to do.
+    // Spans are never enabled, so the remaining methods are no-ops.
     fn new_span(&self, _: &Attributes<'_>) -> Id {
         Id::from_u64(1)
     }

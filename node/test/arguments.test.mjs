@@ -8,7 +8,7 @@ import { directory, withCode } from "./support.mjs";
 
 const { open, Quorum } = leaselock;
 
-/** A store that the test must leave empty. */
+/** Returns a new store, and a function which asserts that nothing was written to it. */
 function untouchedStore(t) {
   const url = directory(t);
   return { store: open(url), assertEmpty: () => assert.deepEqual(readdirSync(new URL(url)), []) };

@@ -1,4 +1,4 @@
-// The graceful shutdown in docs/tools/each.md, beside a control whose work returns early.
+// Tests the graceful shutdown recipe in docs/tools/each.md, along with a control whose work returns early.
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
@@ -10,7 +10,10 @@ const PAGE = readFileSync(new URL("../../docs/tools/each.md", import.meta.url), 
 const [, RECIPE] = PAGE.match(/each-page\.test\.mjs -->\n```js\n(.*?)```/s);
 const FILES = ["a", "b", "c", "d"];
 
-/** Runs `recipe` in a process that gets SIGTERM during this step of its second item. Then a second call does the rest. */
+/**
+ * Runs `recipe` in a child process that receives SIGTERM during `step` of its second item. Returns the files that the
+ * child uploaded, and the files left for a second call.
+ */
 async function stopDuring(t, recipe, step) {
   const url = directory(t);
   const worker = `

@@ -1,4 +1,4 @@
-// tests/it/primitives/each/ tests how workers divide a list.
+// Tests the `each` binding. How workers divide a list is tested in tests/it/primitives/each/.
 import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { test } from "node:test";

@@ -129,7 +129,7 @@ test("observe yields each change, until an abort or a shutdown", async (t) => {
 });
 
 test("a leader that only waits keeps its process alive, and lets it end afterwards", async () => {
-  // The timer does not keep the process alive, so it fires only if the election does.
+  // The timer is unref'd, so it only fires if the election keeps the process alive.
   const program = `
     const { open } = require("leaselock");
     const store = open("memory:///");

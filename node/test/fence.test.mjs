@@ -60,7 +60,7 @@ test("the error for an object of another lock names the repair", async () => {
   const store = open("memory:///");
   const tokenOf = (name) => store.lock(name).run(({ token }) => token);
   const [right, wrong] = (await tokenOf("a")) < (await tokenOf("b")) ? ["a", "b"] : ["b", "a"];
-  // Two locks can begin with the same token.
+  // Two locks can start at the same token, so acquire `wrong` again to put its token ahead.
   await tokenOf(wrong);
   await store.lock(wrong).run(({ fence }) => fence().putFenced("state", "[1]"));
 

@@ -9,8 +9,8 @@ import { aborted, directory, lastHold, twoProcesses, until, withCode } from "./s
 const HOUR = 3_600_000;
 
 /**
- * Calls `use` with a lock whose lease is lost half a second after it was acquired. A stall can use up that time before
- * the work begins, so this tries again until `use` has called `begin`.
+ * Calls `use` with a lock whose lease is lost half a second after acquisition. A stall can use up that time before the
+ * work starts, so this retries until `use` has called `begin`.
  */
 async function withLossSoon(use) {
   for (let hasBegun = false; !hasBegun; ) {
@@ -188,7 +188,7 @@ for (const [kind, lockOn] of Object.entries({
     const controller = new AbortController();
 
     const acquiring = here.acquire({ signal: controller.signal });
-    // The library's thread gets the lock meanwhile, but the promise cannot settle.
+    // Block the event loop. The library's thread acquires the lock meanwhile, but the promise can't settle.
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 500);
     controller.abort("enough");
 

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { open, Quorum } from "leaselock";
 import { directory, withCode } from "./support.mjs";
 
-/** The program's own data, whose names and times must stay as they are. */
+/** User data. Its keys must not be converted to camel case, nor its timestamps to dates. */
 const DATA = { paid_at: "2026-01-01T00:00:00Z", from: "me" };
 
 test("a lock shows its holders and its history, with names in camel case and times as dates", async () => {

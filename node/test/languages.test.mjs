@@ -1,4 +1,5 @@
-// Node.js, Python and the command on one store. LEASELOCK_COMMAND is the command, and `python3` must find the package.
+// Tests Node.js, Python and the CLI against one store. LEASELOCK_COMMAND must be the path of the CLI, and `python3`
+// must be able to import the Python package.
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
@@ -28,7 +29,7 @@ function command(url, ...words) {
   return promisify(execFile)(COMMAND, words, settings(url));
 }
 
-/** Runs a program that has `store`, and returns what it has printed. */
+/** Runs a Python program with `store` already open, and returns its stdout. */
 async function python(url, program, ...words) {
   const start = "import json, os, sys, time, leaselock\nstore = leaselock.open(os.environ['LEASELOCK_STORE'])\n";
   return (await promisify(execFile)("python3", ["-c", start + program, ...words], settings(url))).stdout;
@@ -62,7 +63,7 @@ for _ in range(${rounds.length}):
       await command(url, "run", "--fair", "--owner=command", "shared", "--", "sh", "-c", script, log);
   };
 
-  // Nobody gets a turn before the others are in the queue, so the three really contend.
+  // Hold the lock until Python and the CLI are in the queue, so that all three really contend.
   const first = await lock.acquire();
   const all = Promise.all([inNode(), python(url, program, log), inCommand()]);
   const areOthersWaiting = async () => {
@@ -82,8 +83,8 @@ for _ in range(${rounds.length}):
 });
 
 /**
- * Each calls `once` on the same request, which it writes in its own way, and returns the result or "mismatch". If the work
- * runs, the result names the language.
+ * One caller per language. Each calls `once` with the same request, spelled in its own way, and returns the result or
+ * "mismatch". The result names the language that ran the work.
  */
 const callers = {
   async node(url, key, cents) {

@@ -1,4 +1,4 @@
-// Only compiled, against the types in dist/.
+// Type tests for locks. This file is compiled against the types in dist/, but never run.
 import { BusyError, type Guard, LeaselockError, open } from "leaselock";
 
 const lock = open("memory:///").lock("a", { ttlMs: undefined });

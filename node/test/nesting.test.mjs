@@ -1,4 +1,4 @@
-// Work that asks for a name which it holds.
+// Tests work that tries to acquire a name that it already holds.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
@@ -8,7 +8,7 @@ import { directory, fakeStore, gate, never, twoProcesses, until, withCode } from
 
 const isDeadlock = withCode("Deadlock", /"job\/a" asks for that name again.*remove one of the two calls/);
 
-/** The ways to hold the name "job/a" alone. */
+/** The ways to hold the name "job/a" exclusively. */
 const exclusive = {
   lock: (store, work) => store.lock("job/a").run(work),
   lockAll: (store, work) => store.lockAll(["job/a", "job/b"]).run(work),
@@ -107,7 +107,7 @@ test("a call that cannot wait forever gets its usual answer", async () => {
   });
 });
 
-/** Like most work queues, it starts a job that had to wait in the async context of the one that has just ended. */
+/** Returns a typical work queue, which starts a waiting job in the async context of the job that just finished. */
 function workQueue(concurrency) {
   const waiting = [];
   let running = 0;

@@ -12,7 +12,7 @@ import { directory, emulator, fakeStore, gate, never, twoProcesses, withCode } f
 
 const DAY = 86_400_000;
 
-/** Calls a function as if another request had made the call, and not the current work. */
+/** Calls a function outside the current work's async context, as an unrelated request would. */
 const outside = AsyncLocalStorage.snapshot();
 
 const ends = async (once) => (await once.inspect()).history.map(({ ended }) => ended);
@@ -119,8 +119,8 @@ test("a grant that an abort has kept from the work is no attempt", async () => {
   const store = open("memory:///");
   const blockLoop = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 50);
 
-  // A call takes a few turns of the event loop. We abort after more and more of them, each time when the store has had
-  // time to answer, until one abort has come between the grant and the work.
+  // Try to abort between the grant and the start of the work. A call takes a few turns of the event loop, so vary the
+  // number of turns before the abort until we hit that window. Block on each turn to give the store time to respond.
   for (let index = 0, hasMetGrant = false; !hasMetGrant; index++) {
     assert.ok(index < 500, "no abort has come just after a grant");
     const once = store.once(`job/${index}`, { maxAttempts: 1 });
@@ -487,7 +487,7 @@ test("wrong options are refused before the work", async () => {
   assert.equal((await store.once("a").inspect()).state, "absent");
 });
 
-// So long that no period ends during a test.
+// Long enough that no period ends during a test.
 const DECADE = "3650d";
 
 test("work with a schedule runs once in each period, and is told of missed ones", async (t) => {
@@ -511,7 +511,7 @@ test("work with a schedule runs once in each period, and is told of missed ones"
 });
 
 test("a retry on a host with other zone rules gets the same period", async (t) => {
-  // These periods start in the winters of 2026, 2034 and 2041, an hour earlier by the new rules.
+  // These periods start in the winters of 2026, 2034 and 2041. Under the new zone rules, they start an hour earlier.
   const program = `
     const job = require("leaselock").open(process.argv[1]).oncePer("job", "2600d", { timezone: "America/Vancouver" });
     job.run(({ period }) => Promise.reject(period)).catch(({ start, end }) => console.log(start, end));

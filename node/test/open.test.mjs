@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { open } from "leaselock";
 import { directory, emulator, withCode } from "./support.mjs";
 
-/** The emulator's URL without its keys, and those keys. */
+/** Returns the MinIO URL with its access keys removed, and the keys separately. */
 function minioWithoutKeys(t) {
   if (!emulator(t, "MINIO")) return {};
   const url = new URL(process.env.LEASELOCK_TEST_MINIO);

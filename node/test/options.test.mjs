@@ -1,7 +1,7 @@
-// Each option has its effect on each primitive, so that the package cannot drop one unnoticed.
+// Tests that every option takes effect on every primitive, so that the binding can't silently drop one.
 //
-// tests/it/primitives/options.rs tests the details. `keepOutput`, `permits`, `timezone`, `maxFailures` and the options
-// of a single call have their tests in other files.
+// Detailed behaviour is tested in tests/it/primitives/options.rs. Other files test `keepOutput`, `permits`, `timezone`,
+// `maxFailures` and the per-call options.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
@@ -10,7 +10,7 @@ import { fakeStore, never, until, withCode } from "./support.mjs";
 
 const NAME = "job/a";
 
-/** No stall of the machine matters beside it. */
+/** Long enough that a host stall is negligible in comparison. */
 const LONG = 600_000;
 
 const LOCKS = {
@@ -31,7 +31,7 @@ const WITH_ONE_NAME = { ...LOCKS, ...KEYS };
 const RECORDING = [...Object.keys(KEYS), "each"];
 const ALL = [...Object.keys(LOCKS), ...RECORDING];
 
-/** The table in docs/reference/options.md: a value of each option, and the kinds that refuse it. */
+/** For each option, a sample value and the kinds that reject it. Mirrors the table in docs/reference/options.md. */
 const REFUSALS = {
   fair: [true, ["quorum", "election", ...RECORDING]],
   renewEveryMs: [1000, ["readLock", "semaphore"]],
@@ -44,12 +44,15 @@ function kindsWith(option) {
   return ALL.filter((kind) => !refusing.includes(kind));
 }
 
-/** Gives each kind its own test and store. The timeout ends a test that waits for a missing effect. */
+/**
+ * Declares one test per kind, each with its own store. The timeout stops a test that hangs because an option had no
+ * effect.
+ */
 function testEach(kinds, title, body) {
   for (const kind of kinds) test(`${kind}: ${title}`, { timeout: 60_000 }, (t) => body(kind, fakeStore(t)));
 }
 
-/** Calls `work(guard)` while it holds `NAME`. */
+/** Calls `work(guard)` while holding `NAME` with a primitive of this `kind`. */
 async function runAs(kind, store, options, work = () => {}) {
   if (kind === "each") return await store.each("job", options).run(["a"], (_, run) => work(run));
   return await WITH_ONE_NAME[kind](store, options).run(work);
@@ -73,7 +76,7 @@ function failOnce(kind, store) {
   return assert.rejects(runAs(kind, store, {}, () => Promise.reject(new RangeError())));
 }
 
-/** Acquires a lock that keeps `kind` waiting. */
+/** Acquires a lock that blocks a primitive of this `kind`. */
 function block(kind, store, options) {
   const rival = { readLock: "writeLock", writeLock: "writeLock", semaphore: "semaphore" }[kind] ?? "lock";
   return LOCKS[rival](store, options).acquire();
@@ -83,7 +86,7 @@ function record(fake) {
   return fake.otherProcess.lock(NAME).inspect();
 }
 
-/** The time of the fake store. */
+/** Returns the current time on the fake store's clock. */
 async function now(fake) {
   const clock = fake.otherProcess.lock("clock");
   return await clock.run(async () => (await clock.inspect()).lastModified);
@@ -129,12 +132,12 @@ testEach(ALL, "maxHoldMs ends the lease", async (kind, fake) => {
     wasHeld.push(guard.isHeld);
   });
 
-  // A lock reports the loss, whereas work that has returned is recorded all the same.
+  // Ignore the outcome. A lock rejects because of the loss, whereas keyed work that returns is still recorded as done.
   await Promise.allSettled([running]);
   assert.deepEqual(wasHeld, [true, false]);
 });
 
-// Readers, writers and permits always join the queue immediately.
+// Readers, writers and semaphores aren't tested, because they always join the queue immediately.
 testEach(["lock", "lockAll"], "a fair waiter joins the queue long before half of its TTL", async (kind, fake) => {
   const rival = await block(kind, fake.otherProcess);
   const waiter = runAs(kind, fake.store, { ttlMs: LONG, fair: true });
@@ -150,7 +153,7 @@ testEach(ALL, "without storeClock, a waiter does not take an expired lease immed
   assert.equal(await runsWithoutWaiting(kind, fake.store), true);
 });
 
-// No other kind of lock is ever handed off.
+// Only plain locks are ever handed off.
 testEach(["lock"], "without localHandoff, the store shows each holder", async (kind, fake) => {
   const work = async ({ token }) => assert.equal((await record(fake)).holders[0].token, token);
   await Promise.all(Array.from({ length: 10 }, () => runAs(kind, fake.store, { localHandoff: false }, work)));

@@ -1,4 +1,4 @@
-// The option `keepOutput`, which stores the message of an error.
+// Tests the `keepOutput` option, which stores an error's message.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ItemsFailedError, open } from "leaselock";

@@ -12,7 +12,7 @@ const { BusyError, LeaselockError, LostError, open } = leaselock;
 const require = createRequire(import.meta.url);
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8");
 
-/** Loads a copy of the package without its addon. `platformPackage` is the code of a stand-in for that. */
+/** Loads a copy of the package without its addon. If given, `platformPackage` is the source of a stub addon. */
 function loadCopy(t, platformPackage) {
   const folder = fileURLToPath(directory(t));
   cpSync(new URL("../dist", import.meta.url), join(folder, "leaselock/dist"), { recursive: true });

@@ -1,4 +1,4 @@
-// examples/payment-service.mjs in four processes on MinIO, beside a provider that honours idempotency keys.
+// Runs examples/payment-service.mjs in four processes on MinIO, against a fake provider that honours idempotency keys.
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
@@ -15,12 +15,12 @@ import { open } from "leaselock";
 const SERVICE = fileURLToPath(new URL("../examples/payment-service.mjs", import.meta.url));
 const STORE_URL = process.env.LEASELOCK_TEST_MINIO?.replace("?", `/payments-${randomUUID()}?`);
 const NO_MINIO = "LEASELOCK_TEST_MINIO is not set: see localstack/README.md";
-/** The timeout only ends a test that hangs. In CI, a missing emulator is a failure. */
+/** The timeout is only there to stop a hung test. In CI, a missing emulator fails the test instead of skipping it. */
 const OPTIONS = { timeout: 240_000, skip: !STORE_URL && !process.env.CI && NO_MINIO };
-/** A lease that survives a stall, and that a test can still wait out. See tests/support/src/timing.rs. */
+/** A TTL long enough to survive a stall, but short enough for a test to wait out. See tests/support/src/timing.rs. */
 const SHORT_TTL_MS = 10_000;
 
-/** Loaded before the service. At SIGUSR2 it blocks the event loop, until a byte arrives on standard input. */
+/** A module preloaded into the service. On SIGUSR2, it blocks the event loop until a byte arrives on stdin. */
 const BLOCKER = `
   import { readSync, writeSync } from "node:fs";
   process.on("SIGUSR2", () => {
@@ -30,9 +30,9 @@ const BLOCKER = `
 `;
 
 class Provider {
-  /** The path of each request, by user. */
+  /** The request paths received for each user. */
   requests = {};
-  /** The ids of the charges, by user, so that a second charge shows even if it came with another key. */
+  /** The charge ids for each user. Grouping by user exposes a second charge even if it used a different key. */
   charges = {};
   #chargesByKey = new Map();
   #interceptions = new Map();
@@ -45,8 +45,8 @@ class Provider {
   }
 
   /**
-   * Carries out the user's next request for this path, but keeps its response back. Resolves when that has happened,
-   * with a function that sends the response.
+   * Intercepts the user's next request to `path`. The request is processed, but its response is withheld. Resolves at
+   * that point to a function that sends the response.
    */
   intercept(user, path) {
     return new Promise((resolve) => this.#interceptions.set(`${user} ${path}`, resolve));
@@ -61,7 +61,7 @@ class Provider {
     this.requests[user].push(pathname);
     const result = isCharge ? this.#charge(user, body.cents, request.headers["idempotency-key"]) : { id: user };
 
-    // If we closed an idle connection later, a process that wakes up could fail on it.
+    // Disable keep-alive. If we closed an idle connection later, a process resuming from a freeze could fail on it.
     const send = (status = 200) => response.writeHead(status, { Connection: "close" }).end(JSON.stringify(result));
     const intercept = this.#interceptions.get(`${user} ${pathname}`);
     this.#interceptions.delete(`${user} ${pathname}`);
@@ -69,7 +69,7 @@ class Provider {
     else send();
   }
 
-  /** Returns the first charge of this key, whatever the amount. */
+  /** Charges once per key. A repeated key returns the first charge, even if the amount differs. */
   #charge(user, cents, key) {
     assert.ok(key.length <= 40, `some providers would refuse the long key ${key}`);
     if (!this.#chargesByKey.has(key)) {
@@ -82,12 +82,12 @@ class Provider {
   }
 }
 
-/** One process of the service. */
+/** One process running the service. */
 class Service {
   #lines;
   #port;
 
-  /** `program` is the arguments with which Node.js runs it. */
+  /** Starts the service and waits until it's listening. `program` is the arguments to pass to Node.js. */
   async start(t, env, program = [SERVICE]) {
     const blocker = `data:text/javascript,${encodeURIComponent(BLOCKER)}`;
     this.process = spawn(process.execPath, ["--import", blocker, ...program], {
@@ -101,7 +101,7 @@ class Service {
     return this;
   }
 
-  /** Sends one request. Unlike `fetch`, it has a connection of its own, which cannot have gone stale. */
+  /** Sends one payment request. Unlike `fetch`, this always opens a new connection, so it can't hit a stale one. */
   async post(user, { cents = 999, headers = { "Idempotency-Key": "order-7" } } = {}) {
     const request = httpRequest(`http://127.0.0.1:${this.#port}/payments`, {
       method: "POST",
@@ -112,7 +112,7 @@ class Service {
     return { status: response.statusCode, retry: "retry-after" in response.headers, body: await json(response) };
   }
 
-  /** Tries again for as long as the service asks for that, and returns the receipt. */
+  /** Pays, retrying for as long as the service asks us to, and returns the receipt. */
   async pay(user) {
     let response = await this.post(user);
     while (response.retry) response = await this.post(user);
@@ -120,7 +120,9 @@ class Service {
     return response.body;
   }
 
-  /** Tries again only after a 503, because a stall can make a request to the store time out. */
+  /**
+   * Returns the status of a payment request. Retries only on 503, because a stall can make a store request time out.
+   */
   async statusOf(user) {
     const { status } = await this.post(user);
     return status === 503 ? await this.statusOf(user) : status;
@@ -135,7 +137,7 @@ class Service {
     this.process.stdin.write("\n");
   }
 
-  /** Returns the rest of the next line that the service prints. */
+  /** Asserts that the service's next output line starts with `beginning`, and returns the rest of it. */
   async #expectLine(beginning) {
     const { value: line = "nothing" } = await this.#lines.next();
     assert.ok(line.startsWith(beginning), `the service printed ${line}`);
@@ -146,7 +148,7 @@ class Service {
 async function startShop(t, env = {}) {
   assert.ok(STORE_URL, NO_MINIO);
   const store = open(STORE_URL);
-  // Otherwise each process would check the new prefix itself.
+  // Run the store check now, so that each process doesn't have to check the new prefix itself.
   await store.lock("first").run(() => {});
 
   const provider = new Provider();
@@ -155,7 +157,7 @@ async function startShop(t, env = {}) {
   return { store, provider, services, settings };
 }
 
-/** Asserts that the user has been charged once, and that all receipts are the same and name that charge. */
+/** Asserts that the user was charged once, and that all receipts are identical and refer to that charge. */
 function assertPaidOnce(provider, user, receipts) {
   assert.deepEqual(provider.charges[user], [receipts[0].charge], user);
   for (const receipt of receipts) assert.deepEqual(receipt, receipts[0], user);
@@ -182,7 +184,7 @@ test("four healthy processes", OPTIONS, async (t) => {
     for (const [path, fromProvider, expected] of [
       ["/charges", 402, { status: 402, retry: false }],
       ["/charges", 409, { status: 503, retry: true }],
-      // This says nothing about the charge of the attempt before.
+      // A 402 from the customer lookup says nothing about whether the previous attempt charged.
       ["/customers", 402, { status: 503, retry: true }],
     ]) {
       const intercepted = provider.intercept("ana", path);
@@ -240,8 +242,9 @@ test("a kill, a blocked event loop and a freeze do not charge twice", OPTIONS, a
   const [blocked, frozen, killed, healthy] = services;
 
   /**
-   * Begins two payments in one process, and lets the fault strike while they wait for the provider: one has not been
-   * charged yet, and the other has. The provider responds after that. Returns the promises of the service's responses.
+   * Starts two payments in one process, and injects `fault` while both are waiting for the provider. At that point one
+   * payment has been charged and the other hasn't. The provider then responds. Returns promises for the service's
+   * responses.
    */
   async function strike(service, name, fault) {
     const users = [`${name}-before`, `${name}-after`];
@@ -253,12 +256,12 @@ test("a kill, a blocked event loop and a freeze do not charge twice", OPTIONS, a
     return responses;
   }
 
-  // The block comes first. When the leases of the other two have run out, it has therefore lasted longer than a TTL.
+  // Block first. By the time the other two processes' leases expire, the block will have lasted longer than a TTL.
   const fromBlocked = await strike(blocked, "blocked", () => blocked.block());
   const fromFrozen = await strike(frozen, "frozen", () => frozen.process.kill("SIGSTOP"));
   const fromKilled = await strike(killed, "killed", () => killed.process.kill("SIGKILL"));
 
-  // The clients have heard nothing, so they repeat their requests, each twice at once.
+  // The clients got no response, so each retries by sending two concurrent requests.
   const repeat = (user) => Promise.all([healthy.pay(user), healthy.pay(user)]);
   const receipts = {};
   const takenOver = ["frozen-before", "frozen-after", "killed-before", "killed-after"];
@@ -291,13 +294,13 @@ test("a kill, a blocked event loop and a freeze do not charge twice", OPTIONS, a
   }
 
   assert.deepEqual(provider.requests, {
-    // The leases were renewed beside the blocked loop, so nobody else began these.
+    // The leases were renewed while the event loop was blocked, so no other process started these payments.
     "blocked-before": ["/customers", "/charges"],
     "blocked-after": ["/customers", "/charges"],
-    // The process that woke up sent no charge.
+    // The frozen process didn't send a charge after it resumed.
     "frozen-before": ["/customers", "/customers", "/charges"],
     "killed-before": ["/customers", "/customers", "/charges"],
-    // These were charged but not recorded, so only the idempotency key has saved them.
+    // These were charged but not recorded, so only the provider's idempotency key prevented a second charge.
     "frozen-after": ["/customers", "/charges", "/customers", "/charges"],
     "killed-after": ["/customers", "/charges", "/customers", "/charges"],
   });

@@ -1,4 +1,4 @@
-// The examples of README.md that need a server.
+// Tests the README.md examples that need a server.
 import assert from "node:assert/strict";
 import { once as event } from "node:events";
 import { readFileSync } from "node:fs";
@@ -12,14 +12,14 @@ import { open } from "leaselock";
 const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
 const README = readFileSync(join(PACKAGE, "README.md"), "utf8");
 
-/** The block of code that begins with the name of this file. */
+/** Returns the README code block that starts with a comment naming `file`. */
 function example(file) {
   const start = README.indexOf(`// ${file}\n`);
   assert.notEqual(start, -1);
   return README.slice(start, README.indexOf("```", start));
 }
 
-/** Publishes through a server that answers with these statuses, and returns the outcome and what was uploaded. */
+/** Runs the `publish` example against a server that responds with `statuses`. Returns the outcome and the uploads. */
 async function publishWith(t, statuses) {
   const uploads = [];
   const server = createServer(async (request, response) => {

@@ -1,7 +1,7 @@
-// What the tests of the API share.
+// Helpers shared by the API tests.
 //
-// A host may stall any process for seconds (tests/support/src/timing.rs). So the tests keep the default TTL, wait for
-// conditions instead of times, and cause a loss by other means than expiry.
+// A host can stall any process for seconds (see tests/support/src/timing.rs). To stay reliable, the tests keep the
+// default TTL, wait for conditions rather than fixed times, and don't rely on expiry to lose a lease.
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -12,20 +12,20 @@ import { pathToFileURL } from "node:url";
 import { LeaselockError, open } from "leaselock";
 import { FakeStore } from "leaselock/testing";
 
-/** The URL of a new directory, which is removed after the test. */
+/** Creates a directory that is removed after the test, and returns its URL. */
 export function directory(t) {
   const path = mkdtempSync(join(tmpdir(), "leaselock-"));
   t.after(() => rmSync(path, { recursive: true, force: true, maxRetries: 10 }));
   return pathToFileURL(path).href;
 }
 
-/** Two handles of one new store. They share nothing but its records, as two processes do. */
+/** Returns two handles to one new store. Like two processes, they share nothing but its records. */
 export function twoProcesses(t) {
   const url = directory(t);
   return [open(url), open(url)];
 }
 
-/** Opens a new prefix of an emulator, such as "MINIO". Outside CI, the test is skipped if that is not running. */
+/** Opens a new prefix on an emulator, such as "MINIO". Outside CI, skips the test if the emulator isn't running. */
 export function emulator(t, name, options) {
   const url = process.env[`LEASELOCK_TEST_${name}`];
   if (!url) {
@@ -36,19 +36,19 @@ export function emulator(t, name, options) {
   return open(url, { prefix: `node-${randomUUID()}`, ...options });
 }
 
-/** A new `FakeStore`, which is closed after the test. */
+/** Creates a `FakeStore` that is closed after the test. */
 export function fakeStore(t, options) {
   const fake = new FakeStore(options);
   t.after(() => fake.close());
   return fake;
 }
 
-/** Work that must not run. */
+/** Work that fails the test if it runs. */
 export function never() {
   assert.fail("the work has run");
 }
 
-/** A promise that resolves when its `open` is called. */
+/** Returns a promise that resolves when its `open` method is called. */
 export function gate() {
   let open;
   const opened = new Promise((resolve) => {
@@ -65,7 +65,7 @@ export async function until(condition) {
   }
 }
 
-/** Resolves with the signal's reason. The timer keeps the process alive, which a held lock does not. */
+/** Waits for `signal` to abort, and returns its reason. Polling keeps the process alive, which a held lock doesn't. */
 export async function aborted(signal) {
   let isAborted = signal.aborted;
   signal.addEventListener("abort", () => {
@@ -75,7 +75,7 @@ export async function aborted(signal) {
   return signal.reason;
 }
 
-/** For `assert.throws` and `assert.rejects`. */
+/** Returns a validator for `assert.throws` and `assert.rejects` that checks a `LeaselockError`'s code and message. */
 export function withCode(code, message = /./) {
   return (error) => {
     assert.ok(error instanceof LeaselockError, `not a LeaselockError: ${error?.stack}`);
@@ -85,7 +85,7 @@ export function withCode(code, message = /./) {
   };
 }
 
-/** How the last hold of `lock` has ended, as its next holder sees it. */
+/** Acquires `lock`, and returns how its previous hold ended. */
 export async function lastHold(lock) {
   const previous = await lock.run((guard) => guard.previous);
   return previous && { ended: previous.ended, reason: previous.reason };

@@ -8,7 +8,7 @@ import { Store } from "leaselock";
 import { FakeStore } from "leaselock/testing";
 import { fakeStore, never, withCode } from "./support.mjs";
 
-/** No stall of the machine matters beside it, and no test could wait for it in real time. */
+/** Long enough that a host stall is negligible, and that no test could wait it out in real time. */
 const TTL = 300_000;
 
 test("import and require give one FakeStore, whose stores are ordinary and separate", async (t) => {
@@ -56,7 +56,7 @@ test("that also holds for a test that keeps only the store", async () => {
     await store.lock("b").run(() => {});
   }
 
-  // The signal has the real clock.
+  // The signal uses the real clock, so it would fire first if the wait weren't skipped.
   const options = { timeoutMs: TTL, signal: AbortSignal.timeout(TTL / 2) };
   await assert.rejects(store.lock("a").run(never, options), withCode("Busy"));
 });

@@ -1,4 +1,4 @@
-// The library's warnings. hazards/runtimes.test.mjs has those of workers, and of a program that exits.
+// Tests the library's warnings. See hazards/runtimes.test.mjs for warnings in workers and at exit.
 import assert from "node:assert/strict";
 import { once as event } from "node:events";
 import { readFileSync } from "node:fs";
@@ -84,7 +84,8 @@ test("a call that is skipped for the success of another schedule says so", async
 test("a warning of the library's own thread arrives without a further call", async (t) => {
   let callIsWaiting;
   const replica = createServer(async (_, response) => {
-    // A call that finds its answer at once ends on the worker's thread, and then warns only that one.
+    // Delay the response. If it were ready immediately, the call would finish on the worker's thread and warn only that
+    // thread.
     await callIsWaiting;
     const headers = { "x-amz-replication-status": "REPLICA", etag: '"1"', "last-modified": new Date().toUTCString() };
     response.writeHead(200, { ...headers, "x-amz-request-id": "1", "content-length": 2 }).end("{}");
@@ -97,7 +98,7 @@ test("a warning of the library's own thread arrives without a further call", asy
     .lock("a")
     .run(() => {});
 
-  // A worker causes the warning, so that this thread has no call in progress.
+  // Trigger the warning from a worker, so that this thread has no call in progress.
   const program = `
     const { parentPort, workerData: { path, env } } = require("node:worker_threads");
     require(path).open("s3://bucket/locks", { env, check: false }).lock("a").inspect().catch(() => {});
@@ -137,7 +138,7 @@ test("a release that the store refuses is a warning, and the work keeps its resu
 
 test("the warnings are those that the command prints", () => {
   const targetsIn = (path) => readFileSync(new URL(path, import.meta.url), "utf8").match(/"leaselock::\w+"/g);
-  // This one is left out, because a read that fails for good has an error of its own.
+  // The addon doesn't forward the outage warning, because a read that fails permanently reports its own error.
   const ofCommand = targetsIn("../../cli/src/config/log.rs").filter((target) => target !== '"leaselock::outage"');
 
   assert.deepEqual(targetsIn("../src/warnings.rs").toSorted(), ofCommand.toSorted());

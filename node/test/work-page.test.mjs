@@ -1,4 +1,4 @@
-// The pattern for Node.js in docs/concepts/work.md, beside controls that lack its precautions.
+// Tests the Node.js pattern in docs/concepts/work.md, along with controls that omit its precautions.
 import assert from "node:assert/strict";
 import { once as event } from "node:events";
 import { readFileSync } from "node:fs";
@@ -11,7 +11,7 @@ const PAGE = readFileSync(new URL("../../docs/concepts/work.md", import.meta.url
 const [, PATTERN] = PAGE.match(/```js\n(.*?)```/s);
 const AsyncFunction = (async () => {}).constructor;
 
-/** Starts `code` with a time limit that the test ends. `ending` resolves to its error, if it has one. */
+/** Starts `code` with a timeout that the test triggers through `timeLimit`. `ending` resolves to the error, if any. */
 function call(code, store, download, upload, tables = ["slow", "other"]) {
   const timeLimit = new AbortController();
   const run = new AsyncFunction("store", "tables", "download", "upload", "AbortSignal", code);
@@ -19,7 +19,7 @@ function call(code, store, download, upload, tables = ["slow", "other"]) {
   return { timeLimit, ending };
 }
 
-/** Runs `code` until its slow part has begun. That part works until `mayEnd` opens, even after an abort. */
+/** Runs `code` until its slow part has started. That part keeps running until `mayEnd` opens, even after an abort. */
 async function start(t, code, otherPart) {
   const [store, other] = twoProcesses(t);
   const [hasBegun, mayEnd] = [gate(), gate()];
@@ -36,7 +36,7 @@ async function start(t, code, otherPart) {
 
 const error = new RangeError();
 
-/** How the other part ends early: by itself, or because the caller gives up. */
+/** The ways in which the other part can end early: by failing, or because the caller gives up. */
 const otherParts = {
   "a part fails": () => Promise.reject(error),
   "a part throws before it has a promise": () => {
@@ -82,7 +82,7 @@ test("without the last Promise.all, a failure counts as a success", async (t) =>
   assert.equal(await ending, undefined);
 });
 
-/** A server that receives the first holder's upload whole, but applies it only when `mayArrive` opens. */
+/** Starts a server that receives the first holder's entire upload, but doesn't apply it until `mayArrive` opens. */
 async function slowStorage(t) {
   const [isSent, mayArrive, hasArrived] = [gate(), gate(), gate()];
   const writes = [];
@@ -104,7 +104,9 @@ async function slowStorage(t) {
   return { isSent, mayArrive, hasArrived, writes, upload };
 }
 
-/** The time limit ends while an upload is on its way. Returns the order in which the two holders' uploads arrive. */
+/**
+ * Triggers the timeout while an upload is in flight. Returns the two holders' uploads in the order they were applied.
+ */
 async function writesAfterLateUpload(t, code, rivalTimeoutMs) {
   const [store, other] = twoProcesses(t);
   const { isSent, mayArrive, hasArrived, writes, upload } = await slowStorage(t);

@@ -1,4 +1,4 @@
-// When work counts as ended, if it returns before all that it has begun.
+// Tests when work counts as finished if it returns while something it started is still running.
 import assert from "node:assert/strict";
 import { exec, spawn } from "node:child_process";
 import { once as event } from "node:events";
@@ -72,7 +72,7 @@ test("an Observable is refused, and what only looks like one is a result", async
   }
 });
 
-/** A query that begins only when it is awaited. */
+/** Returns a lazy query that only starts when it's awaited. */
 function thenable(execute) {
   // biome-ignore lint/suspicious/noThenProperty: this is what the test is about.
   return { then: (resolve, reject) => Promise.resolve().then(execute).then(resolve, reject) };
@@ -99,7 +99,7 @@ const everyMethod = {
   },
 };
 
-/** A child process that runs until its input ends. */
+/** Starts a child process that runs until its stdin is closed. */
 function startChild(t) {
   const child = spawn(process.execPath, ["--eval", "process.stdin.resume()"]);
   t.after(() => child.kill());
@@ -145,7 +145,7 @@ test("work that returns something in progress has failed", async (t) => {
     [createInterface(silent()), /stream/],
     [[rows()], /generator/],
   ];
-  // Node.js 20 has no such methods.
+  // Node.js 20 doesn't have iterator helpers.
   if (globalThis.Iterator) cases.push([[1].values().map(never), /iterator/]);
 
   for (const [method, run] of Object.entries(everyMethod)) {

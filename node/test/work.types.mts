@@ -1,4 +1,4 @@
-// Only compiled, against the types in dist/.
+// Type tests for work and its results. This file is compiled against the types in dist/, but never run.
 import {
   type BatchReport,
   ItemsFailedError,
@@ -11,7 +11,7 @@ import {
 } from "leaselock";
 import { FakeStore } from "leaselock/testing";
 
-/** Unlike an annotation, this also fails for `any` and `never`. */
+/** Asserts that a value has exactly the type `Expected`. Unlike an annotation, this also rejects `any` and `never`. */
 declare function exactly<Expected>(): <Actual>(
   value: Actual,
   ...proof: (<T>() => T extends Actual ? 1 : 2) extends <T>() => T extends Expected ? 1 : 2 ? [] : ["another type"]
@@ -73,7 +73,7 @@ store.once("a", { encode: (date: Date) => date.toISOString() });
 store.once("a", { encode: (date: Date) => ({ date }), decode: ({ date }: { date: Date }) => date });
 
 const daily = store.oncePer("a", "@daily", { timezone: "UTC" });
-// Even a string may be too long to be stored.
+// The result can always be `undefined`, because even a string may be too long to store.
 exactly<string | undefined>()(await daily.run(({ period }) => period.start.toJSON()));
 exactly<Date | undefined>()(await daily.run(async () => new Date()));
 exactly<Secretive | undefined>()(await daily.run(() => new Secretive()));

@@ -1,18 +1,19 @@
-// Checks what the program passes, before anything reaches the addon.
+// Validates arguments before they reach the addon.
 //
-// Types do not help a caller in JavaScript, or one whose values come from a request. Node-API would silently turn NaN
-// into 0, and two texts that differ in a lone surrogate into one. The ranges of options are left to the library.
+// Static types don't protect JavaScript callers, or values that come from a request. Without these checks, Node-API
+// would silently convert NaN to 0, and map two strings that differ only in a lone surrogate to the same string. Range
+// checks on options are left to the Rust core.
 
 import { type ErrorCode, LeaselockError } from "./errors.js";
 
-/** Returns the value as the addon takes it, or throws. `what` names the argument or the option. */
+/** Validates a value and returns it in the form the addon expects. `what` names the argument or option in errors. */
 export type Check<T> = (value: unknown, what: string) => T;
 
 export function invalid(what: string, expected: string, value: unknown, code: ErrorCode = "InvalidOptions"): never {
   throw new LeaselockError(`${what} must be ${expected}, not ${describe(value)}`, code);
 }
 
-/** Shows no text and no object, because these may be secrets. */
+/** Describes a value for an error message. Never includes a string's or object's contents, which may be secret. */
 function describe(value: unknown): string {
   if (value === null || ["undefined", "number", "boolean"].includes(typeof value)) return String(value);
   if (Array.isArray(value)) return "an array";
@@ -48,13 +49,13 @@ export function checkDuration(value: unknown, what: string): number {
   return isDuration ? value : invalid(what, "a finite number of milliseconds, 0 or more", value);
 }
 
-/** As `checkDuration`, but Infinity is allowed. */
+/** Like `checkDuration`, but allows Infinity. */
 export function checkTimeout(value: unknown, what: string): number {
   const isTimeout = typeof value === "number" && value >= 0;
   return isTimeout ? value : invalid(what, "a number of milliseconds, 0 or more", value);
 }
 
-/** A timeout as the addon takes it, which waits forever without one. */
+/** Converts a timeout for the addon, where `undefined` means wait forever. */
 export function nativeTimeout(timeoutMs: number | undefined): number | undefined {
   return timeoutMs !== undefined && timeoutMs < Number.MAX_SAFE_INTEGER ? timeoutMs : undefined;
 }
@@ -73,7 +74,7 @@ export function checkFunction(value: unknown, what: string): (...args: unknown[]
   return typeof value === "function" ? (value as () => unknown) : invalid(what, "a function", value);
 }
 
-/** Accepts the signals of other realms too, and null, as `fetch` does. */
+/** Like `fetch`, accepts null and signals from other realms. */
 export function checkSignal(value: unknown, what: string): AbortSignal | undefined {
   if (value === null) return undefined;
   const { aborted, addEventListener, removeEventListener } = Object(value);
@@ -82,7 +83,7 @@ export function checkSignal(value: unknown, what: string): AbortSignal | undefin
   return isSignal ? (value as AbortSignal) : invalid(what, "an AbortSignal", value);
 }
 
-/** Returns the JSON text of the value. */
+/** Returns the value serialised as JSON. */
 export function checkJson(value: unknown, what: string): string {
   let json: string | undefined;
   try {
@@ -94,7 +95,7 @@ export function checkJson(value: unknown, what: string): string {
   return json ?? invalid(what, "a JSON value", value);
 }
 
-/** Refuses a Map, a promise, a signal and the like, which would otherwise pass for an object without entries. */
+/** Rejects a Map, promise, signal or similar, which would otherwise be mistaken for an empty object. */
 export function checkRecord(value: unknown, what: string): Record<string, unknown> {
   const isRecord = Object.prototype.toString.call(value) === "[object Object]";
   return isRecord ? (value as Record<string, unknown>) : invalid(what, "a plain object", value);
@@ -104,7 +105,7 @@ type Checks = Record<string, Check<unknown>>;
 
 export type Checked<Accepted extends Checks> = { [Name in keyof Accepted]?: ReturnType<Accepted[Name]> };
 
-/** Returns a copy with the options that are not undefined. `method` names the caller, such as "lock()". */
+/** Validates `options` and returns a copy without undefined values. `method` names the caller, such as "lock()". */
 export function checkOptions<Accepted extends Checks>(
   options: unknown,
   accepted: Accepted,
@@ -131,7 +132,7 @@ export function checkOptions<Accepted extends Checks>(
   return checked as Checked<Accepted>;
 }
 
-/** Some options belong to a lock and others to one call of it, which is easy to mix up. */
+/** Returns a hint for an unknown option. It's easy to confuse a lock's options with those of a call on that lock. */
 function adviceOnOption(name: string, accepted: Checks, method: string): string {
   if (Object.hasOwn(accepted, `${name}Ms`)) return `did you mean ${name}Ms?`;
   if (method === "each()" && ["concurrency", "wait", "signal"].includes(name)) {

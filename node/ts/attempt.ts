@@ -1,8 +1,8 @@
-// One attempt at work that runs once. `Once` and `Each` share it, and its two rules:
+// A single attempt at run-once work, used by both `Once` and `Each`. It follows two rules:
 //
-// - Work that has returned is recorded as done, even after an abort or a loss. Otherwise the next caller would, for
-//   example, charge a card again.
-// - Work that has thrown is not recorded, and its key is free at once.
+// - If the work returns, it's recorded as done, even after an abort or a lost lease. Otherwise the next caller would
+//   repeat it, and might charge a card twice, for example.
+// - If the work throws, it isn't recorded as done, and its key is released immediately.
 
 import { checkBoolean, checkCount, checkDuration } from "./arguments.js";
 import { type Guard, guardOf } from "./guard.js";
@@ -13,62 +13,70 @@ import { runAsHolder, type Target } from "./nesting.js";
 import { LEASE_OPTIONS, type LeaseOptions } from "./options.js";
 import { finishAttempt } from "./work.js";
 
-/** The guard of one attempt at work that runs once. It holds the lock of the key. */
+/** The guard for one attempt at run-once work. It holds the key's lock. */
 export interface Run extends Guard {
   /**
-   * The key, which is the same in every attempt. Pass it to a payment provider as the idempotency key. With `oncePer` it
-   * is also the same in every period, so add `period.start`, or the provider may skip the next period's charge.
+   * The work's key, which is the same for every attempt. Pass it to a payment provider as the idempotency key.
+   *
+   * With `oncePer`, the key is also the same for every period. Add `period.start` to it, or the provider may skip the
+   * next period's charge.
    */
   readonly key: string;
-  /** The number of this attempt: 1, plus the unsuccessful attempts since the key's last success. */
+  /** The attempt number: 1 plus the number of unsuccessful attempts since the key's last success. */
   readonly attempt: number;
-  /** The period for which the work runs, if it comes from `oncePer`. */
+  /** The period this run belongs to, or null if the work doesn't come from `oncePer`. */
   readonly period: Period | null;
-  /** How many consecutive periods just before this one had no success. It is 0 without a schedule. */
+  /** How many consecutive periods immediately before this one had no success. Always 0 without a schedule. */
   readonly missedPeriods: number;
 }
 
-/** The `Run` that the work of `oncePer` gets. */
+/** The `Run` passed to `oncePer` work. */
 export interface ScheduledRun extends Run {
-  /** The period for which the work runs. */
+  /** The period this run belongs to. */
   readonly period: Period;
 }
 
-/** The time from one firing of a schedule to the next. */
+/** The interval from one firing time of a schedule to the next. */
 export interface Period {
-  /** The firing time with which the period begins. */
+  /** The firing time that starts the period. */
   readonly start: Date;
-  /** The next firing time, which is no longer part of the period. */
+  /** The next firing time, which ends the period and isn't part of it. */
   readonly end: Date;
 }
 
-/** The options that `once` and `each` share. */
+/** Options shared by `once` and `each`. */
 export interface AttemptOptions extends LeaseOptions {
   /**
-   * How long a success counts: 1 s to 100 years. After that time, the next caller runs the work again. By default it
-   * counts forever.
+   * How long a success stays valid. After that, the next caller runs the work again.
+   *
+   * Defaults to forever. Must be between 1 s and 100 years.
    */
   retentionMs?: number | undefined;
   /**
-   * Give up on the key after this many attempts have failed, crashed or been stopped, until somebody forgets it.
-   * Only the count is stored, so a higher limit lets the work run again. By default there is no limit.
+   * How many attempts may fail, crash or be interrupted before giving up on the key. Defaults to no limit.
+   *
+   * To let the work run again, call `forget` on the key or raise the limit. Only the attempt count is stored, not the
+   * limit.
    */
   maxAttempts?: number | undefined;
-  /** The minimum delay between the end of a failed attempt and the next one. Until then the key counts as busy. */
+  /** The minimum delay from the end of a failed attempt to the next attempt. The key counts as busy in between. */
   retryAfterMs?: number | undefined;
   /**
-   * If the store fails after the work returns, recording the success is retried for one TTL plus this long. The
-   * default is 5 minutes.
+   * How long to keep trying to record a success if the store fails after the work returns. Retries continue for one TTL
+   * plus this duration. Defaults to 5 minutes.
    */
   recordTimeoutMs?: number | undefined;
   /**
-   * Accept a key with a word such as "undefined", "null" or "[object Object]". By default it is refused with the code
-   * "InvalidName", because it was probably made from a missing value, so that unrelated calls would share one result.
+   * Whether to accept a key containing a word such as "undefined", "null" or "[object Object]".
+   *
+   * By default, such a key is rejected with the code "InvalidName". It was probably built from a missing value, which
+   * would make unrelated calls share one result.
    */
   trustKey?: boolean | undefined;
   /**
-   * If the work throws, store the error's message, which `leaselock show` then prints on any host. By default only its
-   * name is stored, because a message can contain secrets.
+   * Whether to store the error's message if the work throws, so that `leaselock show` can print it on any host.
+   *
+   * By default, only the error's name is stored, because messages can contain secrets.
    */
   keepOutput?: boolean | undefined;
 }
@@ -103,7 +111,7 @@ export class Attempt {
     return this.#run.key;
   }
 
-  /** As `Lease.perform`. If it returns, the caller has to record the success. */
+  /** Like `Lease.perform`. If this returns, the caller must record the success. */
   async perform<T>(work: (run: Run) => T | PromiseLike<T>, keepsOutput: boolean): Promise<T> {
     const finish = () => finishAttempt(work(this.#run));
     const onError = keepsOutput ? (error: unknown) => this.#keepOutput(error) : undefined;
@@ -114,16 +122,16 @@ export class Attempt {
     try {
       this.#lease.native.keepOutput(this.#store, String(error));
     } catch {
-      // Not everything that can be thrown has a text, and the key must be released all the same.
+      // Not every thrown value can be converted to a string, and we must still release the key.
     }
   }
 
-  /** Records the success with this JSON text. */
+  /** Records the success. `result` is JSON text. */
   async record(result: string): Promise<void> {
     await this.#lease.end(() => native.recordResult(this.#lease.native, result));
   }
 
-  /** Records the success with the reason why its result cannot be stored. It rejects with a `ResultMissingError`. */
+  /** Records the success and the reason its result can't be stored, then rejects with a `ResultMissingError`. */
   async recordWithoutResult(reason: string): Promise<void> {
     await this.#lease.end(() => native.recordWithoutResult(this.#lease.native, reason));
   }

@@ -1,4 +1,4 @@
-// Turns an asynchronous operation of the addon into a promise. src/call.rs explains why this thread polls it.
+// Wraps the addon's async operations in promises. See src/call.rs for why the JavaScript thread polls them.
 
 import { addAbortListener } from "node:events";
 import { callAddon } from "./errors.js";
@@ -6,16 +6,16 @@ import { type NativeCall, native } from "./native.js";
 import { emitWarnings, listenForWarnings } from "./warnings.js";
 
 interface Waiting {
-  /** An abort drops the operation, and rejects with the signal's reason. */
+  /** Aborting this signal drops the operation, and the call rejects with the signal's reason. */
   signal?: AbortSignal | undefined;
-  /** Lets the process end while the operation is pending. */
+  /** If true, the pending operation doesn't keep the process alive. */
   isWeak?: boolean;
 }
 
 /**
- * Starts an operation before it returns, and waits for its result.
+ * Starts an operation synchronously, then waits for its result.
  *
- * The stack of an error shows only callers that are suspended in an `await`, so write `return await call(…)`.
+ * Write `return await call(…)`, because an error's stack trace only includes callers that are suspended in an `await`.
  */
 export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Waiting = {}): Promise<T> {
   if (signal?.aborted) throw signal.reason;
@@ -40,18 +40,18 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
       await new Promise<void>((resolve) => {
         wake = resolve;
       });
-      // Jest would report the listener as an open handle if we added it before the first `await`.
+      // Register only after the first `await`, or Jest would report the listener as an open handle.
       listenForWarnings();
     }
   } finally {
     stopListening();
     operation.close();
-    // Node.js prints a warning in the next tick, and the caller may exit before that.
+    // Node.js prints warnings on the next tick. Wait for that, or the caller might exit first.
     if (emitWarnings()) await call(() => native.nextTurn());
   }
 }
 
-/** Our listeners of each signal. */
+/** The listeners registered through `onAbort`, by signal. */
 const listenersOf = new WeakMap<AbortSignal, Set<() => void>>();
 
 function notifyListeners(this: AbortSignal): void {
@@ -59,9 +59,11 @@ function notifyListeners(this: AbortSignal): void {
 }
 
 /**
- * Calls `listener` when `signal` aborts, unless it has already, and returns a function that ends that.
+ * Calls `listener` when `signal` aborts, and returns a function that unsubscribes. Does nothing if the signal has
+ * already aborted.
  *
- * A server may give one signal to all of its calls. They share one real listener, because Node.js warns of more than ten.
+ * A server may pass the same signal to all its calls, and Node.js warns if a signal has more than ten listeners. We
+ * therefore add a single real listener per signal.
  */
 export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
   if (!signal || signal.aborted) return () => {};

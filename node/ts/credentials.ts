@@ -1,19 +1,19 @@
-// Lets the library get credentials from a function of the program.
+// Lets the Rust core fetch credentials from a user-supplied function.
 
 import { checkText, invalid } from "./arguments.js";
 import { LeaselockError } from "./errors.js";
 import type { NativeCredentialsRequest, NativeStoreBuilder } from "./native.js";
 
-/** What the AWS SDK's credential providers return. */
+/** AWS credentials, as returned by the AWS SDK's credential providers. */
 export interface AwsCredentials {
   accessKeyId: string;
   secretAccessKey: string;
   sessionToken?: string | undefined;
-  /** The function is called again shortly before this time. */
+  /** When the credentials expire. The provider is called again shortly before this time. */
   expiration?: Date | undefined;
 }
 
-/** Copies of the package share the addon, so their ids must differ. */
+/** Keeps provider ids unique across copies of this package, which all share one addon. */
 const COPY = Math.random();
 const ids = new WeakMap<object, string>();
 let count = 0;
@@ -25,7 +25,7 @@ export function useCredentials(builder: NativeStoreBuilder, provider: () => unkn
   builder.credentials(id, (request) => void answer(request, provider));
 }
 
-/** Never rejects, because nobody could catch that. */
+/** Answers a credentials request by calling `provider`. Never rejects, because no caller could catch the error. */
 async function answer(request: NativeCredentialsRequest, provider: () => unknown): Promise<void> {
   try {
     request.resolve(toJson(await provider()));
@@ -58,7 +58,7 @@ function toJson(credentials: unknown): string {
   });
 }
 
-/** `checkText` would quote a number, and a parser of YAML makes one of a password that has only digits. */
+/** Like `checkText`, but keeps numbers out of the error message: YAML parses an all-digit password as a number. */
 function checkSecret(value: unknown, what: string): string {
   if (typeof value === "number") throw new LeaselockError(`${what} must be a string, not a number`, "InvalidOptions");
   return checkText(value, what);

@@ -1,7 +1,7 @@
-// A list of items that several workers share.
+// `Each`: a list of items shared by several workers.
 //
-// The library chooses the items, counts the attempts and knows when the batch is over. Its workers run one item at a
-// time, so a call with `concurrency` simply has several.
+// The Rust core picks the items, counts attempts and decides when the batch is finished. Each of its workers runs one
+// item at a time, so we implement `concurrency` by starting several workers.
 
 import { type Checked, checkBoolean, checkCount, checkName, checkOptions, checkSignal, invalid } from "./arguments.js";
 import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attempt.js";
@@ -15,36 +15,46 @@ import { optionsJson } from "./options.js";
 import { warnOfReturnedFunction } from "./warnings.js";
 import { checkWork } from "./work.js";
 
-/** What identifies one piece of work in a list: a non-empty string or an integer. */
+/** Identifies one piece of work in a batch. Must be a non-empty string or an integer. */
 export type Item = string | number | bigint;
 
-/** The options of `Store.each`. */
+/** Options for `Store.each`. */
 export interface EachOptions extends AttemptOptions {
   /**
-   * Give up on an item after this many attempts across all workers, crashes included. Later calls skip it too.
-   * A worker whose attempts fail leaves the last one to others. Without a limit, an item whose work threw is tried
-   * by each call whose items succeed, and then waits for a later call.
+   * How many attempts to allow per item, across all workers and including crashes. Once an item reaches the limit, the
+   * batch gives up on it, and later calls skip it too. A worker whose attempts are failing leaves an item's last
+   * attempt to other workers.
+   *
+   * Without a limit, an item whose work threw is tried by each call whose other items are succeeding. It's then left
+   * for a later call.
    */
   maxAttempts?: number | undefined;
-  /** Start no more items after this many unsuccessful attempts in one call. It then throws an `ItemsFailedError`. */
+  /**
+   * How many unsuccessful attempts to allow in one call. At the limit, the call starts no more items, and then throws
+   * an `ItemsFailedError`.
+   */
   maxFailures?: number | undefined;
 }
 
 /** @internal */
 export const EACH_OPTIONS = { ...ATTEMPT_OPTIONS, maxFailures: checkCount };
 
-/** The options of one call of `Each.run`. */
+/** Options for a single call to `Each.run`. */
 export interface BatchOptions {
-  /** How many items this call works on concurrently. The default is 1. */
+  /** How many items this call processes concurrently. Defaults to 1. */
   concurrency?: number | undefined;
   /**
-   * With `false`, the call resolves when other calls are running all remaining items, and its report says how many are
-   * `open`. At least one call has to wait, or nobody takes over from a worker that dies.
+   * Whether to wait for items that other calls are running.
+   *
+   * If false, the call resolves once all remaining items are being run by other calls, and its report counts them as
+   * `open`. At least one call must wait, or no one will take over from a worker that dies.
    */
   wait?: boolean | undefined;
   /**
-   * After an abort no more items start, and `run.signal` tells those in progress to stop. The call waits for them, and
-   * then rejects with the signal's reason. Work that gives up must throw, because an item whose work returns is done.
+   * Cancels the call. After an abort, no more items start, and `run.signal` tells running items to stop. The call waits
+   * for those items, then rejects with the signal's reason.
+   *
+   * Work that stops early must throw, because an item counts as done whenever its work returns.
    */
   signal?: AbortSignal | undefined;
 }
@@ -53,59 +63,62 @@ export interface BatchOptions {
 export interface BatchReport<T extends Item = Item> {
   /** The number of distinct items. */
   total: number;
-  /** The items that are done, whichever worker or earlier call ran them. */
+  /** The number of items that are done, whichever worker or earlier call ran them. */
   done: number;
-  /** How many of those this call ran. */
+  /** How many of the done items this call ran. */
   ranHere: number;
-  /** The items that were given up, in the order of the list. */
+  /** The items that the batch gave up on. They are in list order unless `wait` is false. */
   failures: ItemFailure<T>[];
-  /** The items that other calls were still running. It is 0 unless `wait` is false. */
+  /** The number of items that other calls were still running. Always 0 unless `wait` is false. */
   open: number;
-  /** Set if the call stopped at `maxFailures`. `done` may then be too low, and `failures` has all that failed here. */
+  /**
+   * Set if the call stopped at `maxFailures`. In that case, `done` may be too low, and `failures` includes every item
+   * that failed in this call.
+   */
   halted?: true;
 }
 
-/** The state of a batch, as counted from its records. An item that nobody has started has no record. */
+/** The state of a batch, computed from its records. An item has no record until a worker starts it. */
 export interface BatchInfo {
   prefix: string;
   firstListLength: number;
   succeeded: number;
   running: { item: string; owner: Owner }[];
   failures: ItemFailure<string>[];
-  /** The items whose last attempt was stopped from outside. They are not among the `failures`. */
+  /** The items whose last attempt was interrupted. These aren't included in `failures`. */
   interrupted: ItemFailure<string>[];
-  /** When the record of an item was last written. */
+  /** When any item's record was last written. */
   changedAt: Date | null;
 }
 
 /** An item whose last attempt was unsuccessful. */
 export interface ItemFailure<T extends Item = Item> {
-  /** The item, as it was in the list. */
+  /** The item, as it appeared in the list. */
   item: T;
-  /** Its key, with which `store.once(key).forget` lets it run again. */
+  /** The item's key. Use `store.once(key).forget` to let the item run again. */
   key: string;
-  /** The number of unsuccessful attempts, including those of earlier calls. */
+  /** The number of unsuccessful attempts, including those made by earlier calls. */
   attempts: number;
-  /** How the last attempt ended: the name of its error, or "expired" after a crash. */
+  /** How the last attempt ended: the error's name, or "expired" after a crash. */
   reason: string;
-  /** The last error that its work threw in this call, if it ran here. */
+  /** The last error that the item's work threw in this call, if this call ran it. */
   error?: unknown;
 }
 
-/** Some items of an `Each` were given up. Its `cause` is the first error of their work. */
+/** The batch gave up on some items. `cause` is the error from the first of them whose work threw in this call. */
 export class ItemsFailedError extends LeaselockError {
   override readonly code = "ItemsFailed";
-  /** What `Each.run` would have returned, with the `failures`. */
+  /** The report that `Each.run` would have returned, including the `failures`. */
   readonly report: BatchReport = { total: 0, done: 0, ranHere: 0, failures: [], open: 0 };
 }
 register("ItemsFailed", ItemsFailedError);
 
-/** How many failures the message of an `ItemsFailedError` names. Its report has all. */
+/** How many failures an `ItemsFailedError` lists in its message. Its report has all of them. */
 const NAMED_FAILURES = 10;
 
-/** A list of items that any number of workers share, so that each item succeeds once. Created by `Store.each`. */
+/** A batch of items shared by any number of workers, so that each item succeeds once. Created by `Store.each`. */
 export class Each {
-  /** The common prefix of the items' keys. A slash and the escaped item follow. */
+  /** The common prefix of the items' keys. Each key is this prefix, a slash and the escaped item. */
   readonly prefix: string;
   readonly #store: NativeStore;
   readonly #native: NativeEach;
@@ -120,23 +133,25 @@ export class Each {
   }
 
   /**
-   * Calls `work` for the items that nobody else has started, in no guaranteed order. Then it waits for the other
-   * workers, and takes over from those that have died. It resolves when every item is done: here, elsewhere or in an
-   * earlier call.
+   * Calls `work` for each item that no other worker has started, in no guaranteed order.
+   *
+   * The call then waits for the other workers, and takes over their items if they die. It resolves when every item is
+   * done, whether by this worker, another worker or an earlier call.
    *
    * ```ts
    * await store.each("import/2026-12-29").run(files, (file, { signal }) => load(file, { signal }), { concurrency: 4 });
    * ```
    *
-   * Every worker passes the same items, and those with the same string form count once. Each runs by the rules of
-   * `Once.run`, so a crash can repeat it, and work that gives up must throw. But its result is not stored. If the work
-   * throws, the other items continue.
+   * Pass the same items in every worker. Items with the same string form count as one.
    *
-   * @throws {ItemsFailedError} Some items were given up, or `maxFailures` was reached.
-   * @throws {UnavailableError} The store kept failing for too long. Repeat the call to continue.
-   * @throws {UnconfirmedError} The store did not confirm an item's success. Repeat the call on the same `Store`.
-   * @throws {LeaselockError} With the code "InvalidName" if an item is not valid. Nothing has run then. With "Deadlock"
-   * if the call comes from work that holds the key of one of the items.
+   * Each item follows the rules of `Once.run`: a crash can cause it to run again, and work that stops early must throw.
+   * However, the work's result isn't stored. If the work throws for one item, the other items continue.
+   *
+   * @throws {ItemsFailedError} The batch gave up on some items, or reached `maxFailures`.
+   * @throws {UnavailableError} The store kept failing for too long. Call `run` again to resume.
+   * @throws {UnconfirmedError} The store didn't confirm an item's success. Call `run` again on the same `Store`.
+   * @throws {LeaselockError} With the code "InvalidName" if an item is invalid, in which case no item has run. With the
+   * code "Deadlock" if called from work that holds one of the items' keys.
    */
   async run<T extends Item>(
     items: Iterable<T> & object,
@@ -168,8 +183,10 @@ export class Each {
   }
 
   /**
-   * Counts the items that have succeeded, are running or have failed. That takes a read for each key directly below the
-   * prefix. It is null if the batch never started.
+   * Returns how many items have succeeded, and which are running or have failed. Returns null if the batch never
+   * started.
+   *
+   * This costs one read per key directly below the prefix.
    */
   async inspect(): Promise<BatchInfo | null> {
     return fromJson(await call(() => this.#native.inspect()));
@@ -189,20 +206,23 @@ export class Each {
   }
 }
 
-/** Replaces control characters, by which a stored reason could forge a line of a log. */
+/** Replaces control characters so that a stored failure reason can't forge log lines. */
 function printable(text: string): string {
   return text.replace(/\p{Cc}/gu, "\ufffd");
 }
 
-/** An item as messages show it. As in the library, one of more than 150 characters keeps its first 80. */
+/** Shortens an item for messages. Like the Rust core, truncates it to 80 characters if it's longer than 150. */
 function shorten(item: string): string {
   const characters = [...item];
   return characters.length <= 150 ? item : `${characters.slice(0, 80).join("")}…`;
 }
 
-/** Returns the items by the text that identifies them in every process. Of equal items, the first one counts. */
+/**
+ * Validates the items and indexes them by string form, which identifies an item in every process. If there are
+ * duplicates, the first one wins.
+ */
 function checkItems<T>(items: Iterable<T>): Map<string, T> {
-  // The characters of a string would be its items.
+  // Reject strings, or each character would become an item.
   const isList = typeof items === "object" && items !== null && Symbol.iterator in items;
   if (!isList) invalid("the items of run()", "an array or another iterable", items);
 
@@ -220,16 +240,19 @@ function checkItems<T>(items: Iterable<T>): Map<string, T> {
   return byText;
 }
 
-/** The workers of one call of `Each.run`. */
+/** The workers for one call to `Each.run`. */
 class Team {
   readonly #store: NativeStore;
   readonly #target: Target;
   readonly #work: (item: string, run: Run) => unknown;
   readonly #signal: AbortSignal | undefined;
   readonly #keepsOutput: boolean;
-  /** Aborted by the caller, or by an error of the store. That ends the claims, but only the caller stops the work. */
+  /**
+   * Aborted by the caller's signal or by a store error, to stop claiming items. Running work is only stopped by the
+   * caller's signal.
+   */
   readonly #claiming = new AbortController();
-  /** What the work of each item has thrown last. */
+  /** The last error thrown by each item's work. */
   readonly #errors = new Map<string, unknown>();
   #hasWarned = false;
 
@@ -247,7 +270,7 @@ class Team {
     this.#keepsOutput = keepsOutput;
   }
 
-  /** Settles only when no work is running any more. */
+  /** Runs the workers and merges their reports. Doesn't settle until all running work has ended. */
   async run(batches: readonly NativeBatch[]): Promise<BatchReport<string>> {
     const signal = this.#signal;
     if (signal?.aborted) throw signal.reason;
@@ -266,10 +289,10 @@ class Team {
     await Promise.all(batches.map(runWorker));
     stopListening();
 
-    // An unconfirmed success matters more than an abort that came before it.
+    // Prefer other errors to the abort reason: an unconfirmed success matters more than an earlier abort.
     if (errors.length > 0) throw errors.find((error) => error !== signal?.reason) ?? errors[0];
     const merged = callAddon(() => native.mergeReports(reports));
-    // Only the merging needs to know which items are open.
+    // `openItems` is only needed for merging.
     const { openItems, ...report } = fromJson<BatchReport<string> & { openItems?: string[] }>(merged);
     for (const failure of report.failures) {
       if (this.#errors.has(failure.item)) failure.error = this.#errors.get(failure.item);
@@ -277,7 +300,7 @@ class Team {
     return report;
   }
 
-  /** Returns the JSON text of the worker's report. */
+  /** Claims and runs items as a single worker. Returns the worker's report as JSON text. */
   async #runItems(batch: NativeBatch): Promise<string> {
     for (;;) {
       const claim = await waitFor(this.#target, () => batch.claim(), {
@@ -289,7 +312,7 @@ class Team {
       const current = new Attempt(claim.attempt, this.#store, this.#signal);
       try {
         const result = await current.perform((run) => this.#work(claim.item, run), this.#keepsOutput);
-        // All items usually share the mistake, and a warning for each of them would flood the log.
+        // Warn only once. This mistake usually affects every item, so a warning per item would flood the log.
         if (typeof result === "function" && !this.#hasWarned) {
           this.#hasWarned = true;
           warnOfReturnedFunction(current.key);
@@ -302,8 +325,8 @@ class Team {
       try {
         await current.record("null");
       } catch (error) {
-        // After a loss, the batch finds out what has become of the item. If the store fails to record successes, going
-        // on would pile up work that is repeated.
+        // After a lost lease we continue, and the batch finds out what happened to the item. But if the store is
+        // failing to record successes, continuing would pile up work that has to be repeated.
         if (!(error instanceof LostError)) throw error;
       }
     }

@@ -1,4 +1,4 @@
-// Leader election: the holder of a lock leads.
+// Leader election, built on a lock whose holder is the leader.
 
 import { checkOptions, checkSignal } from "./arguments.js";
 import { call } from "./call.js";
@@ -11,26 +11,28 @@ import type { NativeElection } from "./native.js";
 import { CALL_OPTIONS, type CallOptions } from "./options.js";
 import { checkWork } from "./work.js";
 
-/** The leader of an election, as the store shows it. */
+/** The leader of an election, as recorded in the store. */
 export interface Leader {
-  /** Its fencing token, which is larger than that of every earlier leader. */
+  /** The leader's fencing token, which is larger than any earlier leader's. */
   term: number;
-  /** The id of its acquisition. */
+  /** The id of the leader's acquisition. */
   id: string;
-  /** Who it is. */
+  /** The leader's identity. */
   owner: Owner;
-  /** Its `payload` option, such as its address, or null. */
+  /** The leader's `payload` option, such as its address, or null if there is none. */
   payload: unknown;
-  /** The time of its election, by its own clock. */
+  /** When the leader was elected, by its own clock. */
   since: Date;
 }
 
 /**
- * Leader election among several processes. Created by `Store.election`. It is a lock whose holder leads, and
- * `guard.token` is the number of the leader's term.
+ * Leader election among several processes. Created by `Store.election`.
  *
- * Unlike other locks, it keeps the process alive while it is held, because a leader often just waits. And a candidate
- * without a timeout waits through outages of any length, once the store has responded to it.
+ * An election is a lock whose holder is the leader, and `guard.token` is the leader's term number. It differs from
+ * other locks in two ways:
+ *
+ * - Holding it keeps the process alive, because a leader is often just waiting.
+ * - Once the store has responded to a candidate that has no timeout, the candidate waits through outages of any length.
  */
 export class Election extends Lock {
   readonly #native: NativeElection;
@@ -42,9 +44,10 @@ export class Election extends Lock {
   }
 
   /**
-   * Waits until this process is elected, and runs `work` as the leader. When the work ends, it resigns, and passes the
-   * result or the error on. If the leadership is lost instead, it waits for the work to stop, discards its outcome,
-   * campaigns again and restarts `work`.
+   * Waits until this process is elected, then runs `work` as the leader.
+   *
+   * When the work ends, this call resigns, and returns the work's result or rethrows its error. If leadership is lost
+   * first, the call waits for the work to stop and discards its outcome. It then campaigns again and restarts `work`.
    *
    * ```ts
    * await store.election("reminders").lead(async ({ signal }) => {
@@ -52,11 +55,11 @@ export class Election extends Lock {
    * }, { signal: shutdown.signal });
    * ```
    *
-   * To shut down, abort `signal`. A candidate then rejects with its reason. A leader's `guard.signal` aborts, and it
-   * keeps the leadership until its work has ended.
+   * To shut down, abort `signal`. If this process is still a candidate, the call rejects with the signal's reason. If
+   * it's the leader, `guard.signal` aborts, and the process remains leader until the work ends.
    *
-   * @throws {BusyError} The timeout elapsed in one of the campaigns.
-   * @throws {LostError} The leadership was lost during a shutdown.
+   * @throws {BusyError} One of the campaigns timed out.
+   * @throws {LostError} Leadership was lost during a shutdown.
    */
   async lead<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
     checkWork(work, "the work of lead()");
@@ -74,7 +77,7 @@ export class Election extends Lock {
           }
         });
         if (hasEndedAsLeader) {
-          // The work is done, so its result matters more than a failed resignation. The lease then expires.
+          // The work is done, so return its result even if resigning fails. In that case the lease expires.
           await lease.release().catch(() => {});
           return result;
         }
@@ -85,21 +88,26 @@ export class Election extends Lock {
     }
   }
 
-  /** Reads the current leader from the store, or null if none. A crashed leader shows until its lease expires. */
+  /**
+   * Reads the current leader from the store, or returns null if there is none. A crashed leader is still reported until
+   * its lease expires.
+   */
   async leader(): Promise<Leader | null> {
     return fromJson(await call(() => this.#native.leader()));
   }
 
   /**
-   * Yields the current leader, and then each change of term or payload. It polls at intervals of up to 3 s, so it can
-   * miss a shorter term. It ends when the store is shut down, and an abort of `signal` ends it with the signal's
-   * reason.
+   * Yields the current leader, then yields again whenever the term or payload changes.
+   *
+   * This polls at intervals of up to 3 s, so it can miss a shorter term. Iteration ends when the store is shut down. If
+   * `signal` aborts, the iterator throws the signal's reason.
    *
    * ```ts
    * for await (const leader of election.observe({ signal })) console.log(leader?.payload);
    * ```
    *
-   * @throws {UnavailableError} The store has not responded for 30 s, so the leader is unknown. Call it again to continue.
+   * @throws {UnavailableError} The store hasn't responded for 30 s, so the leader is unknown. Call `observe` again to
+   * continue.
    */
   async *observe(options?: Pick<CallOptions, "signal">): AsyncGenerator<Leader | null, void, undefined> {
     const { signal } = checkOptions(options, { signal: checkSignal }, "observe()");

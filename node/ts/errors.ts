@@ -1,8 +1,8 @@
-// The errors of the package, and how those of the addon become them.
+// The package's error classes, and the conversion from the addon's errors.
 
 import { fromReport, type HolderInfo, type PastHolder } from "./info.js";
 
-/** What went wrong. docs/reference/errors.md says how to react to each. */
+/** Identifies the kind of error. See docs/reference/errors.md for how to handle each code. */
 export type ErrorCode =
   | "InvalidName"
   | "InvalidOptions"
@@ -32,13 +32,16 @@ export type ErrorCode =
   | "ShutDown"
   | "Internal";
 
-/** Test runners and bundlers load the package several times. All copies share this symbol, but not their classes. */
+/**
+ * Marks our errors. Test runners and bundlers can load several copies of the package, which have separate classes but
+ * share this symbol.
+ */
 const BRAND = Symbol.for("leaselock.error");
 
-/** The class of each code that has its own. */
+/** The subclass for each code that has one. */
 const classes = new Map<ErrorCode, new (message: string) => LeaselockError>();
 
-/** @internal Makes `errorClass` the class of `code`. Its name is spelt out, because bundlers rename classes. */
+/** @internal Registers `errorClass` for `code`. Sets the class's name explicitly, because bundlers rename classes. */
 export function register(code: ErrorCode, errorClass: new (message: string) => LeaselockError): void {
   classes.set(code, errorClass);
   setName(errorClass, `${code}Error`);
@@ -50,12 +53,17 @@ function setName(errorClass: { prototype: unknown }, value: string): void {
 }
 
 /**
- * The base class of all leaselock errors. Its `code` says what went wrong, and the codes that programs often handle
- * have a subclass. `instanceof` also recognises the errors of another copy of the package.
+ * The base class of all leaselock errors.
+ *
+ * `code` identifies the kind of error, and commonly handled codes have their own subclass. `instanceof` also recognises
+ * errors from other copies of the package.
  */
 export class LeaselockError extends Error {
   readonly code: ErrorCode;
-  /** What the work of a `Once` had returned in this call before the error. Test for it with `"result" in error`. */
+  /**
+   * The value that a `Once`'s work returned in this call, if it returned before the error occurred. Test for it with
+   * `"result" in error`.
+   */
   declare readonly result?: unknown;
 
   constructor(message: string, code: ErrorCode = "Internal") {
@@ -75,47 +83,49 @@ export class LeaselockError extends Error {
   }
 }
 
-/** The lock stayed busy until the timeout. */
+/** The lock was still busy when the timeout elapsed. */
 export class BusyError extends LeaselockError {
   override readonly code = "Busy";
-  /** Who had the lock, or the first of several. It is null if only other waiters were in the way. */
+  /** The lock's holder, or the first of several. Null if the call was blocked only by other waiters. */
   readonly holder: HolderInfo | null = null;
 }
 register("Busy", BusyError);
 
-/** The lease has ended, so another process may have the lock. Stop the work. */
+/** The lease has ended, so another process may hold the lock. Stop the work. */
 export class LostError extends LeaselockError {
   override readonly code = "Lost";
   /**
-   * Why, as a string that your code can compare. These are the most common, and docs/reference/errors.md lists the others:
+   * Why the lease ended, as a string that your code can compare against. The most common values are:
    *
-   * - "expired": the lease was not renewed in time, for example because the process was frozen.
-   * - "unreachable": the store did not respond to a renewal in time.
+   * - "expired": the lease wasn't renewed in time, for example because the process was frozen.
+   * - "unreachable": the store didn't respond to a renewal in time.
    * - "taken_over": another process took over the lock.
-   * - "broken": an operator took the lock away.
-   * - "released": your own program released the lock, or shut the store down.
+   * - "broken": an operator broke the lease.
+   * - "released": your own program released the lock or shut down the store.
+   *
+   * See docs/reference/errors.md for the other values.
    */
   readonly reason: string = "released";
 }
 register("Lost", LostError);
 
-/** The work of a `Once` used up its `maxAttempts` without success, and was not run again. */
+/** A `Once` reached `maxAttempts` without a success, so its work wasn't run again. */
 export class GaveUpError extends LeaselockError {
   override readonly code = "GaveUp";
   /** The number of unsuccessful attempts. */
   readonly attempts: number = 0;
-  /** The last of them. */
+  /** The last unsuccessful attempt. */
   readonly lastFailure: PastHolder | null = null;
 }
 register("GaveUp", GaveUpError);
 
-/** The key of a `Once` succeeded with another `fingerprint`, so its result does not belong to this request. */
+/** A `Once`'s key already succeeded with a different `fingerprint`, so the stored result isn't for this request. */
 export class FingerprintMismatchError extends LeaselockError {
   override readonly code = "FingerprintMismatch";
 }
 register("FingerprintMismatch", FingerprintMismatchError);
 
-/** The work of a `Once` is done and will not run again, but its result could not be stored or decoded. */
+/** A `Once`'s work is done and won't run again, but its result couldn't be stored or decoded. */
 export class ResultMissingError extends LeaselockError {
   override readonly code = "ResultMissing";
 }
@@ -127,22 +137,22 @@ export class UnavailableError extends LeaselockError {
 }
 register("Unavailable", UnavailableError);
 
-/** The store did not confirm a write, which may or may not have happened. */
+/** The store didn't confirm a write, so the write may or may not have been applied. */
 export class UnconfirmedError extends LeaselockError {
   override readonly code = "Unconfirmed";
 }
 register("Unconfirmed", UnconfirmedError);
 
-/** The store refused a fenced write, because a later holder of the lock has claimed the object. Stop the work. */
+/** The store rejected a fenced write because a later holder of the lock has claimed the object. Stop the work. */
 export class FencedError extends LeaselockError {
   override readonly code = "Fenced";
 }
 register("Fenced", FencedError);
 
-/** @internal The error for what the addon has thrown: see src/errors.rs. It gets the stack of the caller. */
+/** @internal Converts an error from the addon (see src/errors.rs). The new error has the caller's stack trace. */
 export function fromNative(thrown: unknown): LeaselockError {
   const text = String(Object(thrown).message);
-  // Anything else is a panic, or a complaint of napi-rs about an argument that we should have checked.
+  // If the message isn't JSON, it's a panic, or napi-rs rejecting an argument that we should have validated.
   if (!text.startsWith('{"')) {
     return Object.assign(new LeaselockError(`internal error in leaselock: ${text}`, "Internal"), { cause: thrown });
   }
@@ -154,7 +164,7 @@ export function fromNative(thrown: unknown): LeaselockError {
   return Object.assign(error, fromReport(details));
 }
 
-/** @internal Calls a synchronous function of the addon. */
+/** @internal Calls a synchronous addon function, converting anything it throws to a `LeaselockError`. */
 export function callAddon<T>(operation: () => T): T {
   try {
     return operation();

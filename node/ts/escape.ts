@@ -3,8 +3,9 @@ import { callAddon } from "./errors.js";
 import { native } from "./native.js";
 
 /**
- * Turns any string, such as an email address or a file path, into one part of a name or a key. Different strings give
- * different parts, and the same ones as in Rust, Python and `leaselock escape`.
+ * Escapes any string, such as an email address or file path, for use as one part of a name or key.
+ *
+ * Different strings give different results. The results match those from Rust, Python and `leaselock escape`.
  *
  * @throws {LeaselockError} With the code "InvalidName" if `text` is empty.
  */

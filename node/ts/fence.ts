@@ -1,4 +1,4 @@
-// The program's own objects, and writes to them that a former holder cannot undo.
+// Access to the user's own objects, including fenced writes, which a former holder can't overwrite.
 
 import { isUint8Array } from "node:util/types";
 import { checkBoolean, checkName, checkOptions, checkRecord, checkText, invalid } from "./arguments.js";
@@ -10,33 +10,38 @@ import { type NativeClaimed, type NativeFence, type NativeObjects, type NativeSt
 /** The content of an object. A string is written as UTF-8. */
 export type Data = string | Uint8Array;
 
-/** The options of `guard.fence`. */
+/** Options for `guard.fence`. */
 export interface FenceOptions {
-  /** Where to write, such as `otherStore.objects()`. The default is the lock's own store, so a quorum needs this. */
+  /** Where to write, such as `otherStore.objects()`. Defaults to the lock's own store. Required for a quorum lock. */
   objects?: Objects | undefined;
-  /** For `lockAll`: the lock whose token the fence uses. */
+  /** With `lockAll`, the name of the lock whose token the fence uses. */
   name?: string | undefined;
-  /** HTTP headers for the objects that the fence creates, such as "Content-Type". Existing objects keep theirs. */
+  /** HTTP headers, such as "Content-Type", for objects that the fence creates. Existing objects keep their headers. */
   headers?: Record<string, string> | undefined;
-  /** Metadata for the objects that the fence creates. */
+  /** Metadata for objects that the fence creates. */
   metadata?: Record<string, string> | undefined;
 }
 
-/** The options of `Store.objects`. */
+/** Options for `Store.objects`. */
 export interface ObjectsOptions {
   /**
-   * On S3, lets a fence with these `objects` write content other than JSON, which gets 64 spaces and tabs at its very
-   * end. Use it only if all readers ignore them. They corrupt CSV, YAML and many binary formats. Reading needs no option.
+   * Whether a fence that uses these `objects` may write non-JSON content on S3. Such content is padded at the very end
+   * with 64 characters (spaces and tabs).
+   *
+   * Enable this only if every reader ignores the padding, which corrupts CSV, YAML and many binary formats. You don't
+   * need this option to read padded objects.
    */
   allowPadding?: boolean | undefined;
 }
 
 /**
- * Your own objects in a store. Created by `Store.objects`. A path is the object's key below the store's URL, exactly as
- * you write it. One that cannot be a key, such as `a//b`, is refused with the code "InvalidName".
+ * Access to your own objects in a store. Created by `Store.objects`.
  *
- * To change an object, use a lock and a fence in all programs that write it. **If a Python or Rust program uses its
- * `update` while you write with a cloud's SDK, a change can be applied twice.**
+ * A path is the object's key relative to the store's URL, and is used exactly as written. A path that isn't a valid
+ * key, such as `a//b`, is rejected with the code "InvalidName".
+ *
+ * To modify an object, use a lock and a fence in every program that writes it. **If a Python or Rust program uses
+ * leaselock's `update` while you write with a cloud SDK, a change can be applied twice.**
  */
 export class Objects {
   readonly #native: NativeObjects;
@@ -53,16 +58,16 @@ export class Objects {
     return isObjects ? objects.#native : invalid(what, "what store.objects() returns", objects);
   }
 
-  /** Reads an object, without what a fence has added to it. It is null if there is none. */
+  /** Reads an object, stripping anything that a fence added to it. Returns null if the object doesn't exist. */
   async read(path: string): Promise<Buffer | null> {
     checkName(path, "the path of read()");
     return await call(() => this.#native.read(path));
   }
 
   /**
-   * Creates an object, without a lock.
+   * Creates an object without taking a lock.
    *
-   * @throws {LeaselockError} With the code "AlreadyExists" if it exists.
+   * @throws {LeaselockError} With the code "AlreadyExists" if the object already exists.
    * @throws {UnconfirmedError} The object may or may not have been written.
    */
   async putNew(path: string, data: Data): Promise<void> {
@@ -71,24 +76,26 @@ export class Objects {
 }
 
 /**
- * Writes objects in a way that is safe against former holders of the lock. Created by `guard.fence()`.
+ * Writes objects while protecting them from former holders of the lock. Created by `guard.fence()`.
  *
- * A process can freeze, lose its lock without noticing, and write when it wakes up. A fence therefore marks each object
- * with the guard's token, and the store refuses to replace an object that has a larger one. That protects an object only
- * if every holder writes it through a fence. Any write can reject with an `UnconfirmedError`, if its outcome is unknown.
+ * A process can freeze, lose its lock without noticing, and write when it wakes up. To guard against this, a fence
+ * marks each object with the guard's token, and the store refuses to replace an object that has a larger token. An
+ * object is protected only if every holder writes it through a fence.
  *
- * On S3, `claim`, `put` and `putFenced` add whitespace to the content. So they reject with the code "InvalidOptions"
- * unless that is a JSON object or array, or JSON Lines of them. Write other files under new names with `putNew`, or see
- * `allowPadding` in `ObjectsOptions`.
+ * Any write can reject with an `UnconfirmedError` if its outcome is unknown.
+ *
+ * On S3, `claim`, `put` and `putFenced` add whitespace to the content. They therefore reject with the code
+ * "InvalidOptions" unless the content is a JSON object or array, or JSON Lines of objects or arrays. For other formats,
+ * write each file under a new name with `putNew`, or see `allowPadding` in `ObjectsOptions`.
  */
 export class Fence {
-  /** The fencing token with which it marks objects. */
+  /** The fencing token that this fence marks objects with. */
   readonly token: number;
   readonly #native: NativeFence;
 
   /** @internal */
   constructor(lease: Lease, options: unknown) {
-    // They would pass for empty options, and the fence would silently write to the lock's own store.
+    // An `Objects` would be mistaken for empty options, and the fence would silently write to the lock's own store.
     if (options instanceof Objects) {
       throw new LeaselockError("fence() takes options, so write fence({ objects })", "InvalidOptions");
     }
@@ -101,17 +108,18 @@ export class Fence {
   /**
    * Creates an object, such as a data file under a new name.
    *
-   * @throws {LeaselockError} With the code "AlreadyExists" if it exists.
+   * @throws {LeaselockError} With the code "AlreadyExists" if the object already exists.
    */
   async putNew(path: string, data: Data): Promise<void> {
     await call(() => this.#native.putNew(checkName(path, "the path of putNew()"), checkData(data, "putNew()")));
   }
 
   /**
-   * Writes an object, and replaces whatever you or an earlier holder have written there. If the new content depends on
-   * the old, use `claim` instead.
+   * Writes an object, replacing anything that you or an earlier holder wrote there.
    *
-   * @throws {FencedError} A later holder has written or claimed the object, which is unchanged.
+   * If the new content depends on the old content, use `claim` instead.
+   *
+   * @throws {FencedError} A later holder has written or claimed the object. This call didn't change it.
    */
   async putFenced(path: string, data: Data): Promise<void> {
     await call(() =>
@@ -120,7 +128,8 @@ export class Fence {
   }
 
   /**
-   * Reads an object and marks it with the token, so that no earlier holder can change it between your read and your write.
+   * Reads an object and marks it with the token, so that no earlier holder can change it between your read and your
+   * write.
    *
    * ```ts
    * const counter = await fence().claim("counter.json");
@@ -156,22 +165,22 @@ export class Claimed {
     this.#data = data;
   }
 
-  /** The content at the claim, or of the last successful `put`. It is null if the object was never written. */
+  /** The content as of the claim or the last successful `put`. Null if the object has never been written. */
   get data(): Buffer | null {
     return this.#data;
   }
 
   /**
-   * Replaces the content. Concurrent calls take effect in call order.
+   * Replaces the object's content. Concurrent calls take effect in the order they were made.
    *
-   * @throws {FencedError} A later holder has claimed the object, which is unchanged.
-   * @throws {LeaselockError} With the code "Conflict" if a writer without a fence has changed or deleted it, and the
-   * content was not written.
-   * @throws {UnconfirmedError} The content may have been written. In a bucket, you also get this if another program has
-   * overwritten or deleted the object. The message then says so, and you have to claim the object again.
+   * @throws {FencedError} A later holder has claimed the object. This call didn't change it.
+   * @throws {LeaselockError} With the code "Conflict" if an unfenced writer has changed or deleted the object. The
+   * content wasn't written.
+   * @throws {UnconfirmedError} The content may have been written. In a bucket, this is also thrown if another program
+   * has overwritten or deleted the object. In that case the message says so, and you must claim the object again.
    */
   async put(data: Data): Promise<void> {
-    // A copy, because the caller may change its buffer while we wait for our turn.
+    // Copy the buffer, because the caller may modify it while we wait for earlier writes.
     const content = Buffer.from(checkData(data, "put()"));
     const write = this.#lastWrite.then(() => call(() => this.#native.put(content)));
     this.#lastWrite = write.catch(() => {});

@@ -1,4 +1,4 @@
-// Guards: what a program has in its hands while it holds a lock.
+// Guards: the user's handle on a held lock.
 
 import { checkJson, checkText } from "./arguments.js";
 import { callAddon, LeaselockError } from "./errors.js";
@@ -7,90 +7,106 @@ import { fromJson, type PastHolder } from "./info.js";
 import type { Lease } from "./lease.js";
 
 /**
- * A lock that is held. Its functions also work when they are destructured, as in `({ token, signal, check }) => …`.
+ * A handle on a held lock. You can destructure its methods, as in `({ token, signal, check }) => …`.
  *
- * The lease is renewed in the background. If that fails, the guard reports the loss before another process can take
- * over. But it cannot stop a process that was paused between a check and its next write. For that, send the fencing
- * `token` with each write and let the receiver refuse smaller ones, or write through a fence.
+ * The lease is renewed in the background. If renewal fails, the guard reports the loss before another process can take
+ * over.
+ *
+ * However, a guard can't stop a process that freezes between a check and its next write. To protect against that, send
+ * the fencing `token` with each write and have the receiver reject smaller tokens, or write through a fence.
  */
 export interface Guard {
-  /** The lock's name. For `lockAll`, the names with commas between them. */
+  /** The lock's name. For `lockAll`, a comma-separated list of the names. */
   readonly name: string;
-  /** The fencing token, which is larger than that of every earlier holder. For `lockAll`, use `tokens`: this throws. */
+  /** The fencing token, which is larger than any earlier holder's. For `lockAll` this throws, so use `tokens`. */
   readonly token: number;
-  /** The fencing token of each lock, by its name. */
+  /** The fencing token of each lock, by name. */
   readonly tokens: Readonly<Record<string, number>>;
-  /** Whether the lock is held now, by the clock and without a request. Once it is false, it stays false. */
+  /** Whether the lock is still held. This reads the clock and sends no request. Once false, it stays false. */
   readonly isHeld: boolean;
-  /** Whether the lock is held, but half of its TTL has passed without a renewal. New work should then wait. */
+  /** Whether the lock is held, but half its TTL has passed without a renewal. While true, delay starting new work. */
   readonly isAtRisk: boolean;
-  /** For how long the lock is certainly held without another renewal. It is 0 if the lock is not held. */
+  /** How long the lock is guaranteed to stay held without another renewal, or 0 if it isn't held. */
   readonly remainingMs: number;
   /**
-   * The hold before this one. Unless it has `ended` as "released", check whether its work is half done. It is null for
-   * the first holder, and after a hand-off within this process.
+   * The previous hold of this lock. Null for the first holder, and after a hand-off within this process.
    *
-   * It describes only one hold, so a reader or the holder of another permit can hide a failure. If you have to know, take
-   * a plain lock inside this one, and read its guard's `previous`.
+   * Unless its `ended` is "released", check whether the previous holder left its work half done.
+   *
+   * This describes only one hold, so a hold by a reader or by another permit's holder can hide an earlier failure. If
+   * you need to be sure, take a plain lock inside this one, and read `previous` from that lock's guard.
    */
   readonly previous: PastHolder | null;
   /**
-   * Aborts with a `LostError` when the lease is lost or released, and with the reason of the caller's signal when that
-   * aborts. Pass it to whatever waits or reads, but not to a write, which could then still land after the release.
+   * A signal that tells the work to stop.
    *
-   * Its `aborted` and `throwIfAborted` read the clock, so they are right even after the process was frozen. Signals that
-   * are derived from it are not, nor is `fetch` in Bun and Deno. So call `check()` before a step that must not happen
-   * twice.
+   * It aborts with a `LostError` when the lease is lost or released. If the caller's signal aborts, it aborts with that
+   * signal's reason. Pass it to operations that wait or read. Don't pass it to writes, because an aborted write could
+   * still land after the lock is released.
+   *
+   * Its `aborted` and `throwIfAborted` read the clock, so they're accurate even after the process has been frozen. This
+   * isn't true of signals derived from it, or of `fetch` in Bun and Deno, so call `check()` before any step that must
+   * not happen twice.
    */
   readonly signal: AbortSignal;
-  /** Throws the reason of `signal` if the work has to stop. It reads the clock, and sends no request. */
+  /** Throws `signal.reason` if the work must stop. This reads the clock and sends no request. */
   readonly check: () => void;
   /**
-   * Asks the store whether the lock is still held, which proves that all earlier writes were made under it. Rejects with
-   * a `LostError` if it is not. After any other error, that is unknown.
+   * Confirms with the store that the lock is still held, which proves that all earlier writes were made under the lock.
+   *
+   * Rejects with a `LostError` if the lock isn't held. After any other error, it's unknown whether the lock is held.
    */
   readonly confirm: () => Promise<void>;
-  /** Renews the lease now, for `autoRenew: false`. Rejects with a `LostError` if it is too late. */
+  /** Renews the lease now. Use this with `autoRenew: false`. Rejects with a `LostError` if it's too late to renew. */
   readonly renew: () => Promise<void>;
-  /** Stores a JSON value that others can read with `inspect()`. This also renews the lease, and fails as `renew` does. */
+  /**
+   * Stores a JSON value that other processes can read with `inspect()`. This also renews the lease, and can fail in the
+   * same ways as `renew`.
+   */
   readonly setPayload: (payload: unknown) => Promise<void>;
-  /** Returns a `Fence`, through which you write objects so that no former holder can overwrite them. */
+  /** Returns a `Fence`, for writing objects so that no former holder can overwrite them. */
   readonly fence: (options?: FenceOptions) => Fence;
 }
 
 /**
- * A guard that you must release, with `release()` or `await using`. Otherwise the lock stays held until the thread ends.
+ * A guard that you must release, with `release()` or `await using`. Otherwise the lock stays held until the thread
+ * exits.
  *
- * In a block with `await using`, write `return await work()`. Without that `await`, the lock is released while the work
+ * Inside an `await using` block, write `return await work()`. Without the `await`, the lock is released while the work
  * is still running.
  */
 export interface OwnedGuard extends Guard, AsyncDisposable {
   /**
-   * Releases the lock. The guard is invalid immediately, and a second call has the outcome of the first.
+   * Releases the lock. The guard becomes invalid immediately, and a second call has the same outcome as the first.
    *
-   * Rejects with a `LostError` if the lease had been lost, so that the work may have overlapped with another holder's.
-   * If the store refuses or does not respond, it resolves by the time the lease expires.
+   * Rejects with a `LostError` if the lease had already been lost, in which case the work may have overlapped with
+   * another holder's. If the store rejects the release or doesn't respond, the call resolves by the time the lease
+   * expires.
    */
   readonly release: () => Promise<void>;
   /**
-   * Makes the release record "failed" with this reason, in the history and in the next holder's `previous`. `Lock.run`
-   * does so when its work throws, but `await using` cannot see an exception.
+   * Marks this hold as failed. The release then records "failed" and `reason` in the history, and in the next holder's
+   * `previous`.
+   *
+   * `Lock.run` does this automatically when its work throws, but `await using` can't detect an exception.
    */
   readonly markFailed: (reason: string) => void;
-  /** Like `markFailed`, for work that was stopped before it finished. The release records "interrupted". */
+  /** Like `markFailed`, but for work that was stopped before it finished. The release records "interrupted". */
   readonly markInterrupted: (reason: string) => void;
   /**
-   * Gives up this guard without releasing the lock, so that another process can continue with `Lock.resume` or
-   * `Lock.releaseDetached`. Nothing renews the lease in the meantime. Afterwards `release()` and the end of an
-   * `await using` block leave the lock alone.
+   * Gives up this guard without releasing the lock, so that another process can call `Lock.resume` or
+   * `Lock.releaseDetached`.
    *
-   * Rejects with a `LostError` if the lease has ended. Unless the guard comes from `store.lock` with `autoRenew: false`,
-   * it rejects with the code "InvalidOptions", and you still hold the lock.
+   * Nothing renews the lease in the meantime. After detaching, neither `release()` nor the end of an `await using`
+   * block affects the lock.
+   *
+   * Rejects with a `LostError` if the lease has ended. The guard must come from `store.lock` with `autoRenew: false`.
+   * Otherwise the call rejects with the code "InvalidOptions", and you still hold the lock.
    */
   readonly detach: () => Promise<DetachedLease>;
 }
 
-/** A lease that no process holds or renews. `OwnedGuard.detach` returns it. */
+/** A lease that no process holds or renews. Returned by `OwnedGuard.detach`. */
 export interface DetachedLease {
   /** The lock's name. */
   name: string;
@@ -100,11 +116,11 @@ export interface DetachedLease {
   token: number;
   /** How long the lease lasts after each renewal. */
   ttlMs: number;
-  /** When the lease ends, by this host's clock. */
+  /** When the lease expires, by this host's clock. */
   expiresAt: Date;
 }
 
-/** @internal Add further members with `Object.assign`, because a spread would freeze the values of the getters. */
+/** @internal Creates a `Guard`. To extend it, use `Object.assign`: a spread would evaluate the getters only once. */
 export function guardOf(lease: Lease): Guard {
   const { native } = lease;
   const tokens = native.tokens();
@@ -137,7 +153,7 @@ export function guardOf(lease: Lease): Guard {
     fence: (options) => new Fence(lease, options),
   };
 
-  // The token of one lock would be no protection for the data of another.
+  // Don't expose a single `token` for several locks, because one lock's token wouldn't protect another's data.
   if (tokens.length !== 1) Object.defineProperty(guard, "token", { get: refuseToken, enumerable: false });
   return guard;
 }
@@ -157,7 +173,10 @@ export function ownedGuardOf(lease: Lease, canDetach: boolean): OwnedGuard {
   });
 }
 
-/** The library would refuse too, but would release a lock that the program believes it still holds. */
+/**
+ * Refuses before calling the Rust core. The core would refuse too, but would also release the lock while the program
+ * believes it's still held.
+ */
 function refuseDetach(): never {
   const message = "only a plain lock without renewal can be detached: use store.lock(name, { autoRenew: false })";
   throw new LeaselockError(message, "InvalidOptions");

@@ -1,8 +1,8 @@
-// What the library reports about locks, in the form that JavaScript expects.
+// Types for the Rust core's reports about locks, and their conversion to JavaScript conventions.
 
-/** Who holds a lock or waits for it. */
+/** The identity of a holder or waiter. */
 export interface Owner {
-  /** The `owner` option, by default the user and the program. */
+  /** The `owner` option, which defaults to the user and program names. */
   label: string;
   host: string;
   pid: number | null;
@@ -18,14 +18,14 @@ export interface HolderInfo {
   token: number;
   mode: "exclusive" | "shared";
   permits: number;
-  /** The id of the ticket with which the holder waited, if that is still renewed in place of the lease. */
+  /** The id of the holder's ticket (its place in the queue), if that's still being renewed instead of the lease. */
   ticket: string | null;
   ttlMs: number;
   renewals: number;
   acquiredAt: Date;
   renewedAt: Date;
   expiresAt: Date;
-  /** True if the holder is running the work of a key. Any other holder of a key has it as a plain lock. */
+  /** True if the holder is running a key's work. Any other holder of a key holds it as a plain lock. */
   run?: boolean;
   /** Whether the holder renews the lease in the background. */
   renewing: boolean;
@@ -42,9 +42,9 @@ export interface PastHolder {
   owner: Owner;
   from: Date;
   to: Date;
-  /** True if this is about the work of a key. Any other hold of a key is neither an attempt nor a success. */
+  /** True if this entry concerns a key's work. Any other hold of a key counts as neither an attempt nor a success. */
   run?: boolean;
-  /** After "expired", "broken", "failed" and "interrupted", the work may be half done. */
+  /** How the hold ended. After "expired", "broken", "failed" or "interrupted", the work may be half done. */
   ended:
     | "released"
     | "expired"
@@ -56,124 +56,124 @@ export interface PastHolder {
     | "reset"
     | "abandoned"
     | (string & {});
-  /** The operator who ended it. */
+  /** The operator who ended the hold. */
   by: string | null;
   reason: string | null;
 }
 
-/** The record of a lock or of a key, at the time of a read. It is only a snapshot, and may already be stale. */
+/** A snapshot of a lock's or key's record. The record may have changed since it was read. */
 export interface LockInfo {
   /** The lock's name, or the work's key. */
   name: string;
-  /** What the name is used for. It is null without a readable record. An election is a "lock". */
+  /** What the name is used for, or null if there's no readable record. An election is reported as "lock". */
   kind: "lock" | "rwlock" | "semaphore" | "once" | null;
   /**
-   * "absent" if the name was never used, and "expired" if anybody may take it over. Only keys can be "done" or "failed".
-   * A record that is "unreadable" counts as held.
+   * The lock's state. "absent" means that the name has never been used, and "expired" that anyone may take it over. An
+   * "unreadable" record counts as held. Only keys can be "done" or "failed".
    */
   state: "absent" | "free" | "held" | "expired" | "done" | "failed" | "unreadable";
   /** The highest fencing token ever issued. */
   token: number | null;
-  /** Who holds it now. */
+  /** The current holders, including expired ones that haven't been replaced yet. */
   holders: HolderInfo[];
-  /** The number of permits of a semaphore. */
+  /** For a semaphore, the total number of permits. */
   limit?: number;
-  /** The queue, in its order. A process usually appears once, and a waiter that only polls does not appear. */
+  /** The waiters, in queue order. A process usually appears once. Waiters that only poll aren't listed. */
   waiters: WaiterInfo[];
   /** The last payload that a holder set, or null. */
   payload: unknown;
-  /** The success of work that runs once. */
+  /** For run-once work, the recorded success. */
   done?: Completed;
-  /** For work that runs once, the number of unsuccessful attempts since its last success, if any. */
+  /** For run-once work, the number of unsuccessful attempts since its last success, if any. */
   attempts?: number;
-  /** For work with a schedule, the latest period in which it was called. The state and the result are of that period. */
+  /** For scheduled work, the latest period in which it was called. The state and result refer to that period. */
   period?: PeriodInfo;
-  /** Up to 16 past holds, oldest first. They include the last failure and the last success. */
+  /** Up to 16 past holds, oldest first, including the last failure and the last success. */
   history: PastHolder[];
-  /** The time of the last write, by the store's clock. */
+  /** When the record was last written, by the store's clock. */
   lastModified: Date | null;
   /** Why the record is unreadable. */
   problem: string | null;
 }
 
-/** A waiter in the queue of a lock. */
+/** A waiter in a lock's queue. */
 export interface WaiterInfo {
-  /** The id of its place in the queue. */
+  /** The id of the waiter's ticket (its place in the queue). */
   id: string;
-  /** "shared" for a reader, or for permits of a semaphore. */
+  /** "shared" if the waiter is a reader or wants semaphore permits. */
   mode: "exclusive" | "shared";
-  /** How many permits of a semaphore it wants, and otherwise 1. */
+  /** How many semaphore permits the waiter wants, or 1 for other locks. */
   permits: number;
-  /** The start of its wait, by its own clock. */
+  /** When the waiter started waiting, by its own clock. */
   since: Date;
-  /** Who it is. */
+  /** The waiter's identity. */
   owner: Owner;
 }
 
-/** The success of work that runs once. */
+/** The recorded success of run-once work. */
 export interface Completed {
-  /** The result as it is stored, without `decode`. */
+  /** The result as stored, before `decode` is applied. */
   result: unknown;
-  /** Why the result could not be stored. `result` is null then. */
+  /** Why the result couldn't be stored. If this is set, `result` is null. */
   resultMissing?: string;
   /** The SHA-256 digest of the `fingerprint` option, in hexadecimal. */
   fingerprint?: string;
-  /** The time of the success, by the clock of the process that did the work. */
+  /** When the work succeeded, by the clock of the process that ran it. */
   at: Date;
-  /** The fencing token of the attempt. */
+  /** The successful attempt's fencing token. */
   token: number;
-  /** How long the success counts. It is null if that is forever. */
+  /** How long the success stays valid, or null for forever. */
   retentionMs: number | null;
   /** Who did the work. */
   owner: Owner;
 }
 
-/** A period of work with a schedule. */
+/** One period of scheduled work. */
 export interface PeriodInfo {
-  /** The firing time with which the period begins. */
+  /** The firing time that starts the period. */
   start: Date;
   /** The next firing time. */
   end: Date;
   /** The schedule, followed by its time zone unless that is UTC. */
   schedule: string;
-  /** How many consecutive periods just before this one had no success. */
+  /** How many consecutive periods immediately before this one had no success. */
   missed: number;
 }
 
-/** The records of a lock on a quorum. */
+/** A lock's records across the stores of a quorum. */
 export interface QuorumInfo {
   /** The lock's name. */
   name: string;
-  /** What a majority agrees on. It is null during an acquisition or a release, and may be after a crash. */
+  /** The state that a majority agrees on. Null during an acquisition or release, and possibly after a crash. */
   state: "free" | "held" | null;
   /** Who holds the lock on a majority of the stores. */
   holder: HolderInfo | null;
-  /** The highest fencing token that any store shows. */
+  /** The highest fencing token in any of the stores. */
   token: number | null;
-  /** Each store, in the order of the quorum's constructor. */
+  /** One entry per store, in the order passed to the `Quorum` constructor. */
   members: QuorumMember[];
 }
 
-/** The record of a lock on one store of a quorum. */
+/** A lock's record in one store of a quorum. */
 export interface QuorumMember {
-  /** The store's URL, without credentials and options. */
+  /** The store's URL, without credentials or options. */
   url: string;
   /** The record, or null if it could not be read. */
   lock: LockInfo | null;
-  /** Why it could not be read. */
+  /** Why the record couldn't be read. */
   problem: string | null;
 }
 
-/** These fields are the user's own data. */
+/** Fields that hold user data, which must not be converted. */
 const VERBATIM = new Set(["payload", "result"]);
 const TIME = /^(at|since|from|to|start|end|last_modified)$|_at$/;
 
-/** @internal Gives the library's JSON keys in camel case, and times as `Date`. */
+/** @internal Parses a JSON report from the Rust core, converting keys to camel case and timestamps to `Date`. */
 export function fromJson<T>(json: string): T {
   return fromReport(JSON.parse(json)) as T;
 }
 
-/** @internal As `fromJson`, for a report that has been parsed. */
+/** @internal Like `fromJson`, but for a report that's already parsed. */
 export function fromReport(report: unknown): unknown {
   if (Array.isArray(report)) return report.map(fromReport);
   if (typeof report !== "object" || report === null) return report;

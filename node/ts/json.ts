@@ -1,22 +1,24 @@
-// The results and fingerprints of `once`, as JSON text.
+// Serialises `once` results and fingerprints as JSON.
 //
-// `JSON.stringify` would not do, because it silently changes what JSON lacks: a Map becomes {}, and NaN becomes null.
-// Later callers would then get a wrong result, and different requests would have one fingerprint.
+// We can't just use `JSON.stringify`, because it silently changes values that JSON can't represent: a Map becomes {},
+// and NaN becomes null. Later callers would get a wrong result, and different requests would share a fingerprint.
 
 import { isDate } from "node:util/types";
 
 /**
- * `T` if it is plain data: strings, numbers, booleans, null, and arrays and objects of those. So the compiler refuses work
- * that returns a `Date` or a `Response`, before it has run. It cannot tell a plain object from an `Error`, or from an
- * instance of a class that has only public fields.
+ * Resolves to `T` if `T` is plain data: strings, numbers, booleans, null, and arrays and objects of those.
  *
- * In a generic wrapper of `once`, let `T` extend a type for JSON. To accept interfaces too, which fit no such type, write:
+ * This lets the compiler reject work that returns a `Date` or a `Response` before the work ever runs. It can't
+ * distinguish a plain object from an `Error`, or from an instance of a class that has only public fields.
+ *
+ * In a generic wrapper around `once`, constrain `T` to a JSON type. Interfaces don't satisfy such a type, so to accept
+ * them too, write:
  *
  * ```ts
  * const idempotent = <T>(key: string, work: () => Promise<T & Plain<T>>) => store.once(key).run<T>(work);
  * ```
  *
- * A wrapper that should accept any result can skip the check with `store.once(key).run<unknown>(work) as Promise<T>`.
+ * To accept any result, a wrapper can skip the check with `store.once(key).run<unknown>(work) as Promise<T>`.
  */
 export type Plain<T> = unknown extends T
   ? T
@@ -25,43 +27,57 @@ export type Plain<T> = unknown extends T
     ? T
     : T extends ((...args: never[]) => unknown) | bigint | symbol
       ? never
-      : // Otherwise the compiler would complain about each method of these classes, and not say what to do.
+      : // Otherwise the compiler would complain about each method of these classes instead of suggesting a fix.
         T extends Date | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | Uint8Array
         ? NotPlain
-        : // A copy of the public members is no `T` if that is a class with private ones.
+        : // If `T` is a class with private members, a copy of its public members isn't assignable to `T`.
           { [Key in keyof T]: T[Key] } extends T
           ? PlainMembers<T>
           : NotPlain;
 
-/** The compiler maps an array at once, which never ends if its type contains itself. It defers `X[]`. */
+/**
+ * Applies `Plain` to each member. Arrays use `X[]`, which the compiler evaluates lazily. It evaluates a mapped array
+ * type eagerly, which would never terminate for a recursive type.
+ */
 type PlainMembers<T> = T extends readonly unknown[]
   ? T & readonly Plain<T[number]>[]
   : { [Key in keyof T]: Plain<T[Key]> };
 
-/** The usual type for JSON. It fits no interface, for which we need `Plain`. */
+/** The usual JSON type. Interfaces aren't assignable to it, which is why we need `Plain`. */
 export type Json = string | number | boolean | null | readonly Json[] | { readonly [key: string]: Json | undefined };
 
 /**
- * `T`, with null in place of `void` and `undefined`. Written as `T extends void ? null : T`, it would be no `T` for a
- * type parameter that extends `Json`.
+ * `T`, with `void` and `undefined` replaced by null.
+ *
+ * The simpler `T extends void ? null : T` wouldn't be assignable to `T` when `T` is a type parameter that extends
+ * `Json`.
  */
 export type VoidAsNull<T> = { absent: null; present: Exclude<T, void> }[T extends void ? "absent" : "present"];
 
-/** No value has this type, and the compiler quotes its member. */
+/** No value has this type. Its property name serves as a hint, because the compiler quotes it in the error. */
 type NotPlain = { "is not plain data: convert it, or pass encode and decode": never };
 
-/** @internal A value that JSON lacks. The message names its place and its kind, but not its content. */
+/**
+ * @internal Thrown for a value that JSON can't represent. The message gives the value's path and kind, but not its
+ * content.
+ */
 export class NotJson extends Error {}
 
-/** Deeper than the library accepts. It also ends the walk through an object that contains itself. */
+/** Above the Rust core's nesting limit. This also stops the recursion on cyclic objects. */
 const MAX_DEPTH = 200;
 
-/** @internal Accepts only what comes back equal, except that `undefined` counts as absent or as null. */
+/**
+ * @internal Serialises a result. Accepts only values that survive a round trip, except that `undefined` is omitted or
+ * becomes null.
+ */
 export function resultJson(result: unknown): string {
   return write(result, "result", []);
 }
 
-/** @internal Also accepts what need not come back: a bigint, an object with `toJSON`, and the fields of a class. */
+/**
+ * @internal Serialises a fingerprint. Fingerprints needn't survive a round trip, so this also accepts bigints, objects
+ * with `toJSON`, and the fields of class instances.
+ */
 export function fingerprintJson(request: unknown): string {
   return write(request, "fingerprint", []);
 }
@@ -94,7 +110,8 @@ function write(given: unknown, purpose: "result" | "fingerprint", path: (string 
   }
 
   const members: string[] = [];
-  // A result keeps its order. The library sorts a fingerprint too, but not one that has no canonical form.
+  // Results keep their key order. Sort fingerprints here, because the Rust core doesn't sort those that have no
+  // canonical form.
   for (const name of isFingerprint ? Object.keys(value).sort() : Object.keys(value)) {
     const member = value[name];
     if (member !== undefined) members.push(`${JSON.stringify(name)}:${write(member, purpose, [...path, name])}`);
@@ -102,22 +119,25 @@ function write(given: unknown, purpose: "result" | "fingerprint", path: (string 
   return `{${members.join(",")}}`;
 }
 
-/** @internal Each realm has its own `Object.prototype`, such as each test file in Jest. So we do not compare with ours. */
+/**
+ * @internal Returns whether `value` is a plain object. We can't compare its prototype with `Object.prototype`, because
+ * each realm (such as each Jest test file) has its own.
+ */
 export function isPlainObject(value: unknown): value is Record<string, unknown> {
   if (Object.prototype.toString.call(value) !== "[object Object]") return false;
   const prototype = Object.getPrototypeOf(value);
   return prototype === null || (Object.getPrototypeOf(prototype) === null && Object.keys(prototype).length === 0);
 }
 
-/** All instances of a built-in class, or of one with only private fields, would look alike. */
+/** Returns false for built-in classes and classes with only private fields, whose instances would all look alike. */
 function hasVisibleFields(instance: object): boolean {
   return Object.prototype.toString.call(instance) === "[object Object]" && Object.keys(instance).length > 0;
 }
 
-/** A string or a number of JSON. Strings are matched only so that digits within them are skipped. */
+/** Matches a JSON string or number. Strings are matched only to skip any digits inside them. */
 const TOKEN = /"(?:[^"\\]|\\.)*"|[-\d][-+.\deE]*/g;
 
-/** @internal Finds an integer that `JSON.parse` would round, such as an id of 64 bits that Python or Rust has stored. */
+/** @internal Finds an integer that `JSON.parse` would round, such as a 64-bit id stored from Python or Rust. */
 export function findInexactInteger(json: string): string | undefined {
   return json.match(TOKEN)?.find((token) => /^-?\d{16,}$/.test(token) && String(Number(token)) !== token);
 }

@@ -1,4 +1,4 @@
-// The state behind a guard, and how work runs under it. Locks, elections and `once` all build on this.
+// `Lease`: the state behind a guard, and the logic for running work under it. Used by locks, elections and `once`.
 
 import { AsyncResource } from "node:async_hooks";
 import { call, onAbort } from "./call.js";
@@ -9,15 +9,20 @@ import { forget, keep } from "./unreleased.js";
 export class Lease {
   readonly native: NativeGuard;
   readonly name: string;
-  /** The end of the thread waits only for the releases of stores that have not been collected. */
+  /**
+   * Keeps the stores alive. At thread exit, we only wait for releases on stores that haven't been garbage-collected.
+   */
   readonly stores: readonly NativeStore[];
   readonly #caller: AbortSignal | undefined;
 
-  /** Made at the first use, because it needs a watch of the lease. */
+  /** Created on first use, because the signal requires watching the lease. */
   #controller: AbortController | undefined;
-  /** The AsyncLocalStorage context in which the signal was made. Its listeners run there, whoever notices the end. */
+  /**
+   * The AsyncLocalStorage context in which the signal was created. The signal's listeners run in this context,
+   * whichever code triggers the abort.
+   */
   #context: AsyncResource | undefined;
-  /** Why the work has to stop. The first reason stays. */
+  /** Why the work must stop. The first reason wins. */
   #stop: { reason: unknown } | undefined;
   #stopListeningToCaller = () => {};
 
@@ -38,7 +43,7 @@ export class Lease {
     return !this.#ending && this.native.isHeld();
   }
 
-  /** Throws the reason if the work has to stop. */
+  /** Throws the abort reason if the work must stop. */
   check(): void {
     const stop = this.#refresh();
     if (stop) this.#report(stop.reason);
@@ -51,7 +56,8 @@ export class Lease {
     const { signal } = this.#controller;
     if (this.#refresh()) return signal;
 
-    // No callback runs while the loop is blocked or the process is frozen, so whoever asks the signal asks the clock.
+    // Callbacks can't run while the event loop is blocked or the process is frozen, so check the clock on every access
+    // to the signal's state.
     Object.defineProperties(signal, {
       aborted: { get: () => this.#refresh() !== undefined, configurable: true },
       reason: { get: () => this.#refresh()?.reason, configurable: true },
@@ -64,18 +70,18 @@ export class Lease {
     return signal;
   }
 
-  /** Aborts the signal now if the work has to stop. */
+  /** Aborts the signal immediately if the work must stop. */
   refresh(): void {
     this.#refresh();
   }
 
-  /** Keeps the process alive until the lease has ended, and the signal's listeners have heard of that. */
+  /** Keeps the process alive until the lease has ended and the signal's listeners have been notified. */
   keepProcessAlive(): void {
     const refresh = () => this.refresh();
     call(() => this.native.ended()).then(refresh, refresh);
   }
 
-  /** Finds out whether the work has to stop, and then aborts the signal. Reads the clock, and sends no request. */
+  /** If the work must stop, aborts the signal and returns the reason. Reads the clock and sends no request. */
   #refresh(): { reason: unknown } | undefined {
     if (!this.#stop && !this.isHeld) this.#stop = { reason: this.#lostError() };
     if (!this.#stop && this.#caller?.aborted) this.#stop ??= { reason: this.#caller.reason };
@@ -83,7 +89,7 @@ export class Lease {
 
     this.#stopListeningToCaller();
     if (this.#controller) {
-      // `abort` itself reads these properties in some runtimes, so the real ones have to be back first.
+      // Restore the real properties first, because `abort` itself reads them in some runtimes.
       Reflect.deleteProperty(this.#controller.signal, "aborted");
       Reflect.deleteProperty(this.#controller.signal, "reason");
       this.#context?.runInAsyncScope(this.#controller.abort, this.#controller, this.#stop.reason);
@@ -94,7 +100,7 @@ export class Lease {
   #lostError(): unknown {
     try {
       this.native.check();
-      // The release is still waiting for an earlier request.
+      // The native guard is still held only because the release is waiting for an earlier request.
       return new LostError("the lock was released");
     } catch (thrown) {
       return fromNative(thrown);
@@ -106,7 +112,7 @@ export class Lease {
     throw error;
   }
 
-  /** Sends a request that leaves the lease held, such as a renewal. */
+  /** Sends a request that doesn't end the lease, such as a renewal. */
   async request(start: () => NativeCall<void>): Promise<void> {
     if (this.#ending) throw this.#lostError();
     const request = call(start);
@@ -121,7 +127,7 @@ export class Lease {
     }
   }
 
-  /** Ends the lease with `write`, and aborts the signal. Every later call has the outcome of the first. */
+  /** Ends the lease by calling `write`, and aborts the signal. Later calls return the outcome of the first. */
   end<T>(write: () => NativeCall<T>): Promise<T> {
     if (!this.#ending) {
       this.#ending = this.#writeAfterRequests(write);
@@ -131,7 +137,8 @@ export class Lease {
   }
 
   async #writeAfterRequests<T>(write: () => NativeCall<T>): Promise<T> {
-    // The write needs the library's guard for itself. Besides, a payload that was set before should arrive.
+    // Wait for in-flight requests. The write needs exclusive access to the native guard, and a payload that was set
+    // earlier should still reach the store.
     if (this.#requests.size > 0) await Promise.allSettled(this.#requests);
     forget(this);
     return await call(write);
@@ -145,9 +152,9 @@ export class Lease {
     }
   }
 
-  /** Ends the lease here without releasing it, and returns its JSON text. */
+  /** Ends the lease locally without releasing the lock. Returns the detached lease as JSON text. */
   async detach(): Promise<string> {
-    // `end` would give us the outcome of the release, as if the lease had been passed on.
+    // Otherwise `end` would return the earlier release's outcome, as if the detach had succeeded.
     if (this.#ending) throw this.#lostError();
     try {
       return await this.end(() => this.native.detach());
@@ -156,7 +163,10 @@ export class Lease {
     }
   }
 
-  /** As `release`, but silent about a known loss. A second error would hide the first in a `SuppressedError`. */
+  /**
+   * Like `release`, but doesn't throw if the loss was already reported. A second error would hide the first inside a
+   * `SuppressedError`.
+   */
   async dispose(): Promise<void> {
     const isLossKnown = this.#hasReportedLoss;
     try {
@@ -167,10 +177,12 @@ export class Lease {
   }
 
   /**
-   * Runs `work` and returns its result, after which the caller ends the lease. If the work throws, this releases it.
+   * Runs `work` and returns its result. The caller must then end the lease. If the work throws, this method releases
+   * the lease itself.
    *
-   * It waits for the work even after a loss or an abort, because nothing can stop a promise from outside. `onError` learns
-   * what the work has thrown before the release, and must not throw itself.
+   * We wait for the work even after a lost lease or an abort, because a promise can't be cancelled from outside.
+   *
+   * If the work throws, `onError` is called with the error before the release. `onError` must not throw.
    */
   async perform<T>(work: () => T | PromiseLike<T>, onError?: (error: unknown) => void): Promise<T> {
     const stop = this.#refresh();
@@ -188,31 +200,32 @@ export class Lease {
     }
   }
 
-  /** Releases the lease of work that has thrown `error`, and throws what its caller should get. */
+  /** Releases the lease after the work has thrown `error`, then throws the error that the caller should see. */
   async #releaseAndThrow(error: unknown): Promise<never> {
     const stop = this.#refresh();
     const { name, cause } = identify(error);
-    // Most functions answer an aborted signal with an error of their own, and not with its reason.
+    // When a signal aborts, most functions throw their own error rather than the signal's reason.
     const wasStopped = stop && (error === stop.reason || cause === stop.reason || name === "AbortError");
 
-    // The history gets no message, which may contain secrets. Everybody who can read the store can read it.
+    // Record only the error's name. Its message may contain secrets, and anyone who can read the store can read the
+    // history.
     callAddon(() => (wasStopped ? this.native.markInterrupted(name) : this.native.markFailed(name)));
-    // The work's error says more than one of the release, whose lease then expires.
+    // Ignore a failed release, because the work's error is more informative. The lease then expires.
     await this.release().catch(() => {});
     throw wasStopped && stop.reason instanceof LostError ? stop.reason : error;
   }
 
   onOrderlyExit(): void {
-    // The loop also runs empty under work that awaits something which can never happen.
+    // The event loop also empties if the work awaits something that can never happen. That work hasn't finished.
     if (!this.#isWorking) this.native.markFinished();
   }
 }
 
-/** The name and the cause of anything that can be thrown. This must not throw itself, or the lock would stay held. */
+/** Returns the name and cause of any thrown value. Must not throw, or the lock would stay held. */
 function identify(error: unknown): { name: string; cause?: unknown } {
   try {
     const { name, cause, constructor: errorClass, stack } = Object(error);
-    // The name of other objects may be personal data.
+    // Only use the `name` of an error. On any other object, it may be personal data.
     if (typeof stack !== "string" || typeof name !== "string") return { name: "an exception" };
     return { name: name === "Error" ? String(errorClass.name || name) : name, cause };
   } catch {

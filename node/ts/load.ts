@@ -1,13 +1,13 @@
-// Finds the addon. npm installs it as an optional dependency, in a package for the host's platform.
+// Finds and loads the addon. npm installs it as an optional dependency, with one package per platform.
 
-/** `build.mjs` fills this in. */
+/** Substituted by `build.mjs`. */
 declare const PACKAGE_VERSION: string;
 
 /** The version of this package. */
 export const version: string = PACKAGE_VERSION;
 
-// Each name is spelt out, so that bundlers and tools that trace a program's files find it. They tolerate a missing
-// package only inside `try`.
+// Each package name is a literal, so that bundlers and file tracers can find it. These tools only tolerate a missing
+// package if the `require` is inside a `try`.
 function requirePlatformPackage(name: string): unknown {
   try {
     switch (name) {
@@ -33,7 +33,7 @@ function requirePlatformPackage(name: string): unknown {
   }
 }
 
-/** The addon of a checkout, or one that the user has built for another platform. */
+/** Loads a local build of the addon: either in a source checkout, or one that the user built for another platform. */
 function requireOwnBuild(): unknown {
   try {
     return require("../leaselock.node");
@@ -50,16 +50,17 @@ function isAddon(loaded: unknown): loaded is Versioned {
   return typeof (loaded as Partial<Versioned> | undefined)?.version === "function";
 }
 
-/** The package for this host, as napi-rs names it. `libc` only matters on Linux. */
+/** Returns this host's package name, following the napi-rs convention. `libc` only matters on Linux. */
 function packageName(libc: "gnu" | "musl"): string {
   const suffix = { linux: `-${libc}`, win32: "-msvc" }[process.platform as string] ?? "";
   return `leaselock-${process.platform}-${process.arch}${suffix}`;
 }
 
-/** Loads the addon, or throws an error that says what to do. */
+/** Loads the addon, or throws an error that explains how to fix the problem. */
 export function load(): unknown {
-  // Some package managers install the addons for both C libraries, and asking which one we run on is slow. So we try
-  // that for musl first, which glibc refuses to load. The other way round, musl might load the addon for glibc.
+  // Some package managers install the addons for both C libraries, and detecting which one we're running on is slow. So
+  // try the musl addon first, which glibc refuses to load. The reverse order is unsafe: musl might load the glibc
+  // addon.
   const forMusl = requirePlatformPackage(packageName("musl"));
   const published = isAddon(forMusl) ? forMusl : requirePlatformPackage(packageName("gnu"));
   const addon = isAddon(published) ? published : requireOwnBuild();
@@ -82,7 +83,10 @@ function isMissing(failure: unknown): boolean {
   return code === "MODULE_NOT_FOUND" || /^Cannot find (module|package)/.test(message);
 }
 
-/** `failure` is what `require` has thrown or returned, and undefined if no package exists for the platform. */
+/**
+ * Explains why the addon didn't load. `failure` is what `require` threw or returned, or undefined if there's no package
+ * for this platform.
+ */
 function explain(name: string, failure: unknown): string {
   const ownBuild = "or build the addon from source, and copy it to leaselock.node in the package's directory.";
   const bundlers =
@@ -116,7 +120,7 @@ function explain(name: string, failure: unknown): string {
   return `${message}. ${bundlers}`;
 }
 
-/** This is slow, so it only serves to explain a failure. */
+/** Detects musl. This is slow, so it's only used for error messages. */
 function usesMusl(): boolean {
   const { header, sharedObjects } = Object(process.platform === "linux" ? process.report?.getReport() : undefined);
   return !header?.glibcVersionRuntime && sharedObjects?.some((file: string) => file.includes("musl")) === true;

@@ -1,4 +1,4 @@
-// Locks of every kind: plain, for readers and writers, permits of a semaphore, several at once, and on a quorum.
+// `Lock`, the class for every kind of lock: plain, read-write, semaphore, `lockAll` and quorum.
 
 import { checkOptions, checkSignal, checkText, nativeTimeout } from "./arguments.js";
 import { call } from "./call.js";
@@ -20,16 +20,23 @@ export interface LockParts {
 }
 
 /**
- * A lock, created by a `Store` or a `Quorum`. Any number of calls can use it concurrently, and they exclude each
- * other just as other processes do.
+ * A lock, created by a `Store` or a `Quorum`.
  *
- * It is not reentrant: if the work of `run` starts a call that waits for its own name without a timeout, that call fails
- * with the code "Deadlock", even if both only read. For a semaphore, it fails if the permits of both exceed the limit.
- * These deadlocks are not detected: a wait by the holder of a guard from `acquire`, in another thread, or for permits
- * that fit but never come, because their holders wait too or an earlier waiter needs yours.
+ * Any number of calls can use the same `Lock` concurrently. They exclude each other just as separate processes do.
+ *
+ * Locks aren't reentrant. If the work passed to `run` starts a call that waits for the same name without a timeout,
+ * that call fails with the code "Deadlock", even if both are readers. For a semaphore, it fails if their combined
+ * permits exceed the limit.
+ *
+ * A deadlock isn't detected if:
+ *
+ * - the lock is held through a guard from `acquire`;
+ * - the wait is in another thread;
+ * - the permits fit within the limit but never become available, because their holders are also waiting or an earlier
+ *   waiter needs yours.
  */
 export class Lock {
-  /** The lock's name. For `lockAll`, the names with commas between them. */
+  /** The lock's name. For `lockAll`, a comma-separated list of the names. */
   readonly name: string;
   readonly #parts: LockParts;
 
@@ -48,14 +55,19 @@ export class Lock {
    * }, { timeoutMs: 5_000 });
    * ```
    *
-   * After a loss or an abort, `guard.signal` tells the work to stop, and `run` waits until it has. If the work throws,
-   * the next holder's `previous` says "failed" with the error's name, and `run` rejects with that error. If the work returns an
-   * array of promises, as `() => files.map(upload)` does, the lock is held until they have settled.
+   * If the lease is lost or the call is aborted, `guard.signal` tells the work to stop, and `run` waits for it to do
+   * so.
    *
-   * @throws {BusyError} The timeout elapsed, and the work did not run.
-   * @throws {LostError} The lease was lost during the work, which may have overlapped with another holder's.
+   * If the work throws, `run` rejects with that error, and the next holder's `previous` shows "failed" with the error's
+   * name.
+   *
+   * If the work returns an array of promises, as `() => files.map(upload)` does, the lock is held until they have all
+   * settled.
+   *
+   * @throws {BusyError} The timeout elapsed, and the work didn't run.
+   * @throws {LostError} The lease was lost during the work, so the work may have overlapped with another holder's.
    * @throws {LeaselockError} With the code "InvalidOptions" if the work returns something that would keep running
-   * without the lock, such as a child process that is still running, or an Observable.
+   * without the lock, such as a running child process or an Observable.
    */
   async run<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
     checkWork(work, "the work of run()");
@@ -66,7 +78,7 @@ export class Lock {
   }
 
   /**
-   * Waits for the lock, and returns a guard that you must release. Prefer `run`, which cannot forget that.
+   * Waits for the lock and returns a guard that you must release. Prefer `run`, which releases the lock for you.
    *
    * ```ts
    * await using guard = await store.lock("report").acquire();
@@ -79,10 +91,10 @@ export class Lock {
   }
 
   /**
-   * Like `acquire`, but returns null if the lock is busy. `await using` accepts that.
+   * Like `acquire`, but returns null if the lock is busy. You can still use `await using`, which accepts null.
    *
-   * When several processes are busy with one read-write lock or semaphore, a reader or permit can be refused despite
-   * free capacity.
+   * When several processes contend for a read-write lock or semaphore, a reader or permit can be refused even though
+   * there's free capacity.
    */
   async tryAcquire(options?: Pick<CallOptions, "signal">): Promise<OwnedGuard | null> {
     const { signal } = checkOptions(options, { signal: checkSignal }, "tryAcquire()");
@@ -95,13 +107,17 @@ export class Lock {
   }
 
   /**
-   * Continues a lease left by `OwnedGuard.detach`, usually in another process. This renews it, and works even after it
-   * expires if nobody has taken the lock. The lease keeps its TTL, and gets all other options from this lock. Resume it
-   * in only one process, because two would both hold the lock until one of them notices.
+   * Resumes a lease detached by `OwnedGuard.detach`, usually in another process.
+   *
+   * Resuming renews the lease. This works even after the lease has expired, as long as no one else has taken the lock.
+   * The lease keeps its TTL, and takes all other options from this lock.
+   *
+   * Resume a lease in only one process. If two processes resume it, both hold the lock until one of them notices.
    *
    * @throws {LostError} The lease was released, broken or taken over.
-   * @throws {UnavailableError} The store did not confirm the renewal. You can retry.
-   * @throws {LeaselockError} With the code "InvalidOptions" if this is not a plain lock, or has a different `ttlMs`.
+   * @throws {UnavailableError} The store didn't confirm the renewal. You can retry.
+   * @throws {LeaselockError} With the code "InvalidOptions" if this isn't a plain lock, or its `ttlMs` differs from the
+   * lease's.
    */
   async resume(holder: string): Promise<OwnedGuard> {
     checkText(holder, "the holder of resume()");
@@ -110,7 +126,7 @@ export class Lock {
   }
 
   /**
-   * Releases a lease left by `OwnedGuard.detach`, without resuming it. It is safe to repeat the call.
+   * Releases a lease detached by `OwnedGuard.detach`, without resuming it. This call is safe to repeat.
    *
    * @throws {LostError} The lease was broken or taken over.
    */
@@ -120,9 +136,9 @@ export class Lock {
   }
 
   /**
-   * Reads from the store who holds the lock, who waits for it, and its history.
+   * Reads the lock's holders, waiters and history from the store.
    *
-   * @throws {LeaselockError} With the code "InvalidOptions" for `lockAll` and on a quorum, which have several records.
+   * @throws {LeaselockError} With the code "InvalidOptions" for `lockAll` and quorum locks, which have several records.
    */
   async inspect(): Promise<LockInfo> {
     return fromJson(await call(() => this.#parts.native.inspect()));

@@ -1,6 +1,6 @@
-// The addon, with the types of what node/src exports. Its methods are explained there.
+// Loads the addon and declares the types of its exports. The methods are documented in node/src.
 //
-// What they throw is not for users: call them through `callAddon` or `call`, unless they cannot fail.
+// The addon's raw errors must not reach users. Unless a method can't fail, call it through `callAddon` or `call`.
 
 import { load } from "./load.js";
 

@@ -1,9 +1,12 @@
-// Finds a call that asks for a name inside the work that holds it.
+// Deadlock detection for nested calls: work that holds a name starts a call that waits for the same name.
 //
-// If the work awaits that call, each waits for the other. The lease is renewed in the background, so not even a TTL
-// would end that. An `AsyncLocalStorage` shows which work has started the current code, but nothing shows reliably
-// whether that work also awaits it. An error is better than a wait that may never end, so we assume that it does,
-// unless the call has a timeout. That is the way out for an unrelated call, to which a work queue has passed the context.
+// If the work awaits that call, each waits for the other. Not even the TTL breaks the cycle, because the lease is
+// renewed in the background.
+//
+// An `AsyncLocalStorage` tells us which work started the current code, but we can't reliably tell whether that work
+// also awaits it. Since an error is better than a wait that may never end, we assume that it does, unless the call has
+// a timeout. The timeout is an escape hatch for unrelated calls that inherit the work's context, as can happen through
+// a work queue.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { call, onAbort } from "./call.js";
@@ -11,22 +14,23 @@ import { BusyError, LeaselockError } from "./errors.js";
 import type { Lease } from "./lease.js";
 import type { NativeCall, NativeStore } from "./native.js";
 
-/** What a call asks for, and then holds. */
+/** What a call acquires and then holds. */
 export interface Target {
-  /** An election is "plain", and so are the locks of `lockAll` and of a quorum. */
+  /** Elections, `lockAll` and quorum locks are all "plain". */
   kind: "plain" | "key" | "reader" | "writer" | "permits";
   names: ReadonlySet<string>;
-  /** How many it takes of a semaphore. The default is one. */
+  /** How many semaphore permits the call takes. Defaults to one. */
   permits?: number | undefined;
-  /** Several are a quorum. */
+  /** A single store, or the members of a quorum. */
   stores: readonly NativeStore[];
 }
 
 /**
- * The kinds that may have to wait for a holder of each kind. The library refuses all other pairs as "WrongKind".
+ * For each kind of holder, the kinds of call that it can block. The Rust core rejects all other pairs as "WrongKind".
  *
- * A reader would fit beside a reader. But it queues behind any writer that has arrived meanwhile, and that writer waits
- * for the first reader. We refuse it even without a writer, so that the mistake shows in the first test.
+ * Two readers can normally share a lock. But the inner reader queues behind any writer that has arrived in between, and
+ * that writer waits for the outer reader. We reject nested readers even when there's no writer, so that the mistake
+ * shows up in the first test.
  */
 const EXCLUDES: Record<Target["kind"], readonly Target["kind"][]> = {
   plain: ["plain", "key"],
@@ -43,15 +47,18 @@ interface Holder {
   isWorking: boolean;
 }
 
-/** The holders whose work has started the current code. */
+/** The holders whose work started the current code. */
 const enclosing = new AsyncLocalStorage<readonly Holder[]>();
 
-/** A timer inherits the context of the work that has set it, and can outlive that work. */
+/**
+ * Returns the enclosing holders that are still working. A timer inherits the context of the work that set it, and can
+ * outlive that work.
+ */
 function enclosingHolders(): Holder[] {
   return enclosing.getStore()?.filter((holder) => holder.isWorking) ?? [];
 }
 
-/** Runs `work`, and lets the calls that it makes know that it holds `target`. */
+/** Runs `work` in a context that tells nested calls that it holds `target`. */
 export async function runAsHolder<T>(target: Target, lease: Lease, work: () => Promise<T>): Promise<T> {
   const holder = { target, lease, isWorking: true };
   try {
@@ -63,15 +70,17 @@ export async function runAsHolder<T>(target: Target, lease: Lease, work: () => P
 
 const IF_UNRELATED = "if the work does not await it, as when a work queue has started it in the work's async context";
 
-/** What can end a wait early. */
+/** The ways a wait can end early. */
 interface Wait {
   signal: AbortSignal | undefined;
   timeoutMs?: number | undefined;
-  /** Whether the user's call has the option `timeoutMs`, so that a hint may suggest it. */
+  /** Whether the user's call accepts a `timeoutMs` option, so that the error's hint can suggest one. */
   acceptsTimeout?: boolean;
 }
 
-/** As `call`, for an operation that waits for `target`. It fails with the code "Deadlock" if that might never end. */
+/**
+ * Like `call`, for an operation that waits for `target`. Fails with the code "Deadlock" if the wait might never end.
+ */
 export async function waitFor<T>(
   target: Target,
   start: () => NativeCall<T>,
@@ -98,7 +107,10 @@ export async function waitFor<T>(
   return await waitForOwnKey(start, signal, ownAttempt, refusal);
 }
 
-/** Waits for the key of the enclosing `attempt`, and throws `refusal` if its work seems to be waiting for this call. */
+/**
+ * Waits for the key held by the enclosing `attempt`. Throws `refusal` if that attempt's work appears to be awaiting
+ * this call.
+ */
 async function waitForOwnKey<T>(
   start: () => NativeCall<T>,
   signal: AbortSignal | undefined,
@@ -109,7 +121,8 @@ async function waitForOwnKey<T>(
   const waiting = new AbortController();
   const stopListening = onAbort(signal, () => waiting.abort(signal?.reason));
 
-  // Once the work has lost its lease, this call would take the key over, and run the same work, which calls again.
+  // Give up if the attempt loses its lease while still working. Otherwise this call would take over the key and run the
+  // same work, which would make the same nested call again.
   const refuseIfWorking = () => {
     if (attempt.isWorking) waiting.abort(refusal);
   };
@@ -121,8 +134,8 @@ async function waitForOwnKey<T>(
   try {
     return await call(start, { signal: waiting.signal });
   } catch (error) {
-    // Programs skip a busy key, because somebody else is doing its work. If the work has really called its own key,
-    // it would then return without having done anything, and be recorded as done.
+    // Don't throw `BusyError` here. Programs skip a busy key, assuming that another caller is doing its work. If the
+    // work really did call its own key, it would then return without doing anything, and be recorded as done.
     throw error instanceof BusyError && attempt.isWorking ? refusal : error;
   } finally {
     stopListening();
@@ -130,7 +143,7 @@ async function waitForOwnKey<T>(
   }
 }
 
-/** A name of `target` that nobody can get for as long as these holders work. */
+/** Returns a name in `target` that can't be acquired while `holders` are working, if there is one. */
 function blockedName(target: Target, holders: readonly Holder[]): string | undefined {
   const rivals = holders.filter((holder) => EXCLUDES[holder.target.kind].includes(target.kind) && holder.lease.isHeld);
   for (const name of rivals.flatMap((holder) => [...holder.target.names])) {
@@ -146,7 +159,7 @@ function blockedName(target: Target, holders: readonly Holder[]): string | undef
   return undefined;
 }
 
-/** Whether `target` can be granted while `rivals` hold its name in the same store. They are listed outermost first. */
+/** Returns whether `target` can be granted while `rivals` (outermost first) hold its name in the same store. */
 function fitsBeside(target: Target, rivals: readonly Holder[]): boolean {
   const latest = rivals.at(-1);
   if (latest === undefined) return true;
@@ -154,7 +167,7 @@ function fitsBeside(target: Target, rivals: readonly Holder[]): boolean {
 
   let permits = target.permits ?? 1;
   for (const rival of rivals) permits += rival.target.permits ?? 1;
-  // After a resize, the limit in the store is no longer the one that the program passes.
+  // Use the store's limit, which differs from the one the program passes if the semaphore has been resized.
   return permits <= latest.lease.native.limit();
 }
 

@@ -1,4 +1,4 @@
-// Work that runs once for each key, or once in each period of a schedule.
+// Work that runs once per key, or once per period of a schedule.
 
 import { isAsyncFunction, isNativeError, isUint8Array } from "node:util/types";
 import { type Checked, checkFunction, checkOptions, checkText, checkTimeout, nativeTimeout } from "./arguments.js";
@@ -21,59 +21,62 @@ import { CALL_OPTIONS, type CallOptions, FORGET_OPTIONS, type ForgetOptions, opt
 import { warn, warnOfReturnedFunction } from "./warnings.js";
 import { checkWork } from "./work.js";
 
-/** The options of `Store.once`. */
+/** Options for `Store.once`. */
 export interface OnceOptions extends AttemptOptions {
-  /** How long calls without their own timeout wait for another caller's attempt. By default they wait forever. */
+  /** How long to wait for another caller's attempt, for calls that don't set their own timeout. Defaults to forever. */
   timeoutMs?: number | undefined;
   /**
-   * A value that describes the request, such as the order that is to be paid. If the key has succeeded with another one,
-   * the call rejects with a `FingerprintMismatchError`. Only a digest is stored.
+   * A value that describes the request, such as the order being paid for. If the key has already succeeded with a
+   * different fingerprint, the call rejects with a `FingerprintMismatchError`. Only a digest is stored.
    *
-   * It is bytes, or data that may contain bigints and objects with `toJSON`, such as dates. Values that are equal as JSON
-   * match, whatever the order of their properties, and also between languages.
+   * Pass either bytes or data. The data may include bigints and objects with `toJSON`, such as dates. Two values match
+   * if they're equal as JSON, regardless of property order or which language they come from.
    */
   fingerprint?: unknown;
 }
 
-/** The options of `Store.oncePer`. Attempts count within a period, and a success lasts for its period. */
+/** Options for `Store.oncePer`. Attempts are counted per period, and a success is valid for its period. */
 export interface OncePerOptions extends Omit<OnceOptions, "retentionMs"> {
   /**
-   * Your scheduler's time zone, such as "Europe/Berlin" or "UTC". Every schedule needs one, unless it has even intervals of
-   * at most an hour, as "10m" has.
+   * Your scheduler's time zone, such as "Europe/Berlin" or "UTC".
+   *
+   * Required unless the schedule fires at even intervals of at most an hour, as "10m" does.
    */
   timezone?: string | undefined;
 }
 
 /**
- * Two more options of `once`, for results that are not plain data.
+ * Additional options for `once`, for results that aren't plain data.
  *
  * ```ts
  * store.once(key, { encode: (date: Date) => date.toISOString(), decode: (text) => new Date(text) });
  * ```
  */
 export interface Codec<T, Stored> {
-  /** Turns the result into plain data, and must not be async. If it throws, the work still counts as done. */
+  /** Converts the result to plain data. Must not be async. If it throws, the work still counts as done. */
   encode: ((result: T) => Stored) & PlainEncoder<T, Stored>;
-  /** Turns that data back into a result, for the callers that have not run the work. */
+  /** Converts the stored data back to a result, for callers that didn't run the work. */
   decode: (stored: Stored) => T;
 }
 
-// The compiler does not resolve `Plain` for a type parameter, but it does see whether that extends `Json`. Its message
-// is about the first function of a union, so that one has only `Plain`, whose advice would otherwise be left out.
+// The compiler can't resolve `Plain` for a type parameter, but it can check whether the parameter extends `Json`. Its
+// error message describes only the first function in a union, so that function uses `Plain` alone. Otherwise the
+// message would omit the hint from `Plain`.
 // biome-ignore lint/suspicious/noConfusingVoidType: work may return nothing.
 type PlainWork<T> = WorkReturning<Plain<T>> | WorkReturning<Plain<T> | Json | void>;
 type PlainEncoder<T, Stored> = ((result: T) => NoInfer<Plain<Stored>>) | ((result: T) => Json);
 type WorkReturning<T> = (run: Run) => NoInfer<T | PromiseLike<T>>;
 
-/** Work that runs once under a key. Created by `Store.once`. */
+/** Work that runs once per key. Created by `Store.once`. */
 export interface Once {
-  /** The key of the work. */
+  /** The key that identifies the work. */
   readonly key: string;
 
   /**
-   * Runs `work` and records its result, unless the key has already succeeded: then it returns the recorded result. While
-   * another caller is running the work, it waits. If the work throws, `run` rejects with that error, and the next
-   * caller runs it again.
+   * Runs `work` and records its result, or returns the recorded result if the key has already succeeded.
+   *
+   * If another caller is running the work, this call waits. If the work throws, `run` rejects with that error, and the
+   * next caller runs the work again.
    *
    * ```ts
    * const receipt = await store.once(`payments/${order.id}`, { fingerprint: order.cents }).run(({ key, signal, check }) => {
@@ -82,64 +85,68 @@ export interface Once {
    * });
    * ```
    *
-   * **A crash can repeat the work** if it happens before the success is recorded, so execution is at-least-once, as
-   * long as a caller retries. Pass the key to the services that you call, as their idempotency key. Commit inside the
-   * work, because a later rollback leaves the key done.
+   * **A crash can cause the work to run again** if it happens before the success is recorded. Execution is therefore
+   * at-least-once, provided that a caller retries. Pass the key as the idempotency key to any services you call. Commit
+   * transactions inside the work, because the key stays done if you roll back later.
    *
-   * After a loss or an abort, `run.signal` tells the work to stop, and the call waits until it has. **Work that returns
-   * counts as done even then**, so work that gives up must throw, as `check()` does.
+   * If the lease is lost or the call is aborted, `run.signal` tells the work to stop, and the call waits for it to do
+   * so. **Even then, work that returns counts as done**, so work that stops early must throw, as `check()` does.
    *
-   * The result must be plain data of at most 64 KiB as JSON, unless you pass `encode` and `decode`. A property that is
-   * `undefined` is left out, and any other `undefined` is stored as null. If one of the errors below occurs after the work
-   * has returned, the error has that value as its `result`.
+   * Unless you pass `encode` and `decode`, the result must be plain data, and at most 64 KiB as JSON. Properties that
+   * are `undefined` are omitted, and any other `undefined` is stored as null. The compiler checks the result against
+   * the `Plain` type. See that type for how to write a generic wrapper.
    *
-   * The compiler checks the result against the `Plain` type, whose description also shows how to write a generic wrapper.
+   * If one of the errors below occurs after the work has returned, the error's `result` holds the returned value.
    *
-   * @throws {BusyError} The timeout elapsed or the period ended, and the work did not run in this call.
+   * @throws {BusyError} The timeout elapsed or the period ended, and this call didn't run the work.
    * @throws {FingerprintMismatchError} The key already succeeded with a different `fingerprint`.
-   * @throws {GaveUpError} `maxAttempts` attempts were unsuccessful.
-   * @throws {ResultMissingError} The work is done and will not run again, but its result is not available.
-   * @throws {LostError} The lease was lost. Either the work has stopped, or another attempt has taken its place.
-   * @throws {UnconfirmedError} The work is done, but the store did not confirm that within `recordTimeoutMs`. Call the
-   * key again on the same `Store`, which records the result without running the work.
-   * @throws {LeaselockError} With the code "Deadlock" if the call comes from work that holds this name, as a key or a lock.
-   * A call with a `timeoutMs` waits instead, and gets that code only if such work still runs when the time is over, or if that work loses the key.
-   * With "InvalidOptions" if the work returns something that is still in progress, such as a child process or a stream
-   * that is being written. That is a failed attempt.
+   * @throws {GaveUpError} The key has had `maxAttempts` unsuccessful attempts.
+   * @throws {ResultMissingError} The work is done and won't run again, but its result isn't available.
+   * @throws {LostError} The lease was lost. Either the work stopped, or another attempt has replaced this one.
+   * @throws {UnconfirmedError} The work is done, but the store didn't confirm the success within `recordTimeoutMs`. Run
+   * the key again on the same `Store` to record the result without repeating the work.
+   * @throws {LeaselockError} With the code "Deadlock" if called from work that holds this name, as a key or a lock. A
+   * call with a `timeoutMs` waits instead. It gets this code only if work that holds the name as a key is still running
+   * when the timeout elapses, or loses the key.
+   * @throws {LeaselockError} With the code "InvalidOptions" if the work returns something that's still in progress,
+   * such as a child process or a stream that's being written. This counts as a failed attempt.
    */
   run<T>(work: ((run: Run) => T | PromiseLike<T>) & PlainWork<T>, options?: CallOptions): Promise<VoidAsNull<T>>;
 
-  /** Reads from the store whether the work is running or done, and the history of its attempts. */
+  /** Reads the key's record from the store: whether the work is running or done, and the history of its attempts. */
   inspect(): Promise<LockInfo>;
 
   /**
-   * Erases the key's success or its failed attempts, so that the next caller runs the work again, and returns what it
-   * erased. Pass `expect` or `force`.
+   * Erases the key's success or failed attempts, so that the next caller runs the work again. Returns what was erased.
    *
-   * @throws {LeaselockError} With the code "NotHeld" if there is nothing to erase, or the work is running. With
-   * "TokenMismatch" if `expect` is the token of another attempt.
+   * You must pass `expect` or `force`.
+   *
+   * @throws {LeaselockError} With the code "NotHeld" if there's nothing to erase or the work is running. With the code
+   * "TokenMismatch" if `expect` is a different attempt's token.
    */
   forget(options: ForgetOptions): Promise<Forgotten>;
 }
 
-/** What `Once.forget` erased. If that was a success, it also has the fields of `Completed`. */
+/** What `Once.forget` erased. If it erased a success, the fields of `Completed` are set too. */
 export interface Forgotten extends Partial<Completed> {
-  /** The number of failed attempts. It is 0 after a success. */
+  /** The number of failed attempts, or 0 after a success. */
   attempts: number;
 }
 
 /** A scheduled job. Created by `Store.oncePer`. */
 export interface OncePer extends Omit<Once, "run"> {
   /**
-   * Like `Once.run`, but a result that cannot be stored is not an error. Later calls of that period get `undefined`.
-   * You get a warning if that result is a function, or if `encode` fails.
+   * Like `Once.run`, but it isn't an error if the result can't be stored. Later calls in the same period then return
+   * `undefined`.
+   *
+   * A warning is emitted if the unstorable result is a function, or if `encode` fails.
    */
   run<T>(work: (run: ScheduledRun) => T | PromiseLike<T>, options?: CallOptions): Promise<VoidAsNull<T> | undefined>;
 }
 
 /** A `Once` or `OncePer` with `encode` and `decode`, whose work returns a `T`. */
 export interface CodedOnce<T, R extends Run = Run> extends Omit<Once, "run"> {
-  /** Like `Once.run` or `OncePer.run`, but the result is stored through `encode`. */
+  /** Like `Once.run` or `OncePer.run`, but the result is converted with `encode` before it's stored. */
   run(work: (run: R) => T | PromiseLike<T>, options?: CallOptions): Promise<R extends ScheduledRun ? T | undefined : T>;
 }
 
@@ -159,7 +166,7 @@ export const ONCE_OPTIONS = { ...SHARED_OPTIONS, retentionMs };
 /** @internal */
 export const ONCE_PER_OPTIONS = { ...SHARED_OPTIONS, timezone: checkText };
 
-/** Returns bytes, or JSON text. */
+/** Returns bytes unchanged, and serialises anything else as JSON. */
 function checkFingerprint(value: unknown, what: string): Uint8Array | string {
   if (isUint8Array(value)) return value;
   try {
@@ -170,7 +177,7 @@ function checkFingerprint(value: unknown, what: string): Uint8Array | string {
   }
 }
 
-/** Otherwise the program would learn of its mistake only after the work, whose result is lost by then. */
+/** Rejects an async `encode` up front. Otherwise the mistake would only surface after the work, losing its result. */
 function checkEncode(value: unknown, what: string): (result: unknown) => unknown {
   if (isAsyncFunction(value)) {
     throw new LeaselockError(`${what} must not be async: await what it needs inside the work`, "InvalidOptions");
@@ -178,7 +185,7 @@ function checkEncode(value: unknown, what: string): (result: unknown) => unknown
   return checkFunction(value, what);
 }
 
-/** @internal The one class behind `Once`, `OncePer` and `CodedOnce`. */
+/** @internal Implements `Once`, `OncePer` and `CodedOnce`. */
 export class AnyOnce implements CodedOnce<unknown> {
   readonly key: string;
   readonly #store: NativeStore;
@@ -232,7 +239,7 @@ export class AnyOnce implements CodedOnce<unknown> {
       await this.#record(current, result);
     } catch (error) {
       if (this.#isHarmless(error)) return result;
-      // This may be the only copy of a receipt. It is not enumerable, so that loggers leave it out.
+      // Attach the result, which may be the only copy of a receipt. It's non-enumerable so that loggers omit it.
       throw Object.defineProperty(error, "result", { value: result, writable: true, configurable: true });
     }
     return result === undefined && !this.#encode ? null : result;
@@ -247,7 +254,10 @@ export class AnyOnce implements CodedOnce<unknown> {
     return fromJson(await call(() => this.#native.forget(JSON.stringify(checked))));
   }
 
-  /** Few programs need the result of a scheduled job, so its lack must not make a job that is done look failed. */
+  /**
+   * Returns whether `error` is only a scheduled job's missing result. Few programs need that result, so a finished job
+   * must not appear to have failed because of it.
+   */
   #isHarmless(error: unknown): boolean {
     return this.#isScheduled && error instanceof ResultMissingError;
   }
@@ -257,7 +267,7 @@ export class AnyOnce implements CodedOnce<unknown> {
     try {
       json = resultJson(this.#encode ? this.#encode(result) : result);
     } catch (cause) {
-      // Everybody can read the reason, so it gets no message of the program, which may contain secrets.
+      // The reason is stored for anyone to read, so leave out the user's error message, which may contain secrets.
       const fault = cause instanceof NotJson ? cause.message : "its conversion threw an exception";
       const reason = `${fault} (hint: return plain data, or convert it with the encode and decode options)`;
       return await current.recordWithoutResult(reason.toWellFormed()).catch((error) => {
@@ -270,7 +280,10 @@ export class AnyOnce implements CodedOnce<unknown> {
     await current.record(json);
   }
 
-  /** A scheduled job gets no error for a result that was not stored, so nothing else would show these two mistakes. */
+  /**
+   * Warns if the work returned a function or `encode` failed. Scheduled jobs don't throw for an unstored result, so
+   * these mistakes would otherwise go unnoticed.
+   */
   #warnOfMistake(result: unknown, cause: unknown): void {
     if (typeof result === "function") {
       warnOfReturnedFunction(this.key);
@@ -283,7 +296,7 @@ export class AnyOnce implements CodedOnce<unknown> {
 
   async #fromRecord(json: string): Promise<unknown> {
     const start = `the work of ${JSON.stringify(this.key)} is done and will not run again, but its result`;
-    // A wrong id is worse than none.
+    // Fail rather than round a large integer: a wrong id is worse than none.
     const inexact = findInexactInteger(json);
     if (inexact) {
       throw new ResultMissingError(
@@ -300,7 +313,7 @@ export class AnyOnce implements CodedOnce<unknown> {
         warn(message, "LEASELOCK_RESULT");
         return undefined;
       }
-      // The caller would take the cause for a failure of the work, and might pay again under a new key.
+      // Wrap the error. Otherwise the caller would think the work had failed, and might pay again under a new key.
       throw Object.assign(new ResultMissingError(message), { cause });
     }
   }

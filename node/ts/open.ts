@@ -1,4 +1,4 @@
-// Opens a store with the environment and the certificates that Node.js has.
+// Opens a store, using Node.js's environment variables and certificates.
 
 import { checkBoolean, checkFunction, checkOptions, checkRecord, checkText, invalid } from "./arguments.js";
 import { type AwsCredentials, useCredentials } from "./credentials.js";
@@ -6,28 +6,32 @@ import { callAddon } from "./errors.js";
 import { type NativeStoreBuilder, native } from "./native.js";
 import { Store } from "./store.js";
 
-/** The options of `open`. */
+/** Options for `open`. */
 export interface OpenOptions {
   /** Store options, with the same names as in the URL, such as `region`, `endpoint` and `allow_http`. */
   storageOptions?: Record<string, string | number | boolean | undefined> | undefined;
   /**
    * A credential provider for S3, such as the AWS SDK's `fromIni()` or `client.config.credentials`. Credentials are
-   * cached until shortly before they expire. The function cannot run while the event loop is blocked, so the leases are
-   * lost if it stays blocked past their expiry. Without this option, that cannot happen.
+   * cached until shortly before they expire.
+   *
+   * The provider can't run while the event loop is blocked, so leases are lost if the loop stays blocked after the
+   * credentials expire. That can't happen without this option.
    */
   credentials?: (() => AwsCredentials | PromiseLike<AwsCredentials>) | undefined;
-  /** The environment variables to use in place of `process.env`. */
+  /** Environment variables to use instead of `process.env`. */
   env?: Record<string, string | undefined> | undefined;
-  /** A path that is added to the URL. */
+  /** A path to append to the URL. */
   prefix?: string | undefined;
   /**
-   * For a `file://` URL, create the directory if it is missing. Never do that for a network share: if it is not mounted,
-   * each host would get its own locks.
+   * For a `file://` URL, whether to create the directory if it's missing.
+   *
+   * Never enable this for a network share. If the share isn't mounted, each host would get its own separate locks.
    */
   create?: boolean | undefined;
   /**
-   * Whether to test that the store is safe for locks. Default: true. The first locks on a new prefix wait for the test,
-   * which does not count towards their timeout.
+   * Whether to check that the store is safe for locks. Defaults to true.
+   *
+   * The first locks on a new prefix wait for the store check. This wait doesn't count towards their timeout.
    */
   check?: boolean | undefined;
 }
@@ -42,14 +46,17 @@ const OPEN_OPTIONS = {
 };
 
 /**
- * Opens the store at `url`: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, `file:///directory`,
- * or `memory:///`, which gives a new, empty store each time. This sends no request.
+ * Opens the store at `url`. This sends no request.
  *
- * It looks for credentials where your cloud's own tools do, such as `~/.aws` and the instance profile. It reads
- * `process.env` now, so set environment variables first. Open a store once, and use it for all locks.
+ * The URL can be `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, `file:///directory` or
+ * `memory:///`. Each call with `memory:///` creates a new, empty store. Open a store once, and use it for all your
+ * locks.
  *
- * @throws {LeaselockError} With the code "InvalidUrl", "InvalidOptions" or "MissingCredentials". For a directory, also
- *   "StoreNotFound" or "PermissionDenied".
+ * Credentials come from the same places that your cloud's own tools use, such as `~/.aws` and the instance profile.
+ * `process.env` is read during this call, so set environment variables first.
+ *
+ * @throws {LeaselockError} With the code "InvalidUrl", "InvalidOptions" or "MissingCredentials". For a directory, the
+ * code can also be "StoreNotFound" or "PermissionDenied".
  */
 export function open(url: string, options?: OpenOptions): Store {
   checkText(url, "the URL of the store", "InvalidUrl");
@@ -77,13 +84,19 @@ function checkSettings(value: unknown, what: string): Record<string, string> {
   return Object.fromEntries(settings);
 }
 
-/** A variable that has nothing to do with us must not be an error. In Jest and Bun, it can have any value. */
+/**
+ * Copies `process.env` without validating it, because an unrelated variable must not cause an error. In Jest and Bun, a
+ * variable can hold any value.
+ */
 function processEnvironment(): Record<string, string> {
   const variables = Object.entries(process.env).filter(([, value]) => value !== undefined);
   return Object.fromEntries(variables.map(([name, value]) => [name.toWellFormed(), String(value).toWellFormed()]));
 }
 
-/** Makes the library trust what Node.js trusts. The modules are loaded only if needed, because `node:tls` is slow. */
+/**
+ * Makes the Rust core trust the same certificates as Node.js. Modules are loaded on demand, because `node:tls` is slow
+ * to load.
+ */
 function addCertificates(builder: NativeStoreBuilder, extraFile: string | undefined): void {
   if (builder.lacksRootCertificates()) {
     const { rootCertificates } = require("node:tls") as typeof import("node:tls");
@@ -96,7 +109,7 @@ function addCertificates(builder: NativeStoreBuilder, extraFile: string | undefi
   try {
     pem = readFileSync(extraFile, "utf8");
   } catch {
-    // Node.js has warned of this at its start, and goes on without the file.
+    // Node.js has already warned about this at startup, and also carries on without the file.
   }
   if (pem.includes("BEGIN CERTIFICATE")) builder.rootCertificates(pem);
 }

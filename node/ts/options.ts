@@ -1,4 +1,4 @@
-// The options that all primitives share.
+// Options shared by all primitives.
 
 import {
   type Checked,
@@ -12,72 +12,83 @@ import {
 } from "./arguments.js";
 
 /**
- * A lock is held as a lease, which expires unless it is renewed, so that a crash cannot leave it busy forever.
+ * Options for a lock's lease. The lease expires unless it's renewed, so a crash can't leave the lock busy forever.
  *
- * If an option cannot work for a kind of lock, such as `payload` for a reader, the acquisition rejects with the code
- * "InvalidOptions" and says why.
+ * If an option isn't supported for a kind of lock, such as `payload` for a reader, the acquisition rejects with the
+ * code "InvalidOptions" and a message that explains why.
  */
 export interface LeaseOptions {
   /**
-   * How long the lease lasts without a renewal: 1 s to 24 h, and 30 s by default. If the holder crashes, others wait
-   * about this long. Renewals run on their own thread, so a blocked event loop does not lose the lease.
+   * How long the lease lasts without a renewal. If the holder crashes, waiters are blocked for about this long.
+   *
+   * Defaults to 30 s. Must be between 1 s and 24 h. Renewals run on their own thread, so a blocked event loop doesn't
+   * cause the lease to be lost.
    */
   ttlMs?: number | undefined;
-  /** How often the lease is renewed. The default is a third of `ttlMs`. */
+  /** How often to renew the lease. Defaults to a third of `ttlMs`. */
   renewEveryMs?: number | undefined;
-  /** With false, nothing renews the lease in the background, and you must call `guard.renew()` in time. */
+  /** Whether to renew the lease in the background. If false, you must call `guard.renew()` in time. */
   autoRenew?: boolean | undefined;
-  /** The maximum hold time. The lease is lost after that, so that work which hangs does not block others forever. */
+  /** The maximum hold time. After this, the lease is lost, so that hung work can't block other callers forever. */
   maxHoldMs?: number | undefined;
-  /** Who holds the lock, for people who look at it: at most 128 bytes. The default is the user and the script. */
+  /** A human-readable label for the holder, at most 128 bytes. Defaults to the user and script names. */
   owner?: string | undefined;
-  /** Why the lock is held: at most 1,024 bytes. */
+  /** A note on why the lock is held, at most 1,024 bytes. */
   note?: string | undefined;
-  /** A JSON value that others can read with `inspect()`. */
+  /** A JSON value that other processes can read with `inspect()`. */
   payload?: unknown;
   /**
-   * Join the lock's queue immediately, so that waiters are served in FIFO order. By default a waiter first only
-   * polls, and joins when it notices others or has waited for half of `ttlMs`.
+   * Whether to join the lock's queue immediately, so that waiters are served in FIFO order.
+   *
+   * By default, a waiter starts by polling. It joins the queue once it notices other waiters or has waited for half of
+   * `ttlMs`.
    */
   fair?: boolean | undefined;
   /**
-   * By default a waiter takes an expired lease immediately, if the store's clock and its own agree on that. With false it
-   * trusts neither, and first watches the lease for a whole TTL.
+   * Whether to use clocks to decide that a lease has expired.
+   *
+   * By default, a waiter takes over a lease immediately if both the store's clock and its own say that it has expired.
+   * If false, the waiter trusts neither clock, and first watches the lease for a full TTL.
    */
   storeClock?: boolean | undefined;
-  /** Whether a release passes the lock straight to a waiter on the same `Store`, without a request. Default: true. */
+  /** Whether a release hands the lock directly to a waiter on the same `Store`, without a request. Defaults to true. */
   localHandoff?: boolean | undefined;
 }
 
-/** The options of every kind of lock. */
+/** Options for every kind of lock. */
 export interface LockOptions extends LeaseOptions {
-  /** The timeout for calls that do not pass their own. By default they wait forever. */
+  /** The timeout for calls that don't set their own. By default, calls wait forever. */
   timeoutMs?: number | undefined;
 }
 
-/** The options of one call that waits. */
+/** Options for a single call that waits. */
 export interface CallOptions {
-  /** How long to wait before a `BusyError`. 0 tries once, and Infinity waits forever. It does not limit the work. */
+  /**
+   * How long to wait before rejecting with a `BusyError`. Pass 0 to try once, or Infinity to wait forever. This doesn't
+   * limit how long the work runs.
+   */
   timeoutMs?: number | undefined;
   /**
-   * An abort ends the wait, and the call rejects with the signal's reason. Once the lock is held, it aborts
-   * `guard.signal` instead. It never releases the lock, because the work may still be running.
+   * Cancels the wait. If the signal aborts, the call rejects with the signal's reason.
+   *
+   * Once the lock is held, an abort is forwarded to `guard.signal` instead. An abort never releases the lock, because
+   * the work may still be running.
    */
   signal?: AbortSignal | undefined;
 }
 
-/** The options of `forget`. */
+/** Options for `forget`. */
 export interface ForgetOptions {
   /**
-   * The fencing token of the success, or of the last failure, as `inspect()` shows it. If the work has run again since,
-   * nothing is erased.
+   * The fencing token of the success or last failure to erase, as shown by `inspect()`. If the work has run again since
+   * then, nothing is erased.
    */
   expect?: number | undefined;
-  /** Erase whatever is recorded. `expect` still applies if you pass both. */
+  /** Whether to erase whatever is recorded. If you also pass `expect`, it still applies. */
   force?: boolean | undefined;
-  /** Why you do this, for the history: at most 1,024 bytes. */
+  /** A reason to record in the history, at most 1,024 bytes. */
   reason?: string | undefined;
-  /** Who you are, for the history: at most 1,024 bytes. The default is this process and its host. */
+  /** Your name for the history, at most 1,024 bytes. Defaults to this process and its host. */
   by?: string | undefined;
 }
 
@@ -104,7 +115,7 @@ export const LOCK_OPTIONS = { ...LEASE_OPTIONS, timeoutMs: checkTimeout };
 /** @internal */
 export const CALL_OPTIONS = { timeoutMs: checkTimeout, signal: checkSignal };
 
-/** @internal The JSON text of checked options, for src/options.rs. */
+/** @internal Serialises validated options as JSON for src/options.rs. */
 export function optionsJson(options: Checked<typeof LEASE_OPTIONS>): string {
   return JSON.stringify({ ...options, owner: options.owner ?? defaultOwner() });
 }
@@ -112,11 +123,11 @@ export function optionsJson(options: Checked<typeof LEASE_OPTIONS>): string {
 const MAX_OWNER_BYTES = 128;
 let knownOwner: string | undefined;
 
-/** Such as `ana:report.js`. The script's arguments stay out of the store, because they may contain secrets. */
+/** Returns a label such as `ana:report.js`. Omits the script's arguments, which may contain secrets. */
 function defaultOwner(): string {
   if (knownOwner === undefined) {
     const user = process.env.USER || process.env.LOGNAME || process.env.USERNAME;
-    // With `node -e` there is no script, and this would be the first argument.
+    // With `node -e` there's no script, and `process.argv[1]` would be the first argument.
     const isEvaluated = process.execArgv.some((option) => /^(-e|-p|-pe|--eval|--print)(=|$)/.test(option));
     const script = (!isEvaluated && process.argv[1]?.split(/[/\\]/).pop()) || "node";
 

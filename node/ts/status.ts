@@ -1,24 +1,30 @@
-// What `Store.status` takes and returns.
+// The option and result types of `Store.status`.
 
 import { checkDuration } from "./arguments.js";
 import type { HolderInfo, LockInfo, PastHolder } from "./info.js";
 
-/** When a job counts as late. */
+/** Options that determine when a job counts as late. */
 export interface StatusOptions {
-  /** How long after its scheduled time a job may start or end: by default an hour, or half a period if that is less. */
+  /**
+   * How long after its scheduled time a job may start or end. Defaults to an hour or half a period, whichever is
+   * shorter.
+   */
   graceMs?: number | undefined;
-  /** How old the last success of a named job may be. Only that age then decides. A job without a schedule needs this. */
+  /**
+   * The maximum age of a named job's last success. If set, only that age determines the verdict. Required for a job
+   * without a schedule.
+   */
   succeededWithinMs?: number | undefined;
 }
 
 /** @internal */
 export const STATUS_OPTIONS = { graceMs: checkDuration, succeededWithinMs: checkDuration };
 
-/** The verdicts on some jobs. */
+/** The health of a set of jobs. */
 export interface Overview {
-  /** Whether there are jobs, and none needs attention. */
+  /** True if there's at least one job, and none needs attention. */
   ok: boolean;
-  /** The verdict on each job. Those that need attention come first. */
+  /** The verdict for each job. Jobs that need attention come first. */
   jobs: Verdict[];
 }
 
@@ -26,36 +32,36 @@ export interface Overview {
 export interface Verdict {
   /** The name of the lock or key. */
   name: string;
-  /** Whether it needs no attention. */
+  /** True if the job needs no attention. */
   ok: boolean;
-  /** As in the table of `leaselock status`. */
+  /** The job's health, as shown in the `leaselock status` table. */
   health: "ok" | "running" | "paused" | "late" | "failing" | "overdue" | "absent" | "unreadable";
   /** A human-readable reason, such as "TypeError on web-3". */
   why: string | null;
-  /** The stored output of its failure, if it has not succeeded since. */
+  /** The stored output of the job's failure, unless it has succeeded since. */
   output: string | null;
-  /** The kind of its record. */
+  /** The kind of the job's record. */
   kind: LockInfo["kind"];
-  /** The state of its record. */
+  /** The state of the job's record. */
   state: LockInfo["state"];
-  /** Its schedule. */
+  /** The job's schedule. */
   schedule: string | null;
-  /** Up to eight of its latest periods, oldest first. */
+  /** The most recent periods, up to eight, oldest first. */
   periods: { start: Date; outcome: "succeeded" | "failed" | "running" | "missed" }[];
-  /** How old its last success may become. */
+  /** The maximum allowed age of the last success. */
   withinMs: number;
-  /** The end of its last success, by the store's clock or that of its host, whichever is earlier. */
+  /** When the last success ended, by the store's clock or the job's host's clock, whichever is earlier. */
   succeededAt: Date | null;
   /** The time since the last success. */
   ageMs: number | null;
   /** The last success. */
   lastSuccess: PastHolder | null;
-  /** The last hold that went wrong, before or after the last success. */
+  /** The last unsuccessful hold, whether before or after the last success. */
   lastFailure: PastHolder | null;
   /** Up to 16 past holds, oldest first. */
   history: PastHolder[];
-  /** Who is running it, or has paused it. */
+  /** Who is running the job, or has paused it. */
   holders: HolderInfo[];
-  /** A sentence about the host of the last success, if its clock was wrong or the record was copied. */
+  /** A message about the host that last succeeded, if its clock was wrong or the record was copied. */
   warning: string | null;
 }

@@ -1,4 +1,4 @@
-// `Store` and `Quorum`, which make all other objects.
+// `Store` and `Quorum`, the entry points that create all other objects.
 
 import { type Checked, checkCount, checkName, checkOptions, checkText, invalid } from "./arguments.js";
 import type { ScheduledRun } from "./attempt.js";
@@ -38,13 +38,13 @@ function lockParts(
 }
 
 /**
- * A store of locks, returned by `open`. The methods that create locks send no request.
+ * A store of locks, returned by `open`. Creating a lock object sends no request.
  *
- * A name is a path such as "etl/nightly", and `escape` turns any string into a part of one. The first use of a name
- * decides whether it is a plain lock, a read-write lock or a semaphore.
+ * A lock's name is a path such as "etl/nightly". Use `escape` to turn an arbitrary string into one part of a name. The
+ * first use of a name determines whether it's a plain lock, a read-write lock or a semaphore.
  */
 export class Store implements AsyncDisposable {
-  /** The URL, with the `prefix` at its end, and without credentials and options. */
+  /** The store's URL, with the `prefix` appended, and without credentials or options. */
   readonly url: string;
   readonly #native: NativeStore;
 
@@ -57,23 +57,23 @@ export class Store implements AsyncDisposable {
     this.#native = store;
   }
 
-  /** @internal The addon's store for an argument that should be a `Store`. */
+  /** @internal Checks that an argument is a `Store`, and returns its native store. */
   static nativeOf(store: unknown, what: string): NativeStore {
     const isStore = typeof store === "object" && store !== null && #native in store;
     return isStore ? store.#native : invalid(what, "a Store of this copy of leaselock", store);
   }
 
-  /** A lock that has one holder at a time. */
+  /** Returns a plain lock, which has one holder at a time. */
   lock(name: string, options?: LockOptions): Lock {
     return this.#single("plain", name, options, "lock()");
   }
 
-  /** A read-write lock, to be held as a reader. Many readers can hold it concurrently, but not while a writer does. */
+  /** Returns the reader side of a read-write lock. Many readers can hold it at once, but not while a writer does. */
   readLock(name: string, options?: LockOptions): Lock {
     return this.#single("reader", name, options, "readLock()");
   }
 
-  /** A read-write lock, to be held as the writer, which excludes readers and other writers. */
+  /** Returns the writer side of a read-write lock. A writer excludes readers and other writers. */
   writeLock(name: string, options?: LockOptions): Lock {
     return this.#single("writer", name, options, "writeLock()");
   }
@@ -87,9 +87,13 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * A lock with `limit` permits in total, of which each acquisition takes `permits`, by default one. So with a limit of
-   * 4, at most four jobs run concurrently. All processes must pass the same limit, or one that the semaphore had before a
-   * `leaselock resize`. Otherwise they get the code "LimitMismatch".
+   * Returns a semaphore: a lock with `limit` permits in total.
+   *
+   * Each acquisition takes `permits` of them, one by default. For example, with a limit of 4, at most four jobs run
+   * concurrently.
+   *
+   * All processes must pass the same limit, or a limit that the semaphore had before a `leaselock resize`. Otherwise
+   * they get an error with the code "LimitMismatch".
    */
   semaphore(name: string, limit: number, options?: LockOptions & { permits?: number | undefined }): Lock {
     checkName(name, "the name of semaphore()");
@@ -101,8 +105,10 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * One lock that stands for all of `names`: you get all of them or none. They are acquired in a fixed order, so two
-   * callers cannot deadlock, even if they list the names in different orders.
+   * Returns a single lock that covers all of `names`. You acquire either all of them or none.
+   *
+   * The locks are acquired in a fixed order, so two callers can't deadlock even if they list the names in different
+   * orders.
    */
   lockAll(names: readonly string[], options?: LockOptions): Lock {
     if (!Array.isArray(names)) invalid("the names of lockAll()", "an array", names, "InvalidName");
@@ -112,7 +118,7 @@ export class Store implements AsyncDisposable {
     return new Lock(lockParts(targetOf("plain", all, [this.#native]), checked, make));
   }
 
-  /** An election, which chooses one leader among the processes that take part. */
+  /** Returns an election, which chooses one leader among the participating processes. */
   election(name: string, options?: LockOptions): Election {
     checkName(name, "the name of election()");
     const checked = checkOptions(options, LOCK_OPTIONS, "election()");
@@ -122,12 +128,13 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * Work that runs once for `key`, however many processes try it, and whose result all of them get. The key is an
-   * idempotency key: your name for that piece of work, such as "payments/42". Holding a `lock` of that name blocks the
-   * work.
+   * Returns a `Once`, which runs work once for `key` however many processes try, and gives them all the result.
+   *
+   * The key is an idempotency key: your name for that piece of work, such as "payments/42". Holding a `lock` with the
+   * same name blocks the work.
    */
   once(key: string, options?: OnceOptions & { encode?: undefined; decode?: undefined }): Once;
-  /** An overload of `once` for a result that is not plain data. */
+  /** An overload of `once` for results that aren't plain data. */
   once<T, Stored>(key: string, options: OnceOptions & Codec<T, Stored>): CodedOnce<T>;
   once(key: string, options?: unknown): Once | CodedOnce<unknown> {
     checkName(key, "the key of once()");
@@ -135,12 +142,16 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * Work that succeeds once in each period, which lasts from one firing time of `schedule` to the next. This starts
-   * nothing: let your scheduler call `run`, on as many hosts as you like. A call that comes up to 30 s early, and within a
-   * tenth of the period, waits for the firing time even beyond its timeout.
+   * Returns a scheduled job, whose work succeeds once per period. A period lasts from one firing time of `schedule` to
+   * the next.
    *
-   * If your scheduler backfills missed runs, use `once` with the time of the run in the key, because all those calls
-   * would fall into one period.
+   * This doesn't start anything. Have your scheduler call `run`, on as many hosts as you like.
+   *
+   * A call that's slightly early waits for the firing time, even beyond its timeout. This applies if it's early by at
+   * most 30 s and at most a tenth of the period.
+   *
+   * If your scheduler backfills missed runs, those calls would all fall in the same period. Use `once` instead, with
+   * the run's time in the key.
    *
    * @param schedule A cron expression such as "30 1 * * *", a shorthand such as "@daily", or a duration such as "10m".
    */
@@ -149,7 +160,7 @@ export class Store implements AsyncDisposable {
     schedule: string,
     options?: OncePerOptions & { encode?: undefined; decode?: undefined },
   ): OncePer;
-  /** An overload of `oncePer` for a result that is not plain data. */
+  /** An overload of `oncePer` for results that aren't plain data. */
   oncePer<T, Stored>(
     key: string,
     schedule: string,
@@ -161,16 +172,16 @@ export class Store implements AsyncDisposable {
     return new AnyOnce(this.#native, key, { ...checkOptions(options, ONCE_PER_OPTIONS, "oncePer()"), schedule });
   }
 
-  /** A list of items that any number of workers share. Each item runs as a key of `once` below `prefix`. */
+  /** Returns a batch whose items any number of workers can share. Each item runs as a `once` key below `prefix`. */
   each(prefix: string, options?: EachOptions): Each {
     checkName(prefix, "the prefix of each()");
     return new Each(this.#native, prefix, checkOptions(options, EACH_OPTIONS, "each()"));
   }
 
   /**
-   * The health of all `oncePer` jobs, as `leaselock status` shows it. It only reads.
+   * Returns the health of all `oncePer` jobs, as shown by `leaselock status`. This only reads from the store.
    *
-   * @param names Only these jobs, or those below a prefix such as "etl/".
+   * @param names Limits the result to these jobs, or to jobs below a prefix such as "etl/".
    */
   async status(names: readonly string[] = [], options?: StatusOptions): Promise<Overview> {
     if (!Array.isArray(names)) invalid("the names of status()", "an array", names);
@@ -182,43 +193,46 @@ export class Store implements AsyncDisposable {
   /**
    * Removes a scheduled job from `status` until it runs again.
    *
-   * @throws {LeaselockError} With the code "NotHeld" if it is not listed there.
+   * @throws {LeaselockError} With the code "NotHeld" if `status` doesn't list the job.
    */
   async retire(name: string): Promise<void> {
     checkName(name, "the name of retire()");
     await call(() => this.#native.retire(name));
   }
 
-  /** Your own objects in this store, for example to read what was written through a fence. */
+  /** Gives access to your own objects in this store, for example to read what was written through a fence. */
   objects(options?: ObjectsOptions): Objects {
     return new Objects(this.#native, options);
   }
 
   /**
-   * Releases all locks of this store as "interrupted", which aborts their signals. Calls that wait, and all later ones,
-   * reject with the code "ShutDown". Work of `once` that is running keeps its key, and its success is still recorded.
+   * Shuts down the store, releasing all its locks as "interrupted" and aborting their signals.
    *
-   * It does not wait for your work, so let that end first. A program need not call this before it exits.
+   * Waiting calls and all later calls reject with the code "ShutDown". Running `once` work keeps its key, and its
+   * success is still recorded.
+   *
+   * This doesn't wait for your work, so let the work finish first. You don't need to call `shutdown` before your
+   * program exits.
    */
   async shutdown(): Promise<void> {
     await call(() => this.#native.shutdown());
   }
 
-  /** The same as `shutdown`, for `await using`. */
+  /** Calls `shutdown`. Used by `await using`. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.shutdown();
   }
 }
 
-/** Several independent stores. A lock on them is held on a majority, so it survives the failure of the others. */
+/** A group of independent stores. A quorum lock is held on a majority of them, so it survives if the others fail. */
 export class Quorum {
   readonly #stores: readonly NativeStore[];
   readonly #native: NativeQuorum;
 
   /**
-   * All processes must pass the same stores, in any order.
+   * Creates a quorum. All processes must pass the same stores, in any order.
    *
-   * @throws {LeaselockError} With the code "InvalidOptions" if the stores do not form a quorum.
+   * @throws {LeaselockError} With the code "InvalidOptions" if the stores don't form a quorum.
    */
   constructor(stores: readonly Store[]) {
     if (!Array.isArray(stores)) invalid("the stores of a Quorum", "an array", stores);
@@ -227,7 +241,7 @@ export class Quorum {
     this.#native = callAddon(() => new native.Quorum(all));
   }
 
-  /** The lock `name` on these stores. */
+  /** Returns the lock `name` on this quorum. */
   lock(name: string, options?: LockOptions): Lock {
     checkName(name, "the name of lock()");
     const checked = checkOptions(options, LOCK_OPTIONS, "lock()");
@@ -236,7 +250,7 @@ export class Quorum {
   }
 
   /**
-   * Reads the record of the lock `name` from each store, and says what a majority agrees on.
+   * Reads the record of the lock `name` from each store, and reports what a majority agrees on.
    *
    * @throws {UnavailableError} Fewer than a majority of the stores responded.
    */

@@ -11,21 +11,27 @@ import { type NativeFakeStore, type NativeStore, native } from "./native.js";
 import { Store } from "./store.js";
 import { refreshAll } from "./unreleased.js";
 
-/** The options of a `FakeStore`. */
+/** Options for `FakeStore`. */
 export interface FakeStoreOptions {
   /**
-   * By default the clock jumps ahead while your code waits for something that the test has ruled out: with a timeout for
-   * a lock of the other process, or for the store during an outage. Pass false if the test has to act during such a wait.
+   * Whether to skip waits that the test has made hopeless. Defaults to true.
+   *
+   * The clock jumps ahead while your code waits with a timeout for a lock that `otherProcess` holds, or waits for the
+   * store during an outage. Pass false if the test needs to act during such a wait.
    */
   skipWaits?: boolean | undefined;
 }
 
-/** A test may keep only the store. Its clock would stop jumping if the garbage collector took the rest. */
+/**
+ * Keeps each fake alive as long as its store. A test may hold only the store, and the clock would stop jumping if the
+ * fake were garbage-collected.
+ */
 const fakeOf = new WeakMap<NativeStore, NativeFakeStore>();
 
 /**
- * A new, empty in-memory store, with which a test can cause rare situations: a busy lock, a lost lease, an outage.
- * Only the storage and the clock are fake. Jest and Vitest fake timers do not affect that clock: use `advance`.
+ * A new, empty in-memory store that lets tests simulate rare situations: a busy lock, a lost lease or an outage.
+ *
+ * Only the storage and the clock are fake. Jest and Vitest fake timers don't affect this clock, so use `advance`.
  *
  * ```ts
  * await using fake = new FakeStore();
@@ -35,13 +41,16 @@ const fakeOf = new WeakMap<NativeStore, NativeFakeStore>();
  * ```
  */
 export class FakeStore implements AsyncDisposable {
-  /** The store to give to the code under test. */
+  /** The store to pass to the code under test. */
   readonly store: Store;
-  /** The same locks, as another process sees them. Use it to hold or take over any kind of lock. It has no outages. */
+  /**
+   * A second `Store` on the same locks, which simulates another process. Use it to hold or take over any kind of lock.
+   * Outages don't affect it.
+   */
   readonly otherProcess: Store;
   readonly #native: NativeFakeStore;
 
-  /** Creates a store that shares nothing with others. */
+  /** Creates a fake store that shares no state with any other. */
   constructor(options?: FakeStoreOptions) {
     const { skipWaits = true } = checkOptions(options, { skipWaits: checkBoolean }, "FakeStore");
     this.#native = callAddon(() => new native.FakeStore(skipWaits));
@@ -53,23 +62,26 @@ export class FakeStore implements AsyncDisposable {
   }
 
   /**
-   * Lets the other process hold the plain lock or the key `name`, until you release the returned guard.
+   * Makes `otherProcess` hold the plain lock or key `name` until you release the returned guard.
    *
    * @throws {BusyError} The lock is already held.
    */
   async makeBusy(name: string): Promise<OwnedGuard> {
     const lock = this.otherProcess.lock(name, { owner: "another process" });
-    // A wait that was just aborted may still be undoing its write.
+    // A wait that was just aborted may still be undoing its write, so let it finish.
     await this.advance(0);
     return await lock.acquire({ timeoutMs: 0 });
   }
 
   /**
-   * Takes a lock, or the key of a running `once`, away from your code. Afterwards the lock is free, and the guard's signal
-   * has aborted with a `LostError` whose reason is "broken". During an outage your code cannot learn of that, just as in
-   * production, until a renewal gets through or its lease expires.
+   * Takes a lock, or the key of a running `once`, away from your code.
    *
-   * @throws {LeaselockError} With the code "NotHeld" if your code holds no such lock, so that a mistyped name fails.
+   * Afterwards, the lock is free, and the guard's signal has aborted with a `LostError` whose reason is "broken".
+   * During an outage, just as in production, your code can't learn of the loss until a renewal gets through or the
+   * lease expires.
+   *
+   * @throws {LeaselockError} With the code "NotHeld" if your code holds no such lock, so that a test with a mistyped
+   * name fails.
    */
   async loseLease(name: string): Promise<void> {
     checkName(name, "the name of loseLease()");
@@ -78,23 +90,27 @@ export class FakeStore implements AsyncDisposable {
   }
 
   /**
-   * Makes every request of `store` fail, until `endOutage`. This alone ends no lease. As you `advance` the time, a
-   * lease is at risk after half of its TTL, and lost after nine tenths.
+   * Makes every request from `store` fail until you call `endOutage`.
+   *
+   * This doesn't end any lease by itself. As you `advance` the clock, a lease becomes at risk after half its TTL, and
+   * is lost after nine tenths.
    */
   startOutage(): void {
     this.#native.startOutage();
   }
 
-  /** Lets requests succeed again. A lease that is at risk recovers at its next renewal, so `advance` by a few seconds. */
+  /** Lets requests succeed again. An at-risk lease recovers at its next renewal, so `advance` by a few seconds. */
   endOutage(): void {
     this.#native.endOutage();
   }
 
   /**
-   * Lets time pass for the store, without waiting for it. On the way, leases are renewed or expire, waiters poll, and
-   * results of `once` reach the end of their retention. `Date.now()` and your timers are not affected.
+   * Advances the store's clock by `ms` without waiting in real time.
    *
-   * While a lock is held, each skipped second takes a little work, so release your locks before you skip days.
+   * Along the way, leases are renewed or expire, waiters poll, and `once` results reach the end of their retention.
+   * `Date.now()` and your timers aren't affected.
+   *
+   * While a lock is held, each skipped second takes a little processing, so release your locks before skipping days.
    */
   async advance(ms: number): Promise<void> {
     checkDuration(ms, "the time of advance()");
@@ -102,14 +118,14 @@ export class FakeStore implements AsyncDisposable {
     refreshAll();
   }
 
-  /** Releases all locks and ends all waits. The store is unusable afterwards. */
+  /** Releases all locks and ends all waits. The store can't be used afterwards. */
   async close(): Promise<void> {
     this.endOutage();
     await this.store.shutdown();
     await this.otherProcess.shutdown();
   }
 
-  /** The same as `close`, for `await using`. */
+  /** Calls `close`. Used by `await using`. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.close();
   }

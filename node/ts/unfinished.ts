@@ -1,14 +1,16 @@
-// Recognises the objects that stand for work in progress, such as a child process that is still running.
+// Detects objects that represent work in progress, such as a running child process.
 //
-// We go by their properties and not by their classes, because loading those modules would slow a cold start down, and
-// because packages such as readable-stream have classes of their own. A mistake in the other direction repeats finished
-// work, so something that is merely open, such as a file, a connection or the unread body of a response, is a result.
+// We check properties rather than classes, because loading the classes' modules would slow down cold starts, and
+// packages such as readable-stream define their own classes.
+//
+// A false positive causes finished work to be repeated. So anything that's merely open, such as a file, a connection or
+// an unread response body, counts as an ordinary result.
 
 import { isGeneratorObject } from "node:util/types";
 
 type Members = Record<string, unknown>;
 
-/** Says what `value` is and what to do about it, if it shows that a part of the work is yet to happen. */
+/** If `value` shows that part of the work hasn't happened yet, returns a description of it and how to fix that. */
 export function describeUnfinished(value: object): string | undefined {
   const members = value as Members;
   if (isGeneratorObject(value)) {
@@ -20,7 +22,7 @@ export function describeUnfinished(value: object): string | undefined {
   if (isObservable(value)) {
     return "an Observable, whose code runs only for a subscriber: await it in the work, as with RxJS's lastValueFrom()";
   }
-  // A worker of node:cluster has its child in `process`.
+  // A node:cluster worker keeps its child process in `process`.
   const child = typeof members.isDead === "function" ? Object(members.process) : members;
   if (isUnfinishedChild(child)) {
     return "a child process that has not run to completion: await its exit in the work, or take no lock and start it through `leaselock run`";
@@ -34,7 +36,7 @@ export function describeUnfinished(value: object): string | undefined {
   if (typeof members.reusedSocket === "boolean" && members.res === null && members.destroyed === false) {
     return "an HTTP request that has no response yet: await that in the work";
   }
-  // An interface of node:readline has its stream in `input`.
+  // A node:readline interface keeps its stream in `input`.
   if (isBusyStream(members) || (typeof members.question === "function" && isBusyStream(Object(members.input)))) {
     return "a stream that has not ended: await pipeline() or finished() from node:stream/promises in the work";
   }
@@ -42,11 +44,13 @@ export function describeUnfinished(value: object): string | undefined {
 }
 
 /**
- * RxJS and its relatives mark their Observables with a method. Its name is `Symbol.observable` if a package has defined
- * that symbol before they were loaded. A `subscribe` alone would not do, because clients of Redis and of queues have one.
+ * Detects an Observable by the marker method that RxJS and similar libraries give it.
+ *
+ * The method's key is `Symbol.observable` if some package defined that symbol before the library was loaded. Checking
+ * for `subscribe` isn't enough, because Redis and queue clients have that method too.
  */
 function isObservable(value: object): boolean {
-  // Data can have such a key too, and the proxy of a remote API has a function for any name that is read.
+  // Check both: plain data can have such a key, and a remote API's proxy returns a function for any name.
   const hasMethod = (name: PropertyKey) => name in value && typeof Reflect.get(value, name) === "function";
   const symbol: symbol | undefined = Reflect.get(Symbol, "observable");
   return hasMethod("@@observable") || (symbol !== undefined && hasMethod(symbol));
@@ -54,7 +58,7 @@ function isObservable(value: object): boolean {
 
 function isUnfinishedChild(child: Members): boolean {
   if (typeof child.kill !== "function" || child.signalCode !== null) return false;
-  // Without a pid, the program could not be started.
+  // No pid means that the program couldn't be started.
   return child.exitCode === null || child.pid === undefined;
 }
 
@@ -62,11 +66,11 @@ function isBusyStream(stream: Members): boolean {
   if (stream.destroyed !== false || typeof stream.listenerCount !== "function") return false;
 
   if (typeof stream._write === "function" && stream.writableFinished !== true) {
-    // `pipe` and `pipeline` listen for the end of the stream into which they write.
+    // `pipe` and `pipeline` listen for "finish" on their destination stream.
     return stream.writableEnded === true || Number(stream.writableLength) > 0 || stream.listenerCount("finish") > 0;
   }
   if (typeof stream._read === "function" && stream.readableEnded === false) {
-    // A stream of objects, as from `Readable.from` or `map`, runs the program's code only when it is read.
+    // An object-mode stream, such as one from `Readable.from` or `map`, only runs the user's code when it's read.
     return stream.readableFlowing !== null || stream.readableObjectMode === true;
   }
   return false;

@@ -1,15 +1,15 @@
-// The leases that the program has not ended.
+// Tracks the leases that the program hasn't ended yet.
 //
-// This set keeps them from the garbage collector. V8 collects a guard that is still in scope as soon as no later line
-// uses it, and its lock would be released in the middle of the work.
+// Keeping them in a set protects them from garbage collection. V8 can collect a guard that's still in scope as soon as
+// no later line uses it, which would release the lock in the middle of the work.
 //
-// At the end of the thread, the addon releases them as "interrupted" (src/thread.rs). That is wrong only if the program
-// has run to its end without an error, which just the events of `process` can tell.
+// When the thread exits, the addon releases these leases as "interrupted" (src/thread.rs). That's correct unless the
+// program ran to completion without an error, which we can only detect from `process` events.
 
 import { setTimeout } from "node:timers";
 
 export interface Unreleased {
-  /** Called if the event loop has run empty, and the exit code is 0. */
+  /** Called at exit if the event loop has emptied and the exit code is 0. */
   onOrderlyExit(): void;
   /** Aborts the signal if the lease has ended. */
   refresh(): void;
@@ -17,13 +17,16 @@ export interface Unreleased {
 
 const unreleased = new Set<Unreleased>();
 
-/** `exit` also comes after `process.exit(0)`, which may cut work short. `beforeExit` does not. */
+/**
+ * Set by `beforeExit`. We can't rely on `exit` alone: unlike `beforeExit`, it also fires after `process.exit(0)`, which
+ * may cut work short.
+ */
 let isLoopEmpty = false;
 
 function onBeforeExit(): void {
   isLoopEmpty = true;
-  // This runs only if another listener gives the loop more to do. Bun would wake up for a `setImmediate` even after
-  // `unref`, emit `beforeExit` again, and never end.
+  // This timer only fires if another listener gives the event loop more work. Don't use `setImmediate`: Bun would wake
+  // up for it even after `unref`, emit `beforeExit` again, and never exit.
   setTimeout(() => {
     isLoopEmpty = false;
   }).unref();
@@ -35,12 +38,13 @@ function onExit(code: number): void {
 }
 
 export function keep(lease: Unreleased): void {
-  // A test runner loads many copies of the package, whose listeners would add up if they stayed.
+  // Listen only while there are leases. A test runner loads many copies of the package, and permanent listeners would
+  // pile up.
   if (unreleased.size === 0) process.on("beforeExit", onBeforeExit).on("exit", onExit);
   unreleased.add(lease);
 }
 
-/** Lets a test rely on it that signals have aborted. Otherwise a lease hears of its end a moment later. */
+/** Aborts the signals of ended leases now, so that tests can rely on it. Otherwise they abort a moment later. */
 export function refreshAll(): void {
   for (const lease of unreleased) lease.refresh();
 }

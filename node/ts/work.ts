@@ -1,8 +1,9 @@
-// Decides when the program's work has ended.
+// Determines when the user's work has finished.
 //
-// `() => files.map(upload)` lacks a `Promise.all`, and returns while the uploads are running. If that counted as the end,
-// they would go on without the lock, and `once` would record a success even if they fail. So we wait for what can be
-// awaited, and fail the work if it returns anything else that is still in progress.
+// For example, `() => files.map(upload)` is missing a `Promise.all`, so it returns while the uploads are still running.
+// If we treated that as finished, the uploads would continue without the lock, and `once` would record a success even
+// if they failed. So we await whatever can be awaited, and fail the work if it returns anything else that's still in
+// progress.
 
 import { isGeneratorFunction, isMap, isPromise, isSet } from "node:util/types";
 import { checkFunction } from "./arguments.js";
@@ -10,7 +11,7 @@ import { LeaselockError } from "./errors.js";
 import { isPlainObject } from "./json.js";
 import { describeUnfinished } from "./unfinished.js";
 
-/** Refuses a generator function too, which returns before any of its code has run. */
+/** Checks that `work` is a function. Rejects generator functions, which return before any of their code has run. */
 export function checkWork(work: unknown, what: string): void {
   checkFunction(work, what);
   if (isGeneratorFunction(work)) {
@@ -19,10 +20,10 @@ export function checkWork(work: unknown, what: string): void {
 }
 
 /**
- * Waits for the work under a lock, and for the promises in an array that it returns.
+ * Waits for work under a lock. If the work returns an array, also waits for the promises in it.
  *
- * Such work may return anything, such as a connection with a promise of its end. So we wait for nothing but that array,
- * and look no deeper than at the members of the result.
+ * This work may return anything, such as a connection with a promise that settles when it closes. So we only await
+ * promises in that array, and look no deeper than the result's direct members.
  */
 export async function finishUnderLock<T>(work: T | PromiseLike<T>): Promise<T> {
   const result = await work;
@@ -32,11 +33,11 @@ export async function finishUnderLock<T>(work: T | PromiseLike<T>): Promise<T> {
   return result;
 }
 
-/** Waits for work whose success is recorded, and for all that can be awaited within its result. */
+/** Waits for work whose success will be recorded, and for everything awaitable inside its result. */
 export async function finishAttempt<T>(work: T | PromiseLike<T>): Promise<T> {
   const result = await work;
 
-  // A set ends the walk through an object that contains itself.
+  // A set, so that the walk terminates on cyclic objects.
   const parts = new Set<unknown>();
   for (let roots: unknown[] = [result]; roots.length > 0; ) {
     roots = await settle(collect(roots, parts));
@@ -45,16 +46,16 @@ export async function finishAttempt<T>(work: T | PromiseLike<T>): Promise<T> {
   return result;
 }
 
-/** Adds `roots` and all that they contain to `parts`, and returns the new parts that can be awaited. */
+/** Adds `roots` and everything they contain to `parts`. Returns the newly added thenables. */
 function collect(roots: readonly unknown[], parts: Set<unknown>): unknown[] {
   const thenables: unknown[] = [];
   const queue = [...roots];
-  // The loop also visits what is added on the way.
+  // The loop also visits values pushed while it runs.
   for (const value of queue) {
     if (parts.has(value)) continue;
     parts.add(value);
 
-    // We look for more than promises, because the queries of many database clients begin only when they are awaited.
+    // Accept any thenable, not just promises, because many database clients only start a query when it's awaited.
     if (ifReadable(() => typeof Object(value).then === "function")) {
       thenables.push(value);
     } else {
@@ -64,18 +65,21 @@ function collect(roots: readonly unknown[], parts: Set<unknown>): unknown[] {
   return thenables;
 }
 
-/** What a collection contains. The fields of other classes are their own affair, such as the timers of a client. */
+/**
+ * Returns the members of an array, Map, Set or plain object. Other classes' fields, such as a client's timers, are
+ * their own business.
+ */
 function membersOf(value: unknown): unknown[] {
   const members = ifReadable(() => {
     if (Array.isArray(value) || isMap(value) || isSet(value)) return [...value.values()];
     if (!isPlainObject(value)) return [];
-    // Descriptors let us read the members without calling the program's getters.
+    // Read through property descriptors to avoid calling the user's getters.
     return Object.values(Object.getOwnPropertyDescriptors(value)).map((member) => member.value);
   });
   return members ?? [];
 }
 
-/** As `Promise.all`, but it waits for all parts even if one has failed. */
+/** Like `Promise.all`, but waits for every part even if one has failed. */
 async function settle(parts: readonly unknown[]): Promise<unknown[]> {
   const values: unknown[] = [];
   for (const outcome of await Promise.allSettled(parts)) {
@@ -93,7 +97,10 @@ function refuseUnfinished(parts: Iterable<unknown>): void {
   }
 }
 
-/** A proxy can throw at any access. Work that is done must not count as failed for that, or it would run again. */
+/**
+ * Calls `read`, returning undefined if it throws. A proxy can throw on any access, and that must not make finished work
+ * count as failed, or it would run again.
+ */
 function ifReadable<T>(read: () => T): T | undefined {
   try {
     return read();

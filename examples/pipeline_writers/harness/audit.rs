@@ -1,4 +1,5 @@
-//! Compares the table with the acknowledged batches, and the workers of each partition with each other.
+//! Audits a finished run: checks the table against the acknowledged batches, and checks that no
+//! partition had two workers at once.
 
 use std::fmt;
 use std::ops::Range;
@@ -9,23 +10,23 @@ use super::supervisor::{Event, History};
 use crate::source::{ROWS, Rows, text};
 use crate::table::{Error, Table};
 
-/// For stores whose clock shows whole seconds.
+/// Extra takeover time to allow for stores whose clock has a resolution of one second.
 const SLACK: Duration = Duration::from_secs(5);
 
-/// The result of a run. Its text form is a summary with a conclusion.
+/// The result of a run. `Display` prints a summary and a verdict.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     acknowledged: u64,
     found: u64,
     missing: u64,
-    /// Writes that came after another worker had taken over.
+    /// Number of writes made after another worker had taken over.
     refused: u64,
     kills: u64,
     freezes: u64,
-    /// Partitions with two workers at once.
+    /// Number of partitions that had two workers at once.
     contested: u64,
     longest_gap: Duration,
-    /// The longest part of a gap in which neither the host nor the store was slow.
+    /// The longest a partition went without a batch while neither the host nor the store was slow.
     longest_stall: Duration,
     pub(crate) failures: Vec<String>,
 }
@@ -60,16 +61,17 @@ impl Audit {
         if audit.contested > 0 {
             audit.failures.push(format!("{} partitions had two workers at once", audit.contested));
         }
-        // A successor watches a dead worker's seat for one TTL, and then its partition for another. Its
-        // pauses add about one more. The rest is for its requests, each of which may take
-        // a sixth of the TTL without counting as a delay.
+        // A takeover needs about three TTLs: the successor watches the dead worker's seat for one,
+        // watches its partition for another, and sleeps between polls for about one more. The rest
+        // of the limit is for requests, each of which can take a sixth of the TTL without counting
+        // as a delay.
         if history.has_stalled || audit.longest_stall > config.ttl * 6 + SLACK {
             audit.failures.push("a partition had no worker for too long".to_owned());
         }
         Ok(audit)
     }
 
-    /// Checks one partition. `acknowledged` is in the order of time.
+    /// Checks one partition. `acknowledged` must be in chronological order.
     async fn check(
         &mut self,
         partition: u32,
@@ -89,7 +91,8 @@ impl Audit {
         if !(0..).zip(&batches).all(|(number, (_, found))| *found == text(number)) {
             self.failures.push(format!("partition {partition} has wrong or doubled rows"));
         }
-        // The rows were read before `confirm`, and so before any later worker got the partition.
+        // Acknowledged rows were read before `confirm`, and therefore before any later worker got
+        // the partition. So their tokens must never decrease.
         self.contested += u64::from(!acknowledged.is_sorted_by_key(|rows| rows.token));
 
         let delays = delays(&history.events);
@@ -103,14 +106,14 @@ impl Audit {
     }
 }
 
-/// The times in which the host or the store was slow, in the order of their beginnings.
+/// Returns the intervals during which the host or the store was slow, sorted by start time.
 fn delays(events: &[(usize, Event)]) -> Vec<Range<Duration>> {
     let mut delays = Vec::new();
     for (writer, event) in events {
         let Event::Delayed { from, to } = event else { continue };
         let delay = *from..*to;
-        // A writer also reports its own freeze. That lasts until the others have taken over, so it
-        // would excuse them however long they take.
+        // A writer also reports its own freeze as a delay. Ignore that one: a freeze lasts until
+        // the other writers take over, so counting it would excuse any takeover, however slow.
         let is_freeze = events.iter().any(|(other, event)| {
             other == writer && matches!(event, Event::Thawed { at } if delay.contains(at))
         });
@@ -122,8 +125,10 @@ fn delays(events: &[(usize, Event)]) -> Vec<Range<Duration>> {
     delays
 }
 
-/// The length of the longest part of `gap` that has none of the sorted `delays` in it. Each delay can cost
-/// a worker its leases, so the time for a takeover starts again after it.
+/// Returns the length of the longest part of `gap` that doesn't overlap a delay. `delays` must be
+/// sorted.
+///
+/// Any delay can cost a worker its leases, so the takeover timer restarts after each one.
 fn longest_without_delay(gap: Range<Duration>, delays: &[Range<Duration>]) -> Duration {
     let mut longest = Duration::ZERO;
     let mut calm_since = gap.start;
@@ -163,7 +168,7 @@ mod tests {
         Event::Delayed { from: Duration::from_secs(from), to: Duration::from_secs(to) }
     }
 
-    /// The stall in seconds, if a partition has no batch from second 10 to second 30.
+    /// Returns the longest stall, in seconds, for a partition with no batch from second 10 to 30.
     fn stall(events: &[(usize, Event)]) -> u64 {
         let gap = Duration::from_secs(10)..Duration::from_secs(30);
         longest_without_delay(gap, &delays(events)).as_secs()

@@ -1,4 +1,5 @@
-//! Starts the writers, injects faults, checks the table, and draws who had which partition.
+//! The test harness: starts the writers, injects faults, audits the table, and draws a timeline of
+//! partition ownership.
 
 pub(crate) mod audit;
 pub(crate) mod options;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use leaselock::clock::{Clock, SystemClock};
 
-/// The time on a clock that all processes of this host share.
+/// Returns the time on the boot clock, which all processes on this host share.
 pub(crate) fn now() -> Duration {
     SystemClock.now().boot.since_origin()
 }

@@ -1,4 +1,4 @@
-//! The command line of the example.
+//! Command-line options for the example.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -35,7 +35,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Returns `None` for `--help`.
+    /// Parses and validates the arguments. Returns `None` for `--help`.
     pub(crate) fn parse(
         mut arguments: impl Iterator<Item = String>,
     ) -> Result<Option<Self>, Error> {

@@ -1,4 +1,4 @@
-//! The process of one writer.
+//! The child process that runs one writer.
 
 use std::io::{BufRead, stdin};
 use std::sync::atomic::Ordering;
@@ -16,11 +16,11 @@ use crate::source::Source;
 use crate::table::{Error, Table};
 use crate::{unconfirmed, writer};
 
-/// The argument that turns the example into a writer.
+/// The argument that makes this binary run as a writer instead of as the supervisor.
 pub(crate) const ARGUMENT: &str = "--as-one-of-the-writers";
 
-/// What a writer reads from its standard input first: the store's URL may have a secret, and arguments are
-/// visible in the list of processes.
+/// A writer's configuration, sent as the first line of its stdin. It isn't passed as arguments
+/// because the store URL may contain a secret, and arguments are visible in the process list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Config {
     pub(crate) parent: i32,
@@ -31,7 +31,7 @@ pub(crate) struct Config {
     pub(crate) unconfirmed: bool,
 }
 
-/// Works until the supervisor sends `stop`.
+/// Runs the writer until the supervisor sends `stop`.
 pub(crate) async fn run() -> Result<(), Error> {
     let mut line = String::new();
     stdin().read_line(&mut line)?;
@@ -50,7 +50,7 @@ pub(crate) async fn run() -> Result<(), Error> {
         let (partition, at) = (partition.number, now());
         match error.downcast_ref::<leaselock::Error>().map(leaselock::Error::kind) {
             Some(Lost | Fenced) => Event::Refused { at, partition }.report(),
-            // The next holder of the partition continues.
+            // The partition's next holder will pick up from here.
             Some(Unavailable | Unconfirmed) => {}
             _ => Event::Failed(format!("{error:?}")).report(),
         }
@@ -62,15 +62,15 @@ pub(crate) async fn run() -> Result<(), Error> {
         () = report_delays(&table, config.ttl) => {}
         _ = stop => {}
     }
-    // Waits for the releases, so that other workers need not wait for the leases to expire.
+    // Wait for the releases, so that other workers don't have to wait for our leases to expire.
     store.shutdown().await;
     Ok(())
 }
 
-/// Reports each time that the host or the store is too slow for leases of `ttl`, and never ends. It uses
-/// no lock, so a fault of the locks cannot pass for such a delay.
+/// Probes the host and the store forever, and reports a delay whenever they're too slow to sustain
+/// leases of `ttl`. The probe uses no locks, so a locking bug can't be mistaken for a delay.
 async fn report_delays(table: &Table, ttl: Duration) {
-    // A request for a lease times out after a sixth of the TTL.
+    // Lease requests time out after a sixth of the TTL, so hold the probe to the same limit.
     let (pause, timeout) = (ttl / 4, ttl / 6);
     loop {
         let from = now();
@@ -84,7 +84,7 @@ async fn report_delays(table: &Table, ttl: Duration) {
     }
 }
 
-/// Obeys the lines of the supervisor: `freeze` and `stop`.
+/// Handles the supervisor's `freeze` and `stop` commands. The receiver completes on `stop`.
 fn listen(source: Source) -> oneshot::Receiver<()> {
     let (stop, stopped) = oneshot::channel();
     std::thread::spawn(move || {
@@ -97,7 +97,8 @@ fn listen(source: Source) -> oneshot::Receiver<()> {
     stopped
 }
 
-/// Makes the kernel kill this process when the supervisor ends, even if this process is frozen.
+/// Asks the kernel to kill this process when the supervisor exits. This works even while we're
+/// frozen.
 fn end_with(parent: i32) -> Result<(), Error> {
     #[cfg(target_os = "linux")]
     {
@@ -106,7 +107,7 @@ fn end_with(parent: i32) -> Result<(), Error> {
         use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        // The supervisor may have ended before this call.
+        // The supervisor may have exited before we set the signal.
         if getppid().map(Pid::as_raw_nonzero) != NonZeroI32::new(parent) {
             return Err("the supervisor has ended".into());
         }

@@ -1,4 +1,5 @@
-//! Starts the writers and collects their events. With `--chaos` it freezes and kills them, one at a time.
+//! Starts the writers and collects their events. With `--chaos`, it also freezes and kills writers,
+//! one at a time.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -16,20 +17,21 @@ use crate::source::Rows;
 use crate::table::Error;
 
 const TICK: Duration = Duration::from_millis(20);
-/// The time for writers to take over at the end, and to stop. Even a very busy host needs far less.
+/// How long to wait at the end of a run for the writers to take over, and then for them to stop.
+/// Even a very busy host needs far less.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What happened to a writer. Writers report their events on standard output, one per line.
+/// Something that happened to a writer. Writers print their events to stdout, one per line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Event {
     Acknowledged(Rows),
-    /// Another worker has this partition, so a write was refused or will be ignored.
+    /// Another worker owns this partition, so a write was rejected or will be ignored.
     Refused {
         at: Duration,
         partition: u32,
     },
     Failed(String),
-    /// The host or the store was so slow that the writer may have lost its leases.
+    /// The host or the store was slow enough that the writer may have lost its leases.
     Delayed {
         from: Duration,
         to: Duration,
@@ -51,12 +53,12 @@ impl Event {
     }
 }
 
-/// The events of a run, each with the number of its writer.
+/// The events of a run, each paired with its writer's index.
 #[derive(Debug)]
 pub(crate) struct History {
     pub(crate) from: Duration,
     pub(crate) to: Duration,
-    /// Whether the run was given up, because some partition had no worker for [`TIMEOUT`].
+    /// Whether the run was aborted because a partition had no worker for [`TIMEOUT`].
     pub(crate) has_stalled: bool,
     pub(crate) events: Vec<(usize, Event)>,
 }
@@ -66,12 +68,12 @@ struct Supervisor<'a> {
     writers: Vec<Writer>,
     lines: UnboundedSender<(usize, Option<String>)>,
     events: Vec<(usize, Event)>,
-    /// When a writer last read rows of each partition that it then acknowledged.
+    /// For each partition, the time at which its latest acknowledged batch was read.
     served: Vec<Duration>,
     last_fault: Duration,
     next_fault: Duration,
     frozen: Option<usize>,
-    /// Whether a writer has been thawed. A run with `--chaos` proves nothing before that.
+    /// Whether any writer has been thawed yet. Until then, a `--chaos` run proves nothing.
     has_thawed: bool,
 }
 
@@ -81,8 +83,8 @@ struct Writer {
     input: ChildStdin,
 }
 
-/// Runs the writers for `options.time`, and then until each partition has had another batch. All of them
-/// have ended when this returns.
+/// Runs the writers for `options.time`, and then until every partition has received one more batch.
+/// All writers have exited by the time this returns.
 pub(crate) async fn supervise(options: &Options, config: &Config) -> Result<History, Error> {
     let (lines, mut received) = unbounded_channel();
     let from = now();
@@ -126,7 +128,7 @@ pub(crate) async fn supervise(options: &Options, config: &Config) -> Result<Hist
                 to = Some(now());
                 has_stalled = !is_done;
                 for writer in &mut this.writers {
-                    // An error means that the writer was killed.
+                    // The write fails if the writer was killed, which is fine.
                     let _ = writer.input.write_all(b"stop\n").await;
                 }
             }
@@ -143,7 +145,7 @@ pub(crate) async fn supervise(options: &Options, config: &Config) -> Result<Hist
 
 impl Supervisor<'_> {
     async fn start(&self, number: usize) -> Result<Writer, Error> {
-        // Its own process group: ^C in a terminal must reach only the supervisor.
+        // Use a separate process group, so that ^C in a terminal reaches only the supervisor.
         let mut child = Command::new(std::env::current_exe()?)
             .arg(ARGUMENT)
             .stdin(Stdio::piped())
@@ -183,7 +185,8 @@ impl Supervisor<'_> {
         self.served.iter().all(|served| *served > since)
     }
 
-    /// Thaws the frozen writer, or freezes or kills another one. Makes a pause in between.
+    /// Thaws the frozen writer if there is one, and otherwise freezes or kills a random writer.
+    /// Does nothing until `next_fault`, which spaces these steps out.
     async fn inject_fault(&mut self) -> Result<(), Error> {
         if now() < self.next_fault {
             return Ok(());
@@ -194,7 +197,8 @@ impl Supervisor<'_> {
         }
         let number = fastrand::usize(0..self.writers.len());
         let writer = &mut self.writers[number];
-        // A busy host may have time for only one fault, so the first is the one that needs the fence.
+        // A busy host may only have time for one fault, so start with the one that exercises the
+        // fence.
         let fault = if self.has_thawed { fastrand::u8(0..4) } else { 2 };
         match fault {
             0 => {
@@ -207,7 +211,7 @@ impl Supervisor<'_> {
                 self.record(number, Event::Frozen { at: now() });
             }
             _ => {
-                // It freezes itself just before a write.
+                // Tell the writer to freeze itself just before its next write.
                 writer.input.write_all(b"freeze\n").await?;
                 self.last_fault = Duration::MAX;
             }

@@ -1,4 +1,4 @@
-//! Draws who had which partition, as SVG.
+//! Draws an SVG timeline of which writer owned each partition.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -11,7 +11,7 @@ const TOP: u32 = 64;
 const LEFT: f64 = 90.0;
 const WIDTH: f64 = 1060.0;
 
-/// A line for each partition, in the colour of its writer.
+/// Returns an SVG with one lane per partition, coloured by the writer that owned it.
 pub(crate) fn draw(history: &History, partitions: u32, title: &str) -> String {
     let length = (history.to - history.from).as_secs_f64().max(0.001);
     let x = |at: Duration| LEFT + at.saturating_sub(history.from).as_secs_f64() / length * WIDTH;
@@ -24,7 +24,7 @@ pub(crate) fn draw(history: &History, partitions: u32, title: &str) -> String {
         LEFT + WIDTH + 60.0,
         bottom + 20,
     );
-    // Writing to a string cannot fail.
+    // Writing to a `String` can't fail, so the results below are ignored.
     for partition in 0..partitions {
         let _ =
             write!(svg, "<text x=\"4\" y=\"{}\">partition {partition}</text>", y(partition) + 10);
@@ -73,7 +73,7 @@ pub(crate) fn draw(history: &History, partitions: u32, title: &str) -> String {
     svg + "</svg>\n"
 }
 
-/// Neighbours differ by the golden angle.
+/// Returns a writer's colour. Consecutive hues are a golden angle apart, to keep them distinct.
 fn colour(writer: usize) -> String {
     format!("hsl({:.0},65%,45%)", (215.0 + 137.5 * writer as f64) % 360.0)
 }

@@ -1,7 +1,9 @@
-//! The library's metrics for Prometheus: `cargo run -p leaselock-prometheus-example -- [ADDRESS]`.
+//! Exports the library's metrics to Prometheus.
 //!
-//! Installs an exporter as a service would, uses a lock, and breaks it. Then it scrapes the
-//! endpoint as Prometheus would, and prints the metrics.
+//! The example installs an exporter as a service would, uses a lock, and breaks its lease. It then
+//! scrapes its own endpoint and prints the metrics.
+//!
+//! Run with `cargo run -p leaselock-prometheus-example -- [ADDRESS]`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -14,10 +16,11 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address: SocketAddr = match std::env::args().nth(1) {
         Some(address) => address.parse()?,
-        // A free port.
+        // Let the OS pick a free port.
         None => TcpListener::bind("127.0.0.1:0")?.local_addr()?,
     };
-    // Without buckets the exporter makes summaries, and their quantiles cannot be merged across processes.
+    // Set histogram buckets. Without them the exporter emits summaries, whose quantiles can't be
+    // aggregated across processes.
     let seconds = [0.01, 0.1, 1.0, 5.0, 30.0, 60.0, 300.0, 900.0, 3600.0];
     PrometheusBuilder::new()
         .with_http_listener(address)
@@ -51,7 +54,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 }
 
-/// Reads the metrics as Prometheus does.
+/// Scrapes the metrics endpoint, as Prometheus would.
 fn read(address: SocketAddr) -> std::io::Result<String> {
     let mut connection = TcpStream::connect(address)?;
     connection.set_read_timeout(Some(Duration::from_secs(10)))?;

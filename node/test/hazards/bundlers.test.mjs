@@ -1,5 +1,7 @@
-// The recipes for bundlers, and the error that a user gets without them. A bundle is run far from the project in which
-// it was built, as after a deployment, so that it cannot fall back on the packages there.
+// Tests the bundler recipes, and the errors that users get without them.
+//
+// Each bundle runs outside the project that built it, as it would after deployment, so it can't fall back on that
+// project's packages.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -43,7 +45,7 @@ async function assertWorks(t, file) {
 }
 
 describe("esbuild", () => {
-  /** Returns the path of the bundle. */
+  /** Bundles the program with esbuild, and returns the bundle's path. */
   async function bundle(t, options) {
     const outfile = join(newDeployment(t), options.format === "esm" ? "program.mjs" : "program.cjs");
     const stdin = { contents: PROGRAM, resolveDir: project };
@@ -78,7 +80,8 @@ describe("esbuild", () => {
   async function assertFails(t, file, message) {
     const program = start(t, file);
     await program.ends(1);
-    // Node.js also prints the failing line, which in a minified bundle has every message.
+    // Match only the error line. Node.js also prints the failing source line, which in a minified bundle contains every
+    // message.
     assert.match(program.output.match(/^Error: .*/m)[0], message);
   }
 
@@ -94,7 +97,7 @@ describe("esbuild", () => {
 describe("webpack", () => {
   const webpack = promisify(createRequire(join(project, "package.json"))("webpack"));
 
-  /** Returns the path of the bundle. */
+  /** Bundles the program with webpack, and returns the bundle's path. */
   async function bundle(t, { isModule = false, externals }) {
     const context = newFolder();
     writeFiles(context, { "program.mjs": PROGRAM });
@@ -127,7 +130,7 @@ describe("Next.js", () => {
       return Response.json(await open(process.env.STORE).once(key).run(() => ({ amount })));
     }`;
 
-  /** A port that was free a moment ago. Next.js takes the port 0 for 3000. */
+  /** Returns a port that was free a moment ago. We can't just pass port 0, because Next.js treats it as 3000. */
   async function freePort(t) {
     const server = createServer();
     const [, port] = (await listen(t, server)).split(":");
@@ -137,7 +140,7 @@ describe("Next.js", () => {
 
   test("serverExternalPackages, in a standalone server", async (t) => {
     const folder = newFolder();
-    // Next.js is installed in the folder above the project.
+    // Next.js is installed in the project's parent directory.
     const root = dirname(project);
     const config = { serverExternalPackages: ["leaselock"], output: "standalone", outputFileTracingRoot: root };
     writeFiles(folder, {

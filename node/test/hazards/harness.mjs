@@ -1,4 +1,4 @@
-// Starts programs in the project that run.sh has made, and watches their locks from outside.
+// Starts programs in the project that run.sh creates, and observes their locks from the test process.
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
@@ -13,12 +13,14 @@ import { promisify } from "node:util";
 
 import { Messages, PATIENCE_MS, until, writeScene } from "./stage.mjs";
 
-/** As in tests/support/src/timing.rs: a lease that survives a stall of the host, and that a test can wait out. */
+/**
+ * A TTL long enough to survive a host stall, but short enough for a test to wait out. See tests/support/src/timing.rs.
+ */
 export const SHORT_TTL_MS = 10_000;
 
 export const target = fileURLToPath(new URL("../../../target", import.meta.url));
 
-/** The command line of each runtime. */
+/** The command line that starts each runtime. */
 export const RUNTIMES = {
   "node-20": [`${target}/node-20/bin/node`, "--expose-gc"],
   "node-26": [`${target}/node-26/bin/node`, "--expose-gc"],
@@ -31,12 +33,12 @@ export function variable(name) {
   return process.env[name];
 }
 
-/** A folder in which the package is installed. */
+/** A directory in which the package is installed. */
 export const project = variable("LEASELOCK_PROJECT");
 
 const minio = new URL(variable("LEASELOCK_TEST_MINIO"));
 
-/** The store without its settings, the variables that have these, and both together. */
+/** The store URL without its settings. `awsVariables` has the settings as variables, and `url` has them inline. */
 export const bareUrl = `s3://${minio.host}/node-hazards/${randomUUID()}`;
 export const awsVariables = {
   AWS_ENDPOINT_URL: minio.searchParams.get("aws_endpoint"),
@@ -49,10 +51,10 @@ export const url = bareUrl + minio.search;
 
 export const { open } = createRequire(join(project, "package.json"))("leaselock");
 
-/** The same store, as this process sees it. */
+/** The test process's own handle to the store that the programs use. */
 export const rival = open(url);
 
-/** The programs get nothing else of our environment, and find no cloud and nobody to report their usage to. */
+/** The base environment for programs. They inherit nothing else, can't find a cloud, and send no telemetry. */
 const environment = {
   PATH: `${target}/node-26/bin:${process.env.PATH}`,
   HOME: project,
@@ -65,9 +67,9 @@ const environment = {
 
 export const newFolder = () => mkdtempSync(join(project, "test-"));
 
-/** A child process, which is killed at the end of the test `t`. */
+/** A child process that is killed when test `t` ends. */
 export class Program {
-  /** What it has written to stdout and stderr. */
+  /** Everything the program has written to stdout and stderr. */
   output = "";
   #child;
   #end;
@@ -86,7 +88,7 @@ export class Program {
     this.#child.kill(signal);
   }
 
-  /** Waits for a condition, and fails if the program ends without it. */
+  /** Waits for `condition`, and fails if the program exits first. */
   runsUntil(what, condition, everyMs) {
     const conditionOrEnd = async () => {
       const end = this.#end;
@@ -97,14 +99,14 @@ export class Program {
     return until(what, conditionOrEnd, everyMs);
   }
 
-  /** Waits until it ends by itself, with this exit code or signal. */
+  /** Waits for the program to exit by itself, and asserts its exit code or signal. */
   async ends(expected = 0) {
     await until("the end of the program", () => this.#end !== undefined);
     assert.equal(this.#end, expected, `the program ended with ${this.#end}, not ${expected}:\n${this.output}`);
   }
 }
 
-/** A running scene. See stage.mjs. */
+/** A running scene: a function that runs as its own program. See stage.mjs. */
 export class Scene extends Program {
   #messages;
 
@@ -112,7 +114,7 @@ export class Scene extends Program {
     const setting = { folder: newFolder(), url, name: randomUUID(), input, topic: "result" };
     super(t, [...RUNTIMES[runtime], writeScene(scene, setting)], { cwd: setting.folder, env });
     this.#messages = new Messages(setting.folder);
-    /** The name that the scene uses for its lock. */
+    /** The lock name that the scene uses. */
     this.name = setting.name;
   }
 
@@ -125,18 +127,18 @@ export class Scene extends Program {
     return this.#messages.hear(topic);
   }
 
-  /** What the scene has returned. The program must then end by itself, so this notices whatever keeps it alive. */
+  /** Returns the scene's result. The program must exit by itself, so this also catches anything that keeps it alive. */
   async result() {
     await this.ends();
     return this.hear("result");
   }
 
-  /** Waits until the record of a lock or key fulfils a condition. */
+  /** Waits until the record of a lock or key satisfies `condition`. */
   sees(what, lock, condition) {
     return this.runsUntil(what, async () => condition(await lock.inspect()), 250);
   }
 
-  /** Waits for two further renewals, of which at most one can have been on its way already. */
+  /** Waits for two more renewals. At most one can already be in flight, so the other must be new. */
   async renews(lock) {
     const [before] = (await lock.inspect()).holders;
     assert.ok(before, "nobody holds the lock");
@@ -147,19 +149,19 @@ export class Scene extends Program {
   }
 }
 
-/** Acquires a lock, also if that has to wait for its expiry, and tells how the hold before has ended. */
+/** Acquires a lock, waiting for it to expire if necessary, and returns how the previous hold ended. */
 export function previousEnd(name) {
   return rival.lock(name).run(({ previous }) => previous?.ended ?? null, { timeoutMs: PATIENCE_MS });
 }
 
 export const run = promisify(execFile);
 
-/** Takes a lock away, as an operator does. */
+/** Breaks a lease with the CLI, as an operator would. */
 export function breakLease(name) {
   return run(variable("LEASELOCK_COMMAND"), ["--store", url, "--config=", "break", "--force", name]);
 }
 
-/** Lets a server listen on the loopback interface until the end of the test, and returns its address. */
+/** Makes `server` listen on the loopback interface until the test ends, and returns its address. */
 export async function listen(t, server) {
   const sockets = [];
   server.on("connection", (socket) => sockets.push(socket));
@@ -171,7 +173,7 @@ export async function listen(t, server) {
   return `127.0.0.1:${server.address().port}`;
 }
 
-/** A server that counts requests which were meant for another store. */
+/** Starts a decoy store that counts requests, all of which should have gone to a different store. */
 export async function wrongStore(t) {
   const store = { requests: 0 };
   const server = createServer((_, response) => {

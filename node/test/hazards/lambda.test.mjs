@@ -1,4 +1,4 @@
-// Handlers in AWS's runtime client for Lambda, with a stand-in for the service.
+// Runs handlers in the AWS Lambda runtime interface client, against a fake Lambda service.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -27,7 +27,7 @@ import { Messages, PATIENCE_MS } from "./stage.mjs";
 
 const README = readFileSync(new URL("../../README.md", import.meta.url), "utf8");
 const README_HANDLER = README.match(/^\/\/ index\.mjs\n.*?(?=^```)/ms)[0];
-/** The time that the handler of README.md keeps for its work and the release. */
+/** The time that the README.md handler reserves for its work and the release. */
 const RESERVE_MS = 30_000;
 
 const SHOP = `export async function loadOrders(day) {
@@ -35,24 +35,27 @@ const SHOP = `export async function loadOrders(day) {
   return "loaded " + day;
 }`;
 
-/** Returns the address of a relay to `endpoint`, which holds up all that a client sends for half a second. */
+/** Starts a proxy to `endpoint` that delays everything a client sends by half a second. Returns its address. */
 async function slowLinkTo(t, endpoint) {
   const { hostname, port } = new URL(endpoint);
   async function* delayed(pieces) {
     for await (const piece of pieces) yield await setTimeout(500, piece);
   }
-  // A client that goes away is no fault of the test.
+  // Ignore pipeline errors: a client disconnecting isn't a test failure.
   const relay = createRelay((client) => pipeline(client, delayed, connect(port, hostname), client, () => {}));
   return `http://${await listen(t, relay)}`;
 }
 
-/** Returns the address of a relay to `endpoint` that notes all `requests`, and shows the store's check as 40 days old. */
+/**
+ * Starts a proxy to `endpoint` that logs every request in `requests`, and makes the last store check look 40 days old.
+ * Returns its address.
+ */
 async function agingLinkTo(t, endpoint, requests) {
   const { hostname, port } = new URL(endpoint);
   async function* noted(pieces) {
     for await (const piece of pieces) {
       requests.push(...(piece.toString().match(/^[A-Z]+ \/\S+(?= HTTP)/) ?? []));
-      // This makes a check last for several calls.
+      // Slow each request down, so that the store check spans several invocations.
       yield await setTimeout(50, piece);
     }
   }
@@ -66,13 +69,18 @@ async function agingLinkTo(t, endpoint, requests) {
   return `http://${await listen(t, relay)}`;
 }
 
-/** One instance of a function, and the part of Lambda's Runtime API with which it fetches calls and returns results. */
+/**
+ * One function instance, plus the part of the Lambda Runtime API that it uses to fetch invocations and post results.
+ */
 class Instance {
   #idleClients = [];
   #results = new Map();
   #freezes;
 
-  /** Like a scene, `handler` cannot use the variables around it. It gets the event, a store and `Messages`. */
+  /**
+   * Starts an instance that runs `handler`. Like a scene (see stage.mjs), the handler can't capture variables. It
+   * receives the event, a store and `Messages`.
+   */
   static start(t, handler, env) {
     const folder = newFolder();
     writeFileSync(
@@ -85,7 +93,7 @@ class Instance {
     return Instance.#startIn(t, folder, env);
   }
 
-  /** The handler of README.md, with its locks in the store at `storeUrl`. */
+  /** Starts an instance that runs the README.md handler against the store at `storeUrl`. */
   static ofReadme(t, storeUrl) {
     const folder = newFolder();
     writeFileSync(join(folder, "index.mjs"), README_HANDLER);
@@ -96,7 +104,7 @@ class Instance {
   static async #startIn(t, folder, env = {}) {
     const instance = new Instance();
     instance.messages = new Messages(folder);
-    // An instance that serves several calls at once is never frozen.
+    // Lambda never freezes an instance that serves concurrent invocations.
     instance.#freezes = !env.AWS_LAMBDA_MAX_CONCURRENCY;
     const api = createServer((request, response) => instance.#serve(request, response));
     const variables = {
@@ -109,7 +117,7 @@ class Instance {
       LAMBDA_TASK_ROOT: folder,
       _HANDLER: "index.handler",
     };
-    // The client has an addon, which was built for the Node.js that has installed it.
+    // The client has a native addon, so run it with the Node.js version that installed it.
     const command = [`${target}/node/bin/node`, join(project, "../node_modules/aws-lambda-ric/index.mjs")];
     instance.program = new Program(t, command, { env: { ...variables, ...env } });
     return instance;
@@ -121,20 +129,22 @@ class Instance {
       return;
     }
     const result = await json(request);
-    // We freeze at the earliest moment, so that nothing can finish in the background.
+    // Freeze as early as possible, so that nothing can finish in the background.
     if (this.#freezes) this.program.kill("SIGSTOP");
     response.writeHead(202).end();
-    // The path ends with the id of the call and "response" or "error".
+    // The path ends with the invocation id, followed by "response" or "error".
     const [id, kind] = request.url.split("/").slice(-2);
     this.#results.set(id, { [kind]: result });
   }
 
-  /** Waits until this many threads ask for a call. Otherwise one that has started early could take several. */
+  /**
+   * Waits until `count` threads are asking for an invocation. Otherwise a thread that started early could take several.
+   */
   awaitIdleThreads(count) {
     return this.program.runsUntil("all threads asked for a call", () => this.#idleClients.length >= count);
   }
 
-  /** Returns what the client has reported to the service: either `{ response }` or `{ error }`. */
+  /** Invokes the function, and returns what the client reported: either `{ response }` or `{ error }`. */
   async call(event, timeLimitMs = PATIENCE_MS) {
     const id = randomUUID();
     this.program.kill("SIGCONT");
@@ -165,7 +175,7 @@ describe("Lambda", { concurrency: true }, () => {
   test("a call that has waited in vain fails and leaves the queue, and its retry does the work", async (t) => {
     const ownUrl = new URL(url.replace("?", "/busy?"));
     const lock = open(ownUrl.href).lock("orders/load");
-    // Over a quick link, a cleanup in the background would be over before we look.
+    // Use a slow link. On a fast one, even a background cleanup would finish before we could check.
     ownUrl.searchParams.set("aws_endpoint", await slowLinkTo(t, ownUrl.searchParams.get("aws_endpoint")));
     const instance = await Instance.ofReadme(t, ownUrl.href);
 

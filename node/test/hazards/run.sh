@@ -1,17 +1,19 @@
 #!/usr/bin/env bash
-# Tests the package beside the programs that users have around it. node/check.sh must have built it.
-# Needs LEASELOCK_TEST_MINIO from localstack/env.sh, and the command `leaselock` in LEASELOCK_COMMAND.
+# Tests the package with the runtimes, test runners and bundlers that users combine it with.
+#
+# Build it with node/check.sh first. Set LEASELOCK_TEST_MINIO with localstack/env.sh, and LEASELOCK_COMMAND to the path
+# of the `leaselock` CLI.
 #
 #   node/test/hazards/run.sh PART…     the parts are node, runners, bun, deno, bundlers and lambda
 #
-# LEASELOCK_PATTERN selects tests by their names.
+# Set LEASELOCK_PATTERN to select tests by name.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source-path=SCRIPTDIR source=../../../scripts/tools.sh
 . ../../../scripts/tools.sh
 
-# Runs a file of tests in a new project below target/FOLDER, where it also finds the packages of that folder.
-# The package is laid out as npm installs it, with its addon in a second package.
+# Runs a test file in a new project under target/FOLDER, so that it can also use the packages installed there. Our
+# package is laid out as npm would install it, with the addon in a separate package.
 test_in_project() ( # folder file
     project=$(mktemp -d "$repository/target/$1/project.XXXXXX")
     trap 'rm -rf "$project"' EXIT
@@ -48,8 +50,8 @@ for part; do
             test_in_project bundlers bundlers.test.mjs
             ;;
         lambda)
-            # The client compiles curl and an addon. It would download the headers of Node.js, which conda-forge's has,
-            # with those of libuv beside them.
+            # Installing the client compiles curl and an addon. Point it at the Node.js and libuv headers in
+            # conda-forge's Node.js, or it would try to download the Node.js headers.
             from_conda cmake cmake==4.4.4
             npm_config_nodedir=$repository/target/node CPLUS_INCLUDE_PATH=$repository/target/node/include CFLAGS=-O0 \
                 from_npm lambda-client aws-lambda-ric@4.0.2

@@ -1,4 +1,4 @@
-// Tests as a user would write them, which runners.test.mjs gives to Jest and to Vitest.
+// Tests written the way a user would write them. runners.test.mjs runs this file in Jest and Vitest.
 
 import { randomUUID } from "node:crypto";
 import { BusyError, LostError, open } from "leaselock";
@@ -47,7 +47,7 @@ test("the fake store ends leases under fake timers", async () => {
   await fake.close();
 });
 
-// Jest, and Vitest with `vmThreads`, run tests in a realm whose `Object`, `Error` and `Uint8Array` are not those of Node.js.
+// Jest, and Vitest with `vmThreads`, run tests in a separate realm with its own `Object`, `Error` and `Uint8Array`.
 test("values pass between the realms", async () => {
   const store = open("memory:///");
   const key = randomUUID();

@@ -1,4 +1,4 @@
-// Runs runner-suite.mjs in Jest and in Vitest. Both give a test a `process.env` of its own, and can fake its timers.
+// Runs runner-suite.mjs in Jest and Vitest. Both give tests their own copy of `process.env`, and can fake timers.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -13,7 +13,7 @@ import { PATIENCE_MS } from "./stage.mjs";
 const suite = readFileSync(new URL("runner-suite.mjs", import.meta.url), "utf8");
 const testsInSuite = suite.match(/^test\(/gm).length;
 
-/** Runs the suite twice, as two files, for which a runner loads the package twice. Returns the runner's output. */
+/** Runs the suite as two files, so that the runner loads the package twice. Returns the runner's output. */
 async function runSuite(t, runtime, [program, ...options], { extension, code }) {
   const folder = newFolder();
   writeFileSync(join(folder, "package.json"), JSON.stringify({ jest: { transform: {} } }));
@@ -26,7 +26,7 @@ async function runSuite(t, runtime, [program, ...options], { extension, code }) 
     ENDPOINT_OF_TEST: awsVariables.AWS_ENDPOINT_URL,
     STORE: bareUrl,
     NAME: randomUUID(),
-    // For the caches of the runners.
+    // The runners write their caches here.
     TMPDIR: newFolder(),
   };
   const command = [...RUNTIMES[runtime], join(project, "../node_modules", program), ...options];
@@ -44,9 +44,10 @@ describe("test runners", { concurrency: 2 }, () => {
     test(`Jest on ${runtime}`, async (t) => {
       const { code } = transformSync(suite, { format: "cjs" });
       const output = await runSuite(t, runtime, ["jest/bin/jest.js", "--detectOpenHandles"], { extension: "js", code });
-      // A busy host can cause warnings of our own, which are no fault.
+      // Allow leaselock's own warnings, which a busy host can trigger.
       assert.doesNotMatch(output, /did not exit|(?<!Leaselock)Warning/);
-      // Jest cannot tell that our reference to a provider of credentials is weak, so it lists that. It must list no more.
+      // Jest can't tell that our reference to the credentials provider is weak, so it lists it as an open handle. That
+      // must be the only kind it lists.
       const handles = output.split("●").slice(1);
       assert.deepEqual(
         handles.filter((handle) => !handle.includes("at useCredentials")),
@@ -55,7 +56,7 @@ describe("test runners", { concurrency: 2 }, () => {
     });
   }
 
-  // Vitest needs Node.js 22 or later.
+  // Only test the current runtime, because Vitest needs Node.js 22 or later.
   for (const pool of ["forks", "threads", "vmThreads"]) {
     test(`Vitest with ${pool}`, async (t) => {
       const command = ["vitest/vitest.mjs", "run", "--globals", `--pool=${pool}`, "--maxWorkers=1"];

@@ -1,5 +1,7 @@
-// The ways in which a JavaScript runtime can cost a program its lock, or hide that it has.
-// The same scenes run on each runtime in LEASELOCK_RUNTIMES.
+// Tests the ways a JavaScript runtime can make a program lose its lock, or hide the loss.
+//
+// Tests start scenes, which are functions that run as separate programs (see stage.mjs). The same scenes run on every
+// runtime in LEASELOCK_RUNTIMES.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -28,7 +30,7 @@ import {
   wrongStore,
 } from "./harness.mjs";
 
-/** Options for a lease that has to expire or outlast its TTL, and for one whose renewals a test watches. */
+/** Use `short` if a lease must expire or outlast its TTL, and `lively` if the test watches its renewals. */
 const short = { ttlMs: SHORT_TTL_MS };
 const lively = { renewEveryMs: 500 };
 
@@ -36,12 +38,12 @@ const withoutKeys = { ...awsVariables, AWS_ACCESS_KEY_ID: undefined, AWS_SECRET_
 
 const hazards = [];
 
-/** Declares a test for every runtime. Its body gets `start`, which starts a scene there. */
+/** Declares a test that runs on every runtime. `body` receives `start`, which starts a scene on that runtime. */
 function hazard(title, body) {
   hazards.push({ title, body });
 }
 
-// --- a loop that does not turn
+// --- blocked event loop
 
 hazard("a lease outlasts its TTL while the loop is blocked", async ({ start }) => {
   const scene = start(
@@ -67,16 +69,16 @@ hazard(
       requests.push(request.url);
       response.end();
     });
-    // The scene's connection has to outlast the freeze.
+    // Keep the scene's connection open through the freeze.
     provider.keepAliveTimeout = 0;
     const scene = start(
       async ({ store, name, input, tell, blockUntil, outcome }) => {
         const { once } = await import("node:events");
-        // Each question has a guard of its own, because the first answer aborts a signal for good.
+        // Use a separate guard for each check, because the first check would abort a shared signal permanently.
         const guards = await Promise.all([0, 1, 2, 3, 4].map((n) => store.lock(`${name}/${n}`, input.short).acquire()));
         const signals = guards.map((guard) => guard.signal);
         const combined = AbortSignal.any([signals[4]]);
-        // With an open connection, `fetch` sends its request without delay.
+        // Open the connection now, so that the later `fetch` sends its request immediately.
         await (await fetch(`${input.provider}/before`)).text();
         tell("holding");
         blockUntil("thawed");
@@ -89,7 +91,7 @@ hazard(
         ];
         const [throwIfAborted, check, paying] = await Promise.all(answers);
 
-        // A combined signal cannot ask the clock, but it must follow as soon as the loop turns.
+        // A combined signal can't check the clock, but it must abort as soon as the event loop runs again.
         const alive = setInterval(() => {}, 1000);
         if (!combined.aborted) await once(combined, "abort");
         clearInterval(alive);
@@ -108,7 +110,7 @@ hazard(
     const seen = await scene.result();
     assert.equal(seen.aborted, true);
     for (const answer of [seen.throwIfAborted, seen.check, seen.release]) assert.match(answer, /^Lost/);
-    // In Bun and Deno, `fetch` does not read the property `aborted`, so there only `check` prevents the payment.
+    // In Bun and Deno, `fetch` doesn't read the `aborted` property, so only `check` can prevent the payment there.
     if (runtime.startsWith("node")) {
       assert.match(seen.paying, /^Lost/);
       assert.deepEqual(requests, ["/before", "/after"]);
@@ -118,7 +120,7 @@ hazard(
 
 // --- warnings and nesting
 
-/** A scene that misses two periods. With `input`, it exits as soon as its last call has returned. */
+/** A scene that misses two periods. If `input` is true, it exits as soon as the last call's work starts. */
 async function missPeriods({ require, input }) {
   const fake = new (require("leaselock/testing").FakeStore)();
   await fake.store.oncePer("job", "3650d", { timezone: "UTC" }).run(() => {});
@@ -128,7 +130,7 @@ async function missPeriods({ require, input }) {
 }
 
 hazard("a warning is printed once, even if the program exits at its first chance", async ({ start, runtime }) => {
-  // Deno can put the next tick off beyond several callbacks of an addon, so an exit may come before the printing.
+  // Deno can delay the next tick until after several addon callbacks, so it may exit before printing the warning.
   for (const exits of runtime === "deno" ? [false] : [false, true]) {
     const scene = start(missPeriods, { input: exits });
     await scene.ends();
@@ -232,7 +234,7 @@ const exits = {
   "an unhandled rejection": 1,
 };
 
-/** After an uncaught error, only Deno still lets the addon clean up. */
+/** Returns how a hold ends after an uncaught error. Only Deno still lets the addon clean up. */
 const endAfterError = (runtime) => (runtime === "deno" ? "interrupted" : "expired");
 
 for (const [how, status] of Object.entries(exits)) {
@@ -334,7 +336,7 @@ hazard("the collector releases nothing, although the program refers to neither g
       const { setTimeout: sleep } = await import("node:timers/promises");
       let collected = 0;
       const registry = new FinalizationRegistry(() => (collected += 1));
-      // These become garbage together with the guards, so they show that the collector has come by.
+      // These objects become garbage along with the guards, so their finalization proves that the collector ran.
       const watch = (guard) => registry.register({ guard }, null);
       const open = () => leaselock.open(url);
 
@@ -348,7 +350,7 @@ hazard("the collector releases nothing, although the program refers to neither g
         void open().once(`${name}/key`, input).run(stuck);
       });
 
-      // A finalizer can free more garbage, so we go on for some rounds.
+      // A finalizer can create more garbage, so keep collecting for a few more rounds.
       for (let rounds = 0; rounds < 3; rounds += collected === 3 ? 1 : 0) {
         globalThis.gc();
         await sleep(20);
@@ -469,7 +471,8 @@ hazard("a worker can be terminated while its provider of credentials is asked", 
   assert.deepEqual(await scene.result(), { previous: null });
 });
 
-// A runtime may unload an addon with the last thread that has loaded it, although the addon's own thread still runs.
+// A runtime may unload an addon when the last thread that loaded it exits, even while the addon's own thread is
+// running.
 hazard("workers come and go in a process whose main thread never loads the package", async ({ start, runtime }) => {
   const scene = start(async ({ inWorker, hear }) => {
     const { once } = await import("node:events");
@@ -481,7 +484,7 @@ hazard("workers come and go in a process whose main thread never loads the packa
     }
     return ends;
   });
-  // Deno does not tell a worker that its loop has run empty, so the package has to assume the worst.
+  // Deno doesn't tell a worker when its event loop is empty, so the package must assume it was interrupted.
   const end = runtime === "deno" ? "interrupted" : "released";
   assert.deepEqual(await scene.result(), [null, end, end]);
 });
@@ -493,7 +496,7 @@ for (const kind of ["lock", "lockAll", "once"]) {
     const name = randomUUID();
     const lock = kind === "once" ? rival.once(name) : rival.lock(name);
     const hasQueue = kind !== "once";
-    // The scene has to wait at first, so that the grant comes while its loop is blocked.
+    // Hold the lock first so that the scene has to wait, and the grant arrives while its event loop is blocked.
     const [entered, leave] = [Promise.withResolvers(), Promise.withResolvers()];
     const first = lock.run(({ token }) => {
       entered.resolve(token);
@@ -506,7 +509,7 @@ for (const kind of ["lock", "lockAll", "once"]) {
         const caller = new AbortController();
         let worked = false;
         const lock = store[input.kind](input.kind === "lockAll" ? [input.name] : input.name, input.options);
-        // After this first use, the store needs nothing more from our thread before it can grant the lock.
+        // Warm up the store. After its first use, it can grant a lock without any help from this thread.
         await store.lock(`${input.name}/first`).run(() => {});
         const failure = lock.run(() => (worked = true), { signal: caller.signal }).catch((error) => error);
         await hear("queued");
@@ -528,7 +531,7 @@ for (const kind of ["lock", "lockAll", "once"]) {
 
     assert.deepEqual(await scene.hear("rejected"), { withReason: true, worked: false });
     await scene.sees("the release", lock, ({ holders }) => holders.length === 0);
-    // The next holder must still learn that the last work has failed.
+    // The next holder must still see that the last work to run failed.
     const next = await lock.run(({ previous, attempt }) => [previous.token, previous.ended, attempt ?? null]);
     assert.deepEqual(next, [token, "failed", kind === "once" ? 2 : null]);
   });
@@ -616,7 +619,7 @@ hazard("await using reports a loss once, and not inside a SuppressedError", asyn
   assert.deepEqual(await scene.result(), Object.fromEntries(titles.map((title) => [title, "Lost: broken"])));
 });
 
-/** Node.js 20 lacks the syntax `using`, so its users compile it away. */
+/** Transpiles `scene` for Node.js 20, which lacks the `using` syntax. Its users have to do the same. */
 function compiled(scene, runtime) {
   if (runtime !== "node-20") return scene;
   const { code } = transformSync(`const scene = ${scene}`, { target: "node20" });
@@ -671,7 +674,7 @@ hazard(
           await sleep(600_000, null, { signal });
         };
 
-        // The lock comes from another request, whose context must not come with it.
+        // A different request hands us the lock. That request's async context must not leak into ours.
         const earlier = await storage.run("request 6", () => lock.acquire());
         const ended = storage.run("request 7", () => outcome(() => lock.run(work)));
         await storage.run("request 6", earlier.release);
@@ -720,7 +723,7 @@ hazard(
   },
 );
 
-// On the way to Rust, each lone surrogate would become U+FFFD, so one caller would get another's result.
+// Passing a string to Rust would turn every lone surrogate into U+FFFD, so one caller could get another's result.
 hazard("names that could stand for several things are refused", async ({ start }) => {
   const scene = start(({ leaselock, store, name, outcome }) => {
     const cut = "👍".slice(0, 1);
@@ -752,7 +755,7 @@ hazard("the store is the one that process.env names, and not the one that the sh
           .lock(name)
           .run(({ token }) => token);
       };
-      // The worker goes first, because the main thread's changes do reach the C environment on some runtimes.
+      // Run the worker first, because on some runtimes the main thread's changes do reach the C environment.
       inWorker(lock);
       return [await hear("worker"), await lock(stage)];
     },
@@ -767,7 +770,7 @@ hazard("the store is the one that process.env names, and not the one that the sh
   assert.equal(storeOfShell.requests, 0);
 });
 
-/** Makes an authority, and a server's certificate from it. */
+/** A script that creates a certificate authority, and a server certificate signed by it. */
 const CERTIFICATES = `
   make() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 "$@"; }
   make -subj /CN=authority -keyout authority.key -out authority.pem
@@ -795,15 +798,15 @@ hazard("NODE_EXTRA_CA_CERTS counts, and the system needs no certificates of its 
   const bareSystem = { SSL_CERT_FILE: "/dev/null", SSL_CERT_DIR: newFolder() };
   assert.equal(await inspectWith(extra), "absent");
   assert.equal(await inspectWith({ ...extra, ...bareSystem }), "absent");
-  // The client gets as far as the handshake only because it has the runtime's certificates.
+  // The client only gets as far as the TLS handshake because it has the runtime's bundled certificates.
   assert.match(await inspectWith(bareSystem), /is not trusted/);
-  // Node.js itself only warns of a file that it cannot read.
+  // An unreadable file isn't an error in itself, because Node.js only warns about it too.
   assert.match(await inspectWith({ NODE_EXTRA_CA_CERTS: join(folder, "missing.pem") }), /is not trusted/);
 });
 
-// Most of the time is spent waiting for leases. More at once would make the host stall while they start.
+// These tests mostly wait for leases. With higher concurrency, starting them all would stall the host.
 describe("hazards", { concurrency: 8 }, () => {
-  // The first lock in a store has to test the store, which the scenes then need not repeat.
+  // The first lock in a store runs the store check. Run it once here, so that the scenes don't have to.
   before(() => rival.lock("first").run(() => {}));
 
   for (const { title, body } of hazards) {

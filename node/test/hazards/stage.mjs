@@ -1,8 +1,9 @@
-// What a scene can use. A scene is a function that runs as a program of its own, on the runtime under test.
+// Helpers for scenes. A scene is a function that runs as a separate program on the runtime under test.
 //
-// Its source text is written to a file, so it cannot use the variables around it. It gets a `Stage` instead.
-// The scene and its test talk through files, because those also work while the event loop is blocked, and because
-// no pipe or socket then keeps the process alive.
+// The scene's source is written to a file, so it can't capture variables. It receives a `Stage` instead.
+//
+// A scene and its test communicate through files. Files still work while the event loop is blocked and, unlike a pipe
+// or socket, don't keep the process alive.
 
 import { randomUUID } from "node:crypto";
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
@@ -11,12 +12,12 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
 
-/** No wait of a test takes this long, even on a busy host. */
+/** The timeout for waits in tests. No wait should take this long, even on a busy host. */
 export const PATIENCE_MS = 300_000;
 
 const POLL_MS = 50;
 
-/** Waits until `condition` gives something true, and returns that. */
+/** Polls until `condition` returns a truthy value, and returns that value. */
 export async function until(what, condition, everyMs = POLL_MS) {
   const deadline = performance.now() + PATIENCE_MS;
   for (;;) {
@@ -27,7 +28,7 @@ export async function until(what, condition, everyMs = POLL_MS) {
   }
 }
 
-/** Named messages in a folder. Each is sent once. */
+/** Named messages, stored as files in a directory. Each is sent once. */
 export class Messages {
   #folder;
 
@@ -48,7 +49,7 @@ export class Messages {
     return JSON.parse(readFileSync(join(this.#folder, topic), "utf8"));
   };
 
-  /** Like `hear`, but the event loop does not turn meanwhile. */
+  /** Like `hear`, but blocks the event loop while it waits. */
   blockUntil = (topic) => {
     const deadline = performance.now() + PATIENCE_MS;
     while (!this.has(topic)) {
@@ -58,7 +59,9 @@ export class Messages {
   };
 }
 
-/** The package is loaded when a scene first asks for it, so a scene can also leave that to its workers. */
+/**
+ * The argument that a scene receives. It loads the package lazily, so a scene can choose to load it only in workers.
+ */
 class Stage extends Messages {
   #setting;
 
@@ -66,10 +69,10 @@ class Stage extends Messages {
     super(setting.folder);
     this.#setting = setting;
     this.require = createRequire(join(setting.folder, "scene.js"));
-    /** The URL of the store, and a name that no other test uses. */
+    /** The store URL. `name`, below, is a lock name that no other test uses. */
     this.url = setting.url;
     this.name = setting.name;
-    /** Whatever the test passes on. */
+    /** Arbitrary input from the test. */
     this.input = setting.input;
   }
 
@@ -81,10 +84,10 @@ class Stage extends Messages {
     return this.leaselock.open(this.url);
   }
 
-  /** Starts another scene in a worker thread. What it returns becomes the message `topic`. */
+  /** Starts another scene in a worker thread. Its return value is sent as the message `topic`. */
   inWorker = (scene, topic = "worker") => new Worker(writeScene(scene, { ...this.#setting, topic }));
 
-  /** Calls `action`, and returns a word for how that ended, such as "fine", "Busy" or "Lost: broken". */
+  /** Calls `action`, and returns a label for its outcome, such as "fine", "Busy" or "Lost: broken". */
   outcome = async (action) => {
     try {
       await action();
@@ -95,11 +98,11 @@ class Stage extends Messages {
     }
   };
 
-  /** Never ends, and keeps the thread alive, as a server does. */
+  /** Never resolves, and keeps the thread alive as a server would. */
   serveForever = () => new Promise(() => setInterval(() => {}, 1000));
 }
 
-/** Writes the program of a scene, and returns its path. */
+/** Writes a program that runs `scene`, and returns its path. */
 export function writeScene(scene, setting) {
   const path = join(setting.folder, `${randomUUID()}.mjs`);
   const imports = `import { play } from ${JSON.stringify(import.meta.url)};`;
@@ -107,7 +110,10 @@ export function writeScene(scene, setting) {
   return path;
 }
 
-/** Nobody awaits this, because Node.js would change the exit code of a program that ends in a top-level `await`. */
+/**
+ * Runs a scene and sends its result to the test. Don't await this: Node.js changes the exit code of a program that ends
+ * during a top-level `await`.
+ */
 export async function play(setting, scene) {
   const stage = new Stage(setting);
   stage.tell(setting.topic, await scene(stage));
