@@ -1,16 +1,15 @@
 //! `leaselock`: hold a lock on object storage while a command runs.
 //!
 //! `main` parses the command line, merges it with the configuration, and calls one of the
-//! [`commands`]. Most of them are a single process. `run` and `elect` are three: the [`supervisor`]
-//! holds the lock, and the [`watchdog`] keeps the user's command, the child, within the lease.
-//! `each` has these three for each of its jobs.
+//! [`commands`]. Most commands run as a single process, but `run` and `elect` use three: the
+//! [`supervisor`] holds the lock, the *child* is the user's command, and the [`watchdog`] keeps the
+//! child from outliving the lease. `each` has these three processes per worker.
 //!
-//! Each folder imports only those that come after it in this list, which a test checks:
-//! [`commands`], [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`args`], [`sys`],
-//! [`output`], [`clock`].
+//! Each module may only import those after it in this list, which a test enforces: [`commands`],
+//! [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`args`], [`sys`], [`output`], [`clock`].
 //!
-//! Supervising a child takes Unix's forks, process groups and signals. The build for Windows
-//! therefore lacks `run`, `elect`, `each` and `--dead-if`.
+//! Supervising a child relies on Unix forks, process groups and signals, so the Windows build
+//! doesn't support `run`, `elect`, `each` or `--dead-if`.
 
 #![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
 
@@ -60,8 +59,8 @@ fn main() -> ExitCode {
     log::start(global);
 
     let result = match cli.command {
-        // These three fork, so nothing up to here may start a thread or a runtime. They return in
-        // every process.
+        // These three fork, so nothing before this point may start a thread or a runtime. They
+        // return in every process.
         #[cfg(unix)]
         Command::Run(args) => run::run(global, &args),
         #[cfg(unix)]
@@ -92,12 +91,12 @@ fn main() -> ExitCode {
     };
     let exit_code = result.unwrap_or_else(|error| error.print());
 
-    // Another thread writes the messages, and the exit would cut them off.
+    // Messages are written by another thread, so exiting without a flush could lose them.
     stderr::flush();
     ExitCode::from(exit_code)
 }
 
-/// The error of `run`, `elect` and `each` on Windows.
+/// Builds the error that `run`, `elect` and `each` return on Windows.
 #[cfg(windows)]
 fn needs_unix() -> exit::CliError {
     exit::CliError::new(
@@ -107,8 +106,9 @@ fn needs_unix() -> exit::CliError {
     .hint("let your program start `leaselock hold`: see `leaselock hold --help`")
 }
 
-/// Prints what clap has to say, which may also be the help or the version, and returns the exit
-/// code. We do not let clap exit, because its code 2 is one that the child could well return.
+/// Prints clap's error, which may really be the help or version text, and returns the exit code.
+///
+/// We don't let clap exit, because it uses code 2, which the child could easily return too.
 fn usage_error(mut error: clap::Error) -> ExitCode {
     if let Some(explanation) = hints::explain(&error) {
         let code = explanation.print();
@@ -116,21 +116,21 @@ fn usage_error(mut error: clap::Error) -> ExitCode {
         return ExitCode::from(code);
     }
 
-    // This looks at the usage, which may be removed with a tip.
+    // Check this first: it inspects the usage text, which may be removed along with a tip.
     let wants_break = hints::tries_to_free_a_lock(&error);
     hints::remove_misleading_tips(&mut error);
 
-    // If printing fails, there is no way to report that.
+    // If printing fails, there's no way to report it.
     let _ = error.print();
-    // clap's own message would not lead the user to `break`.
+    // clap's own message wouldn't point the user to `break`.
     if wants_break {
         format::print_status(
             "hint: to free the lock of another process, run `leaselock break LOCK`",
         );
     }
 
-    // clap reports `--help` and `--version` as errors too, but prints them on stdout. They must not
-    // exit with a failure.
+    // clap also reports `--help` and `--version` as errors, but prints them to stdout. They must
+    // exit successfully.
     if !error.use_stderr() {
         return ExitCode::SUCCESS;
     }

@@ -1,12 +1,12 @@
-//! `leaselock forget`: erases the success or the failed attempts of a key of `--once`, so that the
-//! work runs again.
+//! `leaselock forget`: erases a `--once` key's success or failed attempts, so that the work can run
+//! again.
 //!
-//! Unless the user passes `--force`, we erase only the success with a certain fencing token: the
-//! one of `--expect-token`, or the one that the user has seen and confirmed. If the work has run
-//! again in the meantime, its new success stays. For a key that has failed, that token is the one of
-//! its last failure.
+//! Without `--force`, we only erase the success that has a specific fencing token: either the one
+//! given with `--expect-token`, or the one that the user saw and confirmed. If the work has run
+//! again in the meantime, the newer success is kept. For a failed key, we use the token of its last
+//! failure.
 //!
-//! The text of `--keep-stderr` is erased too, because it may show a secret.
+//! Output stored by `--keep-stderr` is erased too, because it may contain a secret.
 
 use leaselock::each::Part;
 use leaselock::inspect::{EndReason, Kind, LockInfo, LockState};
@@ -22,10 +22,10 @@ use crate::output::format;
 use crate::output::question;
 use crate::output::stdout;
 
-/// Erases the success, and says whose it was. It asks first, unless `--expect-token` or `--force`
-/// has already said which success may go.
+/// Erases the success and prints its owner. Asks for confirmation first, unless `--expect-token` or
+/// `--force` was given.
 pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8, CliError> {
-    // The library would refuse this too, but only after our question.
+    // The library would reject this too, but only after we had prompted the user.
     if let Some((prefix, Part::Batch)) = Part::of(&args.key) {
         return Err(refuse_batch(prefix));
     }
@@ -37,7 +37,8 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
     };
 
     match forget_key(global, args, &store, store.once(&info.name)).await {
-        // A plain lock has no success, so the user has probably meant the batch of that name.
+        // A plain lock has no success to forget, so the user probably meant the batch with the same
+        // name.
         Err(error)
             if info.kind != Some(Kind::Once)
                 && matches!(error.code, exit::REFUSED | exit::USAGE)
@@ -60,18 +61,19 @@ async fn forget_key(
         None if args.force => Forget::force(),
         None => match confirm(&once).await? {
             Some(token) => Forget::expecting(token),
-            // The user has answered no.
+            // The user declined.
             None => return Ok(exit::REFUSED),
         },
     };
 
     let erased = match once.forget(signed(request, args)).await {
         Ok(erased) => erased,
-        // Here this kind means that there is no success to forget. Its usual hint is about holders.
+        // Here `NotHeld` means that there's no success to forget, so replace its usual hint about
+        // holders.
         Err(error) if error.kind() == ErrorKind::NotHeld => {
-            // A failure of this read must not hide the refusal.
+            // Ignore a failed read, so that it doesn't mask the original error.
             let info = once.try_inspect().await.unwrap_or_default();
-            // A plain lock has nothing else to forget.
+            // The key may be a plain lock, whose kept output is the only thing to forget.
             let may_have_output = info.run().is_none() && info.last_failure().is_some();
             if args.force && may_have_output && store.output(once.key()).erase().await? {
                 if !global.quiet {
@@ -114,7 +116,7 @@ fn refuse_batch(prefix: &str) -> CliError {
     ))
 }
 
-/// Adds who forgets, and why.
+/// Adds the user's identity and reason to the request.
 fn signed(request: Forget, args: &ForgetArgs) -> Forget {
     let request = request.by(format::user_at_host());
     match &args.reason {
@@ -123,13 +125,16 @@ fn signed(request: Forget, args: &ForgetArgs) -> Forget {
     }
 }
 
-/// Shows the key on the terminal and asks. Returns the token after a yes, and `None` after any
-/// other answer. It fails without a terminal, where the question would hang a script or eat its
-/// input, and if there is no success or failure, whose token a yes could stand for.
+/// Shows the key on the terminal and asks for confirmation. Returns the token to expect if the user
+/// says yes, and `None` otherwise.
+///
+/// Fails without a terminal, because the prompt would hang a script or consume its input. Also
+/// fails if the key has no success, failure or period, since there is then no token to confirm.
 async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     question::require_terminal()?;
     let info = once.inspect().await?;
-    // We look for a run and not for the state `held`, because a plain holder does not hinder us.
+    // Check for a run rather than the `held` state, because a plain holder doesn't prevent
+    // forgetting.
     let is_running = info.run().is_some();
     if !is_running
         && info.attempts > 0
@@ -151,8 +156,8 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
         return Ok(if is_confirmed { info.token } else { None });
     }
     let Some(done) = &info.done else {
-        // An unreadable record may well have a success. It needs an operator, so a script must not
-        // take it for "nothing to forget".
+        // An unreadable record may well contain a success, and needs an operator's attention. Use a
+        // different exit code, so that scripts don't mistake it for "nothing to forget".
         let code = match info.state {
             LockState::Unreadable => exit::CONFIGURATION,
             _ => exit::REFUSED,
@@ -175,14 +180,14 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     Ok(is_confirmed.then_some(done.token))
 }
 
-/// What the operator can do about a key that has no success to forget.
+/// Suggests what the operator can do about a key that has no success to forget.
 fn hint_without_success(info: &LockInfo) -> &'static str {
-    // `forget` cannot edit a record that it cannot parse.
+    // `forget` can't edit a record that it can't parse.
     if let Some(hint) = info.problem_hint {
         return hint;
     }
     match info.state {
-        // The work is running now, so the operator probably wants to stop it, which `forget` never
+        // The work is still running. The operator probably wants to stop it, which `forget` never
         // does.
         LockState::Held if info.run().is_some() => {
             "nothing was changed; `leaselock break KEY` stops a run that hangs"
@@ -190,7 +195,7 @@ fn hint_without_success(info: &LockInfo) -> &'static str {
         LockState::Expired if info.run().is_some() => {
             "nothing was changed; the next call takes over, or `leaselock break KEY` removes that run"
         }
-        // There is nothing to forget under this name, which may be mistyped.
+        // There's nothing to forget under this name, so it may be a typo.
         _ => "`leaselock ls --once` lists the keys",
     }
 }

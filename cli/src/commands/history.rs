@@ -1,7 +1,7 @@
-//! `leaselock history`: who has held a lock, for how long, and how each hold ended.
+//! `leaselock history`: shows who held a lock, for how long, and how each hold ended.
 //!
-//! The history is part of the lock's record, and has only the most recent holders. With `--since`,
-//! the library merges the histories of many records.
+//! The history is stored in the lock's record, and covers only the most recent holders. With
+//! `--since`, the library merges the histories of many records.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::output::format;
 use crate::output::read_progress::ReadProgress;
 use crate::output::stdout;
 
-/// The heading of the history of one name. Its last column has remarks, such as the reason of a failure.
+/// The table heading for a single name's history. The last column is for remarks, such as a failure
+/// reason.
 pub(super) const HEADING: [&str; 6] = ["FROM", "HELD", "END", "TOKEN", "HOLDER", ""];
 
 /// Prints the history of a lock or key.
@@ -38,14 +39,14 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
     };
     let name = format::printable(&info.name);
 
-    // An unreadable record must not look like a lock that nobody has ever held.
+    // Fail, so that an unreadable record doesn't look like a lock that was never held.
     if let Some(problem) = &info.problem {
         let message = format!("{name}: {}", format::printable(problem));
         return Err(CliError::new(exit::CONFIGURATION, message));
     }
 
-    // The table also lists the current holders, so it would be a bare heading only if there are
-    // neither. A program gets its object even then.
+    // The table lists both past and current holders, so it's empty only if there are neither.
+    // `--json` prints its object even then.
     let text = if args.json {
         json(&info)?.to_string()
     } else if !info.history.iter().any(is_shown) && info.holders.is_empty() {
@@ -54,14 +55,14 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
         table(&info)
     };
     stdout::print(&text)?;
-    // The name may be that of a folder.
+    // The user may have given a folder instead of a lock name.
     if info.state == LockState::Absent && !args.json && !global.quiet {
         format::print_status("hint: --since 12h lists the runs of all names with this prefix");
     }
     Ok(0)
 }
 
-/// The past holders, the oldest first, and then the current ones.
+/// Formats the past holders, oldest first, followed by the current holders.
 fn table(info: &LockInfo) -> String {
     let mut rows = vec![HEADING.map(str::to_owned)];
     rows.extend(past_rows(info));
@@ -72,19 +73,21 @@ fn table(info: &LockInfo) -> String {
     format::table(&rows)
 }
 
-/// The rows below [`HEADING`] for the holds that have ended.
+/// Returns a row for each past hold, with the columns of [`HEADING`].
 pub(super) fn past_rows(info: &LockInfo) -> Vec<[String; 6]> {
     let kind = info.kind.unwrap_or(Kind::Lock);
     let shown = info.history.iter().filter(|past| is_shown(past));
     shown.map(|past| past_row(past, kind, past.token.to_string())).collect()
 }
 
-/// No work has run under an abandoned hold, so its row would only puzzle an operator. `--json` has it.
+/// Whether a past hold gets a row. No work ran under an abandoned hold, so it would only confuse an
+/// operator. `--json` still includes it.
 fn is_shown(past: &PastHolder) -> bool {
     past.ended != EndReason::Abandoned
 }
 
-/// Prints what has run within `age`, or ever, under the names that begin with `prefix`.
+/// Prints the merged history of all names that start with `prefix`, limited to the last `age` if
+/// given.
 async fn print_merged(
     global: &GlobalArgs,
     args: &HistoryArgs,
@@ -109,8 +112,8 @@ async fn print_merged(
     if !is_empty {
         stdout::print(&merged_table(&history))?;
     }
-    // Without these, a failure that is missing would look like one that has not happened. So we print
-    // them even with `--quiet`.
+    // Report gaps even with `--quiet`. Otherwise the user would assume that a failure missing from
+    // the history never happened.
     for gap in &history.incomplete {
         format::print_status(&format::printable(&describe_gap(gap)));
     }
@@ -132,7 +135,7 @@ async fn print_merged(
     Ok(0)
 }
 
-/// The holds that have ended, then the current ones, and then a row for each batch.
+/// Formats the past holds, then the current holds, then one row per batch.
 fn merged_table(history: &History) -> String {
     let mut rows = vec![["FROM", "HELD", "END", "NAME", "HOLDER", ""].map(str::to_owned)];
     for ended in &history.ended {
@@ -158,9 +161,10 @@ fn merged_table(history: &History) -> String {
     format::table(&rows)
 }
 
-/// Such as `41 succeeded, 3 went wrong, 1 running`. A holder that has expired has gone wrong, even
-/// if nobody has taken over yet. The plain holds of keys are left out, or a pause that has run out
-/// would count as a failure of its job.
+/// Formats a summary such as `41 succeeded, 3 went wrong, 1 running`.
+///
+/// An expired holder counts as "went wrong" even before a takeover. Plain holds of keys aren't
+/// counted, or a pause that expired would count as a failure of the paused job.
 fn totals(history: &History) -> String {
     let ended = || history.ended.iter().filter(|it| it.hold.counts_for(it.kind));
     let current = || history.current.iter().filter(|it| it.holder.counts_for(it.kind));
@@ -185,9 +189,9 @@ fn describe_gap(gap: &Gap) -> String {
     }
 }
 
-/// The row of a hold that has ended. `which` is its token, or the name of its lock.
+/// Builds the row for a past hold. `which` is its token or its lock's name.
 fn past_row(past: &PastHolder, kind: Kind, which: String) -> [String; 6] {
-    // The two times may come from the clocks of different hosts, so the end can precede the start.
+    // The two timestamps may come from different hosts' clocks, so the end can precede the start.
     let length = past.to.duration_since(past.from).unwrap_or_default();
     let may_have_died = matches!(past.ended, EndReason::Expired | EndReason::Broken);
     let by = past.by.as_ref().map(|by| format!("by {by}"));
@@ -201,7 +205,7 @@ fn past_row(past: &PastHolder, kind: Kind, which: String) -> [String; 6] {
     ]
 }
 
-/// As [`past_row`], for a hold that has no end yet. That column shows the `state` of the lock.
+/// Like [`past_row`], but for a current hold. The `END` column shows the lock's `state` instead.
 fn current_row(current: &HolderInfo, kind: Kind, state: LockState, which: String) -> [String; 6] {
     [
         format::rfc3339(current.acquired_at),
@@ -213,26 +217,28 @@ fn current_row(current: &HolderInfo, kind: Kind, state: LockState, which: String
     ]
 }
 
-/// The length of a hold. The history only has the time at which a dead holder was removed, which can be
-/// long after its death, so for that we write an upper limit such as `<59s`.
+/// Formats the duration of a hold.
+///
+/// If the holder may have died, this is an upper bound such as `<59s`. The history only records
+/// when a dead holder was removed, which can be long after it died.
 fn held(length: Duration, may_have_died: bool) -> String {
     if may_have_died {
-        // Fractions of a second are dropped, which would put the limit below the length.
+        // Add a second, because `format::duration` rounds down and the bound would be too low.
         format!("<{}", format::duration(length + Duration::from_secs(1)))
     } else {
         format::duration(length)
     }
 }
 
-/// In parentheses, those `details` that there are, such as a current holder's note, or who has ended a
-/// past hold and why. Without any, we leave out the empty `()`.
+/// Joins the `details` that are present and wraps them in parentheses, or returns an empty string
+/// if there are none. Examples are a current holder's note, or who ended a past hold and why.
 fn remarks(details: &[Option<String>]) -> String {
     let details: Vec<&str> = details.iter().flatten().map(String::as_str).collect();
     if details.is_empty() { String::new() } else { format!("({})", details.join(": ")) }
 }
 
-/// The fields of `show --json` that concern the history. We take them from that object, so that
-/// both commands have the same format.
+/// Returns the history-related fields of `show --json`. Copying them from that object keeps the two
+/// commands' formats identical.
 fn json(info: &LockInfo) -> Result<Value, CliError> {
     let whole = serde_json::to_value(info)
         .map_err(|error| CliError::new(exit::INTERNAL, error.to_string()))?;

@@ -1,7 +1,7 @@
-//! `leaselock init`: creates the directory of a store.
+//! `leaselock init`: creates a store's directory.
 //!
-//! Other commands refuse a missing directory. It may belong to a share that is not mounted, and if
-//! they created it, this host would lock in a place that no other host sees.
+//! Other commands fail if the directory is missing, because it may be on a share that isn't
+//! mounted. If they created it, this host would keep its locks where no other host could see them.
 
 use leaselock::Store;
 
@@ -10,19 +10,20 @@ use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::stdout;
 
-/// Creates the directory of each configured store, and prints its URL. A bucket among them is an
-/// error of usage, but the directories before it stay.
+/// Creates the directory of each configured store, and prints its URL.
+///
+/// A bucket URL is a usage error, but any directories created before reaching it are kept.
 pub(crate) async fn init(global: &GlobalArgs) -> Result<u8, CliError> {
     let urls = global.stores();
 
-    // No option, variable or file names a store, so the default one below the user's home is meant.
-    // Opening it creates its directory, which the loop below would not do.
+    // No store is configured, so use the default one under the user's home. The loop below wouldn't
+    // create its directory, but opening it does.
     if urls.is_empty() {
         open::open(global).await?;
     }
     for url in urls {
-        // Only the store of a directory can create itself, by the option below. For a bucket we say
-        // so, or the user would not learn that it has to be created elsewhere.
+        // The `create` option only works for directory stores. Fail for a bucket, so that the user
+        // learns that it has to be created some other way.
         if !url.starts_with("file:") {
             return Err(CliError::new(exit::USAGE, "`init` creates only directories")
                 .hint("create a bucket or container with your cloud provider's tools"));

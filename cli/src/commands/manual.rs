@@ -1,4 +1,4 @@
-//! `leaselock completions` and `leaselock man`, generated from the command line's definition.
+//! `leaselock completions` and `leaselock man`, both generated from the clap definitions.
 
 use std::io;
 
@@ -10,8 +10,10 @@ use crate::args::{Cli, CompletionsArgs, ManualArgs};
 use crate::output::exit::{self, CliError};
 use crate::output::stdout;
 
-/// Prints the script that lets the given shell complete our arguments. We generate it into a
-/// buffer, because `generate` panics if a write fails, as it does on a closed pipe.
+/// Prints the completion script for the given shell.
+///
+/// We generate it into a buffer because `generate` panics if a write fails, for example on a closed
+/// pipe.
 pub(crate) fn completions(args: &CompletionsArgs) -> Result<u8, CliError> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "leaselock", &mut script);
@@ -19,7 +21,7 @@ pub(crate) fn completions(args: &CompletionsArgs) -> Result<u8, CliError> {
     Ok(0)
 }
 
-/// Prints the manual page of `leaselock`, or of a subcommand such as `run`, as roff.
+/// Prints the man page for `leaselock`, or for a subcommand such as `run`, in roff format.
 pub(crate) fn manual(args: &ManualArgs) -> Result<u8, CliError> {
     let mut page = Cli::command();
     // Adds the global options and the full name to each subcommand.
@@ -38,13 +40,14 @@ pub(crate) fn manual(args: &ManualArgs) -> Result<u8, CliError> {
 }
 
 fn render(page: Command) -> io::Result<Vec<u8>> {
-    // clap_mangen would print no text for an option of one paragraph that `-h` leaves out.
+    // Otherwise clap_mangen prints no text for a single-paragraph option that is hidden from `-h`.
     let page = page.mut_args(|option| option.hide_short_help(false));
     let man = Man::new(page.clone());
 
     let mut text = Vec::new();
     man.render_title(&mut text)?;
-    // Otherwise `man` would hyphenate the names of variables, and stretch the lines around them.
+    // Turn off hyphenation and justification, or `man` would split variable names and stretch the
+    // surrounding lines.
     Roff::new().control("nh", []).control("ad", ["l"]).to_writer(&mut text)?;
     man.render_name_section(&mut text)?;
     man.render_synopsis_section(&mut text)?;
@@ -62,15 +65,16 @@ fn render(page: Command) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Makes a section of each heading in the text that follows the options. clap_mangen would put all
-/// of it under "EXTRA", where `man` breaks the lines of its tables.
+/// Converts the help text that follows the options into one section per heading.
+///
+/// clap_mangen would put it all under "EXTRA", where `man` rewraps the lines of its tables.
 fn sections(text: &str) -> Roff {
     let mut roff = Roff::new();
     for line in text.lines() {
         match line.strip_suffix(':') {
             Some(heading) if !line.starts_with(' ') => {
                 roff.control("SH", [heading.to_uppercase().as_str()]);
-                // The lines are already filled and indented for 80 columns.
+                // The text is already wrapped and indented for 80 columns.
                 roff.control("nf", []).control("in", ["0"]);
             }
             _ => {

@@ -1,8 +1,9 @@
-//! One module for each subcommand, and [`batches`] for what several of them know about `each`.
-//! `main` calls exactly one of them, which returns the exit code.
+//! The subcommands, one per module. `main` calls exactly one of them, which returns the exit code.
+//! [`batches`] contains shared helpers for working with `each` batches.
 //!
-//! All of them run in the process that the user started. When `run` and `elect` fork, that process
-//! becomes the supervisor, and its copy the watchdog. `each` first forks its workers.
+//! Every subcommand runs in the process that the user started. When `run` or `elect` forks, that
+//! process becomes the supervisor and the forked copy becomes the watchdog. `each` forks its
+//! workers first.
 
 mod batches;
 pub(crate) mod break_lock;

@@ -1,7 +1,8 @@
-//! `leaselock prune`: deletes old records, and reports what it has kept and why.
+//! `leaselock prune`: deletes old records, and reports what it kept and why.
 //!
-//! The library decides what may go. We show its progress, and print its counts however the run
-//! ends, because an operator needs to know what an interrupted or failed run has already deleted.
+//! The library decides what can be deleted, and we show its progress. We print its counts however
+//! the run ends, because an operator needs to know what an interrupted or failed run has already
+//! deleted.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,12 +18,12 @@ use crate::output::spinner::{DELAY, Spinner, TICK};
 use crate::output::stdout;
 use crate::sys::signals::{self, Signals};
 
-/// The time between two lines of progress if stderr is no terminal. A run can take an hour, and
-/// whoever reads the log of a job should see that it is alive.
+/// Interval between progress lines when stderr isn't a terminal. A run can take an hour, and the
+/// job's log should show that it's still alive.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Prunes the store and prints the report. The exit code is 0 only if the run has dealt with every
-/// object, so that a script does not take a partial run for a complete one.
+/// Prunes the store and prints the report. The exit code is 0 only if every object was handled, so
+/// that a script doesn't mistake a partial run for a complete one.
 pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, CliError> {
     let mut signals = Signals::listen()?;
     let store = open::open(global).await?;
@@ -35,7 +36,8 @@ pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, C
         .crashes(args.also.contains(&Also::Crashes))
         .dry_run(args.dry_run);
 
-    // A signal simply drops the run. That is safe, because each delete in flight has its condition.
+    // On a signal we just drop the future. That's safe because every in-flight delete is
+    // conditional.
     let ended = tokio::select! {
         biased;
         ended = store.prune(prefix, &options) => {
@@ -46,7 +48,8 @@ pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, C
     };
 
     let report = progress.report();
-    // After an early failure, "deleted nothing, kept nothing" would read as if the store were empty.
+    // After an early failure, "deleted nothing, kept nothing" would suggest that the store is
+    // empty.
     let has_news = ended.is_ok() || objects_seen(&report) > 0;
     if args.json {
         stdout::print_json(&report)?;
@@ -72,7 +75,7 @@ fn interruption(signal: i32) -> CliError {
         .hint("this is harmless; run the command again to delete the rest")
 }
 
-/// Shows the counts on stderr until the future is dropped, which also erases the spinner.
+/// Shows the counts on stderr until the future is dropped. Dropping it also erases the spinner.
 async fn show_progress(progress: &PruneProgress) -> Infallible {
     let mut spinner = Spinner::default();
     clock::sleep(DELAY).await;
@@ -80,7 +83,7 @@ async fn show_progress(progress: &PruneProgress) -> Infallible {
         clock::sleep(TICK).await;
     }
 
-    // There is no terminal, or we have been moved to its background.
+    // There's no terminal, or we've been moved to the background, so fall back to log lines.
     loop {
         clock::sleep(LOG_INTERVAL).await;
         format::print_status(&progress_line(&progress.report()));
@@ -99,7 +102,7 @@ fn objects_seen(report: &PruneReport) -> u64 {
     report.total_deleted() + report.total_kept() + report.unknown
 }
 
-/// The report for people: the totals, each with a line for every kind or reason.
+/// Formats the human-readable report: each total, followed by a breakdown by kind or reason.
 fn lines(report: &PruneReport, older_than: Duration) -> Vec<String> {
     let width = objects_seen(report).to_string().len();
     let row = |count: u64, text: &str| format!("  {count:>width$}  {text}");
@@ -130,12 +133,12 @@ fn kind_text(kind: PrunedKind) -> &'static str {
         PrunedKind::Once => "--once keys",
         PrunedKind::Ticket => "tickets of dead waiters",
         PrunedKind::Scratch => "scratch objects",
-        // A kind of a later version of the library.
+        // A kind added in a later version of the library.
         other => other.as_str(),
     }
 }
 
-/// Why objects were kept, and what would delete them if the user can do anything about it.
+/// Explains why objects were kept and, if the user can do anything about it, how to delete them.
 fn reason_text(reason: KeptReason, older_than: Duration) -> String {
     let text = match reason {
         KeptReason::Recent => {
@@ -151,7 +154,7 @@ fn reason_text(reason: KeptReason, older_than: Duration) -> String {
         KeptReason::NoTime => "age unknown, as the store's timestamps are missing or inconsistent",
         KeptReason::Unreadable => "unreadable, or written by a newer version of leaselock",
         KeptReason::UnfitStore => "old, but this store cannot delete safely",
-        // A reason of a later version of the library.
+        // A reason added in a later version of the library.
         other => other.as_str(),
     };
     text.to_owned()

@@ -1,4 +1,4 @@
-//! `leaselock resize`: changes the limit of a semaphore while it is in use.
+//! `leaselock resize`: changes a semaphore's limit while it's in use.
 
 use leaselock::ErrorKind;
 
@@ -7,12 +7,13 @@ use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::stdout;
 
-/// Changes the limit from whatever it is now, and says what it was.
+/// Sets the new limit, whatever the current one is, and prints the previous value.
 pub(crate) async fn resize(global: &GlobalArgs, args: &ResizeArgs) -> Result<u8, CliError> {
     let ResizeArgs { lock, limit } = args;
     let store = open::open(global).await?;
 
-    // If the name has no limit, it is no semaphore, and the library's error says what it is.
+    // A record without a limit isn't a semaphore. Carry on, and let the library's error say what it
+    // is.
     let before = store.lock(lock).inspect().await?.limit.unwrap_or(*limit);
     if let Err(error) = store.semaphore(lock, before).resize(*limit).await {
         return Err(match error.kind() {

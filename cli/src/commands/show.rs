@@ -1,8 +1,8 @@
-//! `leaselock show`: prints everything that the record and the queue of one lock or key say, and
-//! counts the items of a batch.
+//! `leaselock show`: prints everything in the record and queue of one lock or key, or counts the
+//! items of a batch.
 //!
-//! `break` and `forget` show the same [`lines`] before they ask for confirmation. Any client of the
-//! store can write the texts in a record, so they all pass through [`format::printable`].
+//! `break` and `forget` show the same [`lines`] before asking for confirmation. Any client of the
+//! store can write the strings in a record, so they all go through [`format::printable`].
 
 use std::time::SystemTime;
 
@@ -24,7 +24,8 @@ use crate::output::format::{self, field, time_and_age};
 use crate::output::read_progress::ReadProgress;
 use crate::output::stdout;
 
-/// The output of `--json`. A lock and a batch can have the same name, but they have no field in common.
+/// The `--json` output. A lock and a batch can share a name, but have no fields in common, so both
+/// can be flattened into one object.
 #[derive(Default, Serialize)]
 struct Shown {
     #[serde(flatten)]
@@ -35,8 +36,7 @@ struct Shown {
     batch: Option<BatchInfo>,
 }
 
-/// Prints the record. A lock that is absent or unreadable is shown as such, and the exit code is
-/// still 0.
+/// Prints the record. An absent or unreadable lock is shown as such, and the exit code is still 0.
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let shown = read(global, &store, &args.lock).await?;
@@ -61,7 +61,7 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
     Ok(0)
 }
 
-/// Reads all that has this name.
+/// Reads the record and the batch called `name`, whichever exist.
 async fn read(global: &GlobalArgs, store: &Store, name: &str) -> Result<Shown, CliError> {
     let progress = ReadProgress::new(store, "records", global.quiet);
     let mut shown = Shown::default();
@@ -78,7 +78,8 @@ async fn read(global: &GlobalArgs, store: &Store, name: &str) -> Result<Shown, C
     Ok(shown)
 }
 
-/// What `--keep-stderr` has stored. An error is only a warning, because the record is worth showing alone.
+/// Reads the output stored by `--keep-stderr`. An error only causes a warning, because the record
+/// is still worth showing.
 async fn output_of_last_failure(store: &Store, info: &LockInfo) -> Option<String> {
     let token = info.last_failure()?.token;
     store.output(&info.name).read(token).await.unwrap_or_else(|error| {
@@ -88,7 +89,7 @@ async fn output_of_last_failure(store: &Store, info: &LockInfo) -> Option<String
     })
 }
 
-/// The last failure with its `output`, which the library has made safe to print.
+/// Formats the last failure and its `output`, which the library has already made safe to print.
 fn failure_lines(failure: &PastHolder, output: &str) -> Vec<String> {
     let heading = format!(
         "last failure  {} on {}, after {}: {}",
@@ -102,11 +103,12 @@ fn failure_lines(failure: &PastHolder, output: &str) -> Vec<String> {
     lines
 }
 
-/// The whole record, for people. A part that the record lacks gets no line, or a simple lock would
-/// be shown with a screen of empty fields. `problem` says why a record is unreadable, and `success`
-/// is that of a key.
+/// Formats the whole record for display.
+///
+/// Missing parts are omitted, so that a simple lock doesn't fill the screen with empty fields. The
+/// `problem` field says why a record is unreadable, and `success` describes a key's success.
 pub(super) fn lines(info: &LockInfo) -> Vec<String> {
-    // A record that is absent or unreadable has no kind.
+    // An absent or unreadable record has no kind.
     let kind = info.kind.unwrap_or(Kind::Lock);
 
     let mut lines = vec![field(kind.as_str(), &format::printable(&info.name))];
@@ -147,11 +149,13 @@ pub(super) fn lines(info: &LockInfo) -> Vec<String> {
     lines
 }
 
-/// The latest period in which a key of `--once-per` was called. We say if it is over, or the state
-/// `succeeded` would look healthy for a job that nothing starts any more.
+/// Formats the latest period in which a `--once-per` key was called.
+///
+/// If the period is over, we say so. Otherwise a job that is no longer being started would look
+/// healthy, since its state is still `succeeded`.
 fn period_lines(period: &PeriodInfo) -> Vec<String> {
-    // People copy the start into the prefix of a batch, where another spelling than that of
-    // `LEASELOCK_PERIOD` would run all items again.
+    // Format the start exactly as in `LEASELOCK_PERIOD`. Users copy it into a batch's prefix, where
+    // a different spelling would run all the items again.
     let (start, mut end) = match Period::from_record(period) {
         Some(recorded) => (recorded.start_text(), recorded.end_text()),
         None => (spell_firing(period, period.start), spell_firing(period, period.end)),
@@ -170,24 +174,25 @@ fn period_lines(period: &PeriodInfo) -> Vec<String> {
     lines
 }
 
-/// The start or end of a period whose record has no offsets, by this host's rules for its zone.
+/// Formats a period's start or end when the record has no UTC offsets, using this host's rules for
+/// the time zone.
 fn spell_firing(period: &PeriodInfo, time: SystemTime) -> String {
     match Schedule::from_record(&period.schedule).and_then(|schedule| schedule.period_at(time)) {
         Ok(next) if next.start() == time => next.start_text(),
-        // This host does not know the zone, or has other rules for it.
+        // This host doesn't know the time zone, or has different rules for it.
         _ => format!("{} (not in the job's time zone)", format::rfc3339(time)),
     }
 }
 
-/// The block about one holder. It ends with the time that is left of the lease, unless this entry
-/// alone cannot tell that.
+/// Formats the block for one holder. It ends with the time left on the lease, if that can be worked
+/// out from the entry alone.
 fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     let mut lines = vec![field("holder", &format::owner(&holder.owner))];
     if let Some(note) = &holder.owner.note {
         lines.push(field("  note", &format::printable(note)));
     }
-    // An operator has broken this lease. Without the line, the holder would look healthy, and the
-    // break as if it had failed.
+    // An operator has broken this lease. Without this line the holder would look healthy, as if the
+    // break had failed.
     if holder.broken {
         lines.push(field(
             "  broken",
@@ -198,8 +203,8 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     lines.push(field("  id", &holder.id.to_string()));
     lines.push(field("  token", &holder.token.to_string()));
     match kind {
-        // Only these kinds let a holder choose its mode or its permits. For the others, the lines
-        // would say nothing.
+        // Only these kinds let a holder choose its mode or permits, so the lines would be
+        // meaningless for the rest.
         Kind::RwLock => lines.push(field("  mode", holder.mode.as_str())),
         Kind::Semaphore => lines.push(field("  permits", &holder.permits.to_string())),
         _ => {}
@@ -208,8 +213,8 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
 
     let ttl = field("  ttl", &humantime::format_duration(holder.ttl).to_string());
     if let Some(ticket) = holder.ticket {
-        // It is the ticket that is renewed, in a record that we have not read. The times in this
-        // entry are those of the acquisition, so a healthy holder would seem to have no time left.
+        // Renewals go to the ticket, which we haven't read. The entry's timestamps date from the
+        // acquisition, so they would make a healthy holder seem to have no time left.
         lines.extend([field("  ticket", &ticket.to_string()), ttl]);
         return lines;
     }
@@ -219,8 +224,8 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     lines
 }
 
-/// One place in the queue. As for a holder, the mode or the permits appear only for the kind that
-/// lets a waiter choose them.
+/// Formats one waiter in the queue. As with holders, the mode or permits are shown only for the
+/// kind of lock that lets a waiter choose them.
 fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
     let what = match kind {
         Kind::RwLock => format!(", {}", waiter.mode.as_str()),
@@ -237,15 +242,17 @@ fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
     format::fold(&line, "  1  ".len(), format::stdout_width())
 }
 
-/// The success of a key of `--once`. Its retention is how long it keeps the work from running
-/// again. Without one, that lasts until the next period, or until someone uses `forget`.
+/// Formats a `--once` key's success.
+///
+/// The retention is how long the success prevents the work from running again. With no retention,
+/// it does so until the next period or until someone runs `forget`.
 fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
     let kept = match done.retention {
         Some(retention) => format::exact_duration(retention),
         None if has_period => "for its period".to_owned(),
         None => "forever".to_owned(),
     };
-    // A success is recorded even if its result could not be stored, and then says why.
+    // If the result couldn't be stored, the success is still recorded, along with the reason.
     let result = match &done.result {
         Some(result) => result.to_json(),
         None => format!("missing: {}", done.result_missing.as_deref().unwrap_or_default()),
@@ -259,7 +266,7 @@ fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
     ]
 }
 
-/// The table of `history` without the current holders, indented below its title.
+/// Formats the `history` table without the current holders, indented under a title.
 fn history_lines(info: &LockInfo) -> Vec<String> {
     let mut rows = history::past_rows(info);
     if rows.is_empty() {

@@ -1,9 +1,9 @@
-//! Reads the configuration file: the one that `--config` names, or else the user's own.
+//! Reads the config file: the one named by `--config`, or else the user's own.
 //!
-//! The file is TOML. Its top level has settings for all runs, and each table `[profile.NAME]` has
-//! settings that apply on top of those if `--profile` chooses it.
+//! The file is TOML. Top-level settings apply to every run. A `[profile.NAME]` table overrides them
+//! when it's selected with `--profile`.
 //!
-//! Errors name the line, but never quote the value of a store, of a store option or of an unknown
+//! Errors give the line number, but never quote the value of a store, a store option or an unknown
 //! key, because these may be secrets.
 
 use std::collections::BTreeMap;
@@ -22,12 +22,12 @@ use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 use crate::sys::owned_file::{self, OpenError};
 
-/// In bytes. Without a limit, a wrong path such as `/dev/zero` would fill our memory.
+/// Maximum file size in bytes, so that a wrong path such as `/dev/zero` can't exhaust our memory.
 const MAX_SIZE: u64 = 64 * 1024;
 
 type Value<'text> = Spanned<DeValue<'text>>;
 
-/// All settings of a file.
+/// All the settings in a file.
 #[derive(Default)]
 struct Contents {
     top_level: Vec<Setting>,
@@ -35,26 +35,26 @@ struct Contents {
 }
 
 impl Contents {
-    /// Whether any value has a secret. Whoever can read the file sees all of its profiles, so even
-    /// those that are not chosen count for the warning about its mode.
+    /// Whether any value contains a secret, for the warning about file permissions. Unselected
+    /// profiles count too, since anyone who can read the file can see them.
     fn has_secrets(&self) -> bool {
         let mut all = self.top_level.iter().chain(self.profiles.values().flatten());
         all.any(Setting::has_secret)
     }
 }
 
-/// The settings at the top level of the file, followed by those of the chosen profile.
+/// Returns the file's top-level settings, followed by those of the selected profile.
 ///
 /// # Errors
-/// The file is unreadable, untrusted or invalid, or it lacks the profile. If we carried on without
-/// it, we might lock in another store than everyone else.
+/// Fails if the file is unreadable, untrusted or invalid, or doesn't contain the profile. If we
+/// carried on regardless, we might lock in a different store from everyone else.
 pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     let mut contents = Contents::default();
     let file = ConfigFile::read(global)?;
     if let Some(file) = &file {
         contents = file.parse()?;
-        // A file without secrets may well be public, so it gets no warning. We only warn, because
-        // the settings are valid all the same.
+        // A file without secrets can safely be readable by all. Even with secrets we only warn,
+        // because the settings are still valid.
         if file.is_readable_by_others && contents.has_secrets() {
             let name = &file.name;
             format::print_status(&format!("warning: other users can read the secrets in {name}"));
@@ -63,10 +63,10 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     }
 
     let Contents { top_level: mut settings, mut profiles } = contents;
-    // An empty name chooses no profile, so `--profile ''` can undo the variable.
+    // An empty name selects no profile, so `--profile ''` can override the environment variable.
     if let Some(name) = global.profile.as_ref().filter(|name| !name.is_empty()) {
-        // Without the profile that the user has asked for, we might lock in another store. That is
-        // an error even if there is no file at all.
+        // Without the requested profile we might lock in the wrong store, so fail, even if there's
+        // no config file at all.
         let Some(profile) = profiles.remove(name) else {
             let others: Vec<_> = profiles.into_keys().collect();
             return Err(unknown_profile(name, &others, file.as_ref(), global));
@@ -76,8 +76,10 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     Ok(settings)
 }
 
-/// The error for a profile that `file` lacks, where `others` are the profiles that it has. The command `aws`
-/// has the same option, so we say which file we mean.
+/// Builds the error for a profile that isn't in `file`. `others` are the profiles that the file
+/// does have.
+///
+/// The `aws` CLI also has a `--profile` option, so the message says which file we mean.
 fn unknown_profile(
     name: &str,
     others: &[String],
@@ -100,48 +102,48 @@ fn unknown_profile(
     CliError::new(exit::CONFIGURATION, format::printable(&message)).hint(format::printable(&hint))
 }
 
-/// The path of the user's own file, below `XDG_CONFIG_HOME` or `~/.config`, and on Windows below
-/// `APPDATA`. It need not exist.
+/// Returns the path of the user's own config file, which may not exist. It's under
+/// `XDG_CONFIG_HOME` or `~/.config`, or under `APPDATA` on Windows.
 ///
-/// `None` if the home is unknown, and we then read no file. A relative `HOME` gives none either,
-/// because it would lead into the current directory, whose files may come from anyone.
+/// Returns `None`, so that no file is read, if the home directory is unknown or `HOME` is relative.
+/// A relative path would resolve against the current directory, whose files could come from anyone.
 fn user_path() -> Option<PathBuf> {
     let base = etcetera::choose_base_strategy().ok()?;
     Some(base.config_dir().join("leaselock/leaselock.toml")).filter(|path| path.is_absolute())
 }
 
 struct ConfigFile {
-    /// The path, for messages.
+    /// The path, for use in messages.
     name: String,
     text: String,
     is_readable_by_others: bool,
 }
 
 impl ConfigFile {
-    /// Returns `None` for `--config ''`, and if the user has no file of their own. A file that
-    /// `--config` names must exist.
+    /// Reads the config file. Returns `None` for `--config ''`, or if the user has no file of their
+    /// own. A file named by `--config` must exist.
     fn read(global: &GlobalArgs) -> Result<Option<Self>, CliError> {
         let path = global.config.as_ref().map(PathBuf::from).or_else(user_path);
         let Some(path) = path.filter(|path| path != Path::new("")) else { return Ok(None) };
         let name = format::printable(&path.to_string_lossy());
         let unreadable = |error| {
-            // The settings themselves, with their secrets, may have been given in place of the path.
+            // The user may have passed settings, including secrets, instead of a path.
             let shown = if name.contains('=') { redact::HIDDEN } else { name.as_str() };
             CliError::new(exit::CONFIGURATION, format!("cannot read {shown}: {error}"))
                 .hint("pass another file with --config, or '' for none")
         };
         let opened = match global.config {
-            // The user trusts a file by naming it, in `--config` or in `LEASELOCK_CONFIG`.
+            // Naming a file in `--config` or `LEASELOCK_CONFIG` means that the user trusts it.
             Some(_) => File::open(&path).map_err(OpenError::Unreadable),
-            // Nobody has named this file, and `sudo` may have left `HOME` pointing at its caller's.
-            // So `owned_file` refuses it unless it belongs to root or to us, and also if
-            // every user may write to it. Another user's settings could choose our store, or make
-            // root read and send files that they may not read themselves.
+            // The user didn't name this file, and under `sudo`, `HOME` may still be the caller's.
+            // `owned_file` therefore rejects it if it's world-writable, or owned by anyone but us
+            // or root. Otherwise another user could choose our store, or make root read and send
+            // files that this user can't read.
             None => owned_file::open_own_or_roots(&path),
         };
         let file = match opened {
             Ok(file) => file,
-            // Only the user's own file gets here. A missing `--config` is `Unreadable`.
+            // This only happens for the user's own file. A missing `--config` file is `Unreadable`.
             Err(OpenError::Absent) => return Ok(None),
             Err(OpenError::Unreadable(error)) => return Err(unreadable(error)),
             Err(OpenError::Untrusted(fault)) => {
@@ -153,29 +155,29 @@ impl ConfigFile {
             }
         };
 
-        // We read one byte more than allowed, to tell a file that is too large from one that fits.
+        // Read one byte past the limit, to detect a file that is too large.
         let metadata = file.metadata().map_err(unreadable)?;
         let text = io::read_to_string(file.take(MAX_SIZE + 1)).map_err(unreadable)?;
         if text.len() as u64 > MAX_SIZE {
             return Err(unreadable(io::Error::other("it is larger than 64 KiB")));
         }
 
-        // The mode of a pipe, as in `--config <(…)`, says nothing about who sees its content.
+        // A pipe's mode, as in `--config <(…)`, says nothing about who can see its contents.
         let is_readable_by_others =
             metadata.is_file() && owned_file::is_readable_by_others(&metadata);
         Ok(Some(Self { name, text, is_readable_by_others }))
     }
 
-    /// Validates the whole file, including the profiles that are not chosen. A mistake then shows
-    /// at once, and not on the day when someone first needs that profile.
+    /// Parses and validates the whole file, including unselected profiles, so that a mistake shows
+    /// up immediately rather than when the profile is first needed.
     fn parse(&self) -> Result<Contents, CliError> {
         let mut top = DeTable::parse(&self.text).map(Spanned::into_inner).map_err(|error| {
             let message = format!("invalid TOML: {}", error.message());
             self.error_at(error.span().unwrap_or_default(), &message).hint("see https://toml.io")
         })?;
         let mut profiles = BTreeMap::new();
-        // We take the profiles out, or `settings` would refuse `profile` as an unknown key. For the
-        // same reason a profile cannot have profiles of its own.
+        // Remove the profiles first, or `settings` would reject `profile` as an unknown key. That
+        // same check prevents nested profiles.
         if let Some(all) = top.remove("profile") {
             for (name, profile) in self.table(&all, "[profile.ci]")? {
                 let settings = self.settings(self.table(profile, "[profile.ci]")?)?;
@@ -185,8 +187,8 @@ impl ConfigFile {
         Ok(Contents { top_level: self.settings(&top)?, profiles })
     }
 
-    /// The settings of the top level or of one profile. An unknown key is an error, because a
-    /// misspelt `store` would otherwise send us to the default store.
+    /// Parses the settings at the top level or in one profile. An unknown key is an error, because
+    /// otherwise misspelling `store` would select the default store.
     fn settings(&self, table: &DeTable<'_>) -> Result<Vec<Setting>, CliError> {
         let mut settings = Vec::new();
         for (name, value) in table {
@@ -196,17 +198,17 @@ impl ConfigFile {
                     .hint(format!("keys are {keys}, and tables [profile.NAME]"))
             })?;
             match (key.name, value.get_ref()) {
-                // Each option is a setting of its own, so that a later source can replace one and
-                // keep the others.
+                // Each store option is a separate setting, so that a later source can override one
+                // and keep the rest.
                 (STORE_OPTIONS, _) => {
                     for (option, value) in self.table(value, "[store-options]")? {
                         let text = format!("{}={}", option.get_ref(), self.text(value)?);
                         settings.push(self.setting(key, &text, value)?);
                     }
                 }
-                // A list is a quorum. It is one setting with a URL on each line, so that it is
-                // never a mix of sources. An empty list would silently mean the default store, so
-                // it goes on to the next arm, which refuses it.
+                // A list is a quorum. We keep it as a single setting with one URL per line, so that
+                // a quorum never mixes sources. An empty list would silently select the default
+                // store, so it falls through to the next arm, which rejects it.
                 (STORE, DeValue::Array(urls)) if !urls.is_empty() => {
                     let urls: Result<Vec<_>, _> = urls.iter().map(|url| self.url(url)).collect();
                     settings.push(self.setting(key, &urls?.join("\n"), value)?);
@@ -218,15 +220,15 @@ impl ConfigFile {
         Ok(settings)
     }
 
-    /// Validates `text` as the value of `key`. The setting, or else the error, names the line of
-    /// `at`, so that the user can find it.
+    /// Validates `text` as the value of `key`. The resulting setting or error carries the line
+    /// number of `at`, so that the user can find it.
     fn setting(&self, key: &Key, text: &str, at: &Value<'_>) -> Result<Setting, CliError> {
         key.setting(text, Origin::File(self.location(at.span())))
             .map_err(|expected| self.error_at(at.span(), &format!("{} = {expected}", key.name)))
     }
 
-    /// A value as the text that a variable or an option would have. Other types, such as a float or
-    /// a list, have no such text.
+    /// Converts a value to the text that an environment variable or option would contain. Fails for
+    /// other types, such as floats and lists.
     fn text(&self, value: &Value<'_>) -> Result<String, CliError> {
         match value.get_ref() {
             DeValue::String(text) => Ok(text.to_string()),
@@ -236,15 +238,15 @@ impl ConfigFile {
         }
     }
 
-    /// The URL of a store. We refuse an empty one, which would silently mean the default store. A
-    /// value that is no string, such as an empty list or a number, gets the same error.
+    /// Extracts a store URL. Rejects an empty string, which would silently select the default
+    /// store. Non-strings, such as an empty list or a number, get the same error.
     fn url<'a>(&self, value: &'a Value<'_>) -> Result<&'a str, CliError> {
         let url = value.get_ref().as_str().filter(|url| !url.trim().is_empty());
         url.ok_or_else(|| self.error_at(value.span(), "store must be a URL or an array of URLs"))
     }
 
-    /// `value` as a table. If it is none, as in `profile = "ci"`, the error shows `example` as the
-    /// right way to write it.
+    /// Returns `value` as a table. If it isn't one, as in `profile = "ci"`, the error shows
+    /// `example` as the correct syntax.
     fn table<'a>(&self, value: &'a Value<'_>, example: &str) -> Result<&'a DeTable<'a>, CliError> {
         let wrong = || self.error_at(value.span(), &format!("expected a table such as {example}"));
         value.get_ref().as_table().ok_or_else(wrong)
@@ -254,8 +256,7 @@ impl ConfigFile {
         CliError::new(exit::CONFIGURATION, format!("{}: {message}", self.location(at)))
     }
 
-    /// `PATH:LINE` for a range of bytes in the file. The line is that of the first byte, counted
-    /// from 1.
+    /// Formats a byte range in the file as `PATH:LINE`, using the 1-based line of its first byte.
     fn location(&self, at: Range<usize>) -> String {
         let line = self.text.bytes().take(at.start).filter(|byte| *byte == b'\n').count() + 1;
         format!("{}:{line}", self.name)

@@ -1,8 +1,8 @@
-//! The table of everything that can be configured.
+//! The table of configuration keys.
 //!
-//! A [`Key`] such as `kill-grace` has that name in the file, is the variable
-//! `LEASELOCK_KILL_GRACE`, and is the option `--kill-grace`. Its value is the same text in all
-//! three, so one function validates it. A [`Setting`] is such a text together with its [`Origin`].
+//! Each [`Key`] can be set in three ways: for example, as `kill-grace` in the file, as the variable
+//! `LEASELOCK_KILL_GRACE`, or as the option `--kill-grace`. The value has the same syntax in all
+//! three, so a single function validates it. A [`Setting`] is a value together with its [`Origin`].
 
 use std::fmt;
 
@@ -11,13 +11,13 @@ use clap::ValueEnum;
 use crate::args::{self, OnLost, store_options};
 use crate::output::redact;
 
-/// The key whose value is URLs, one a line. Several make a quorum.
+/// The key for store URLs, one per line. Multiple URLs form a quorum.
 pub(crate) const STORE: &str = "store";
-/// The key whose values are `KEY=VALUE`. Each of them is a separate setting.
+/// The key for store options, written as `KEY=VALUE`. Each option is a separate setting.
 pub(crate) const STORE_OPTIONS: &str = "store-options";
 
-/// Only what makes sense for all runs has a key. Options that describe one lock (`--limit`) or one
-/// invocation (`-n`, `--json`) stay on the command line.
+/// All configuration keys. An option only gets a key if it makes sense for every run. Those that
+/// describe one lock (`--limit`) or one invocation (`-n`, `--json`) are command-line only.
 pub(crate) const KEYS: [Key; 10] = [
     Key { name: STORE, default: "none", check: |_| Ok(()) },
     Key { name: STORE_OPTIONS, default: "none", check: |_| Ok(()) },
@@ -34,34 +34,33 @@ pub(crate) const KEYS: [Key; 10] = [
 #[derive(Debug)]
 pub(crate) struct Key {
     pub(crate) name: &'static str,
-    /// How `leaselock config` describes the default. It is never parsed.
+    /// How `leaselock config` describes the default. Never parsed.
     pub(crate) default: &'static str,
-    /// Validates a value. The error says what is expected. Keys that take any text accept
-    /// everything here, and so do the store and its options, which the library checks when it opens
-    /// the store.
+    /// Validates a value, and on failure says what was expected. Free-text keys accept anything. So
+    /// do the store and its options, which the library validates when it opens the store.
     check: fn(&str) -> Result<(), String>,
 }
 
 impl Key {
-    /// The name of the environment variable: `LEASELOCK_KILL_GRACE` for `kill-grace`.
+    /// Returns the environment variable's name, such as `LEASELOCK_KILL_GRACE` for `kill-grace`.
     pub(super) fn variable(&self) -> String {
         format!("LEASELOCK_{}", self.name.replace('-', "_").to_ascii_uppercase())
     }
 
-    /// The option of the command line, without its dashes. `--store-option` is singular, because it
-    /// is repeated for each value.
+    /// Returns the command-line option's name, without the leading dashes. `--store-option` is
+    /// singular because it's repeated for each value.
     pub(super) fn option(&self) -> &'static str {
         if self.name == STORE_OPTIONS { "store-option" } else { self.name }
     }
 
-    /// Validates `text`, and makes a setting of it.
+    /// Validates `text` and turns it into a setting.
     ///
     /// # Errors
-    /// Says what is expected. It quotes the value only if `check` refuses it, which never happens
-    /// for the keys that may hold secrets: the store and its options.
+    /// The error says what was expected. It quotes the value only if `check` rejects it, which
+    /// never happens for the keys that may hold secrets (the store and its options).
     pub(super) fn setting(&self, text: &str, origin: Origin) -> Result<Setting, String> {
         (self.check)(text).map_err(|expected| format!("{text:?}: {expected}"))?;
-        // Only a store option has a name of its own within its text.
+        // Only store options have a name embedded in their text.
         if self.name != STORE_OPTIONS {
             return Ok(Setting { key: self.name, option: None, text: text.to_owned(), origin });
         }
@@ -71,18 +70,18 @@ impl Key {
                 let option = Some(name.to_owned());
                 Ok(Setting { key: self.name, option, text: value.to_owned(), origin })
             }
-            // There is no `=`, or no name before it. The text may be a bare secret, so we do not
-            // quote it.
+            // There's no `=`, or no name before it. Don't quote the text, because it may be a bare
+            // secret.
             _ => Err("expected KEY=VALUE".to_owned()),
         }
     }
 }
 
-/// The value of a key or of a store option, with its source.
+/// The value of a key or store option, and where it came from.
 #[derive(Debug)]
 pub(crate) struct Setting {
     pub(crate) key: &'static str,
-    /// The name of the store option, as the user wrote it. `None` for all other keys.
+    /// The store option's name, as the user wrote it. `None` for all other keys.
     pub(super) option: Option<String>,
     /// The value, which may contain secrets. Print [`shown`](Self::shown) instead.
     pub(super) text: String,
@@ -90,19 +89,21 @@ pub(crate) struct Setting {
 }
 
 impl Setting {
-    /// `ttl`, or `store-options.aws_region`. Of two settings with the same name, only one applies.
-    /// So a store option needs its own name in it, or setting the region would discard the
-    /// credentials.
+    /// Returns the setting's name, such as `ttl` or `store-options.aws_region`.
+    ///
+    /// Only one setting with a given name applies, so each store option needs a distinct name.
+    /// Otherwise setting the region would discard the credentials.
     pub(super) fn name(&self) -> String {
         match &self.option {
-            // Stores ignore the case of their options, so `AWS_REGION` from a later source must
-            // replace `aws_region` from an earlier one.
+            // Store options are case-insensitive, so `AWS_REGION` from a later source must override
+            // `aws_region` from an earlier one.
             Some(option) => format!("{}.{}", self.key, option.to_ascii_lowercase()),
             None => self.key.to_owned(),
         }
     }
 
-    /// The [`name`](Self::name), unless that may be a secret which was taken for an option.
+    /// Returns [`name`](Self::name) for display, hiding the option's name if it may really be a
+    /// secret.
     pub(crate) fn shown_name(&self) -> String {
         match &self.option {
             Some(option) if redact::shown_name(option, &self.text) == redact::HIDDEN => {
@@ -112,8 +113,8 @@ impl Setting {
         }
     }
 
-    /// Whether the value is known to have a secret. [`shown`](Self::shown) also hides what merely
-    /// might be one, which is not worth a warning in every run.
+    /// Whether the value is known to contain a secret. [`shown`](Self::shown) also hides values
+    /// that merely might be secrets, but those don't justify a warning on every run.
     pub(super) fn has_secret(&self) -> bool {
         match (self.key, &self.option) {
             (STORE, _) => self.text.lines().any(store_options::url_has_secret),
@@ -122,8 +123,8 @@ impl Setting {
         }
     }
 
-    /// The value without its secrets. Only the URLs of stores and the values of store options can
-    /// have any. A quorum has several URLs, each with its own.
+    /// Returns the value with its secrets redacted. Only store URLs and store options can contain
+    /// secrets. Each URL in a quorum is redacted separately.
     pub(crate) fn shown(&self) -> String {
         match (self.key, &self.option) {
             (STORE, _) => self.text.lines().map(redact::shown_url).collect::<Vec<_>>().join("\n"),
@@ -133,23 +134,24 @@ impl Setting {
     }
 }
 
-/// Where a setting comes from, so that the user can find and change it.
+/// Where a setting came from, so that the user can find and change it.
 #[derive(Debug)]
 pub(crate) enum Origin {
     Option(&'static str),
     Variable(String),
-    /// `PATH:LINE`
+    /// A config file location, as `PATH:LINE`.
     File(String),
 }
 
 impl Origin {
-    /// Whether the user has typed it on the command line. Such a store option goes to every store,
-    /// whatever its provider, and errors need not say where such a store comes from.
+    /// Whether the setting was given on the command line. If so, a store option applies to every
+    /// store regardless of provider, and errors needn't say where the store URL came from.
     pub(super) fn is_option(&self) -> bool {
         matches!(self, Self::Option(_))
     }
 
-    /// The origin as a text that a nested command can compare with its own, from any directory.
+    /// Formats the origin with an absolute path, so that a nested command can compare it with its
+    /// own from any working directory.
     pub(super) fn absolute(&self) -> String {
         match self {
             Self::File(place) => match std::path::absolute(place) {
@@ -170,8 +172,10 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Parses the value of a switch such as `no-check`, in any case of letters. Other text is an error
-/// and not "off", or a typing error in `require-store` would silently turn that protection off.
+/// Parses the value of a switch such as `no-check`, ignoring case.
+///
+/// Unrecognised text is an error rather than "off", so that a typo in `require-store` can't
+/// silently disable that protection.
 pub(super) fn parse_switch(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
@@ -180,19 +184,19 @@ pub(super) fn parse_switch(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses what happens to the child after a loss of the lease. It takes the same words as
-/// `--on-lost`, in lower case only.
+/// Parses an `--on-lost` value, which says what happens to the child when the lease is lost. Only
+/// lower case is accepted.
 pub(super) fn parse_on_lost(text: &str) -> Result<OnLost, String> {
     OnLost::from_str(text, false).map_err(|_| "expected one of term, kill, warn".to_owned())
 }
 
-/// Accepts a duration with a unit, such as `30s` or `1h30m`. It checks no range.
+/// Accepts a duration with a unit, such as `30s` or `1h30m`. There's no range check.
 fn check_duration(text: &str) -> Result<(), String> {
     args::duration(text).map(drop)
 }
 
-/// Accepts a duration from 1 s to 24 h. The library would refuse any other TTL too, but could not
-/// say which file or variable has set it.
+/// Accepts a duration from 1 s to 24 h. The library enforces the same range, but its error couldn't
+/// say which file or variable set the TTL.
 fn check_ttl(text: &str) -> Result<(), String> {
     let ttl = args::duration(text)?;
     if args::TTL.contains(&ttl) { Ok(()) } else { Err("expected 1s to 24h".to_owned()) }
@@ -204,7 +208,7 @@ mod tests {
 
     #[test]
     fn settings_and_the_environment_of_cmd_have_different_variables() {
-        // The store is the exception: CMD gets the same one.
+        // `store` is the exception, because the child is given the same store.
         for key in KEYS.iter().filter(|key| key.name != STORE) {
             let given = format!("\n  {} ", key.variable());
             assert!(!include_str!("../args/help/run.txt").contains(&given), "{given}");

@@ -1,5 +1,5 @@
-//! The log of `-v` and `LEASELOCK_LOG`: the library's `tracing` events, on stderr. Without them,
-//! we print only the library's alerts.
+//! Logs the library's `tracing` events to stderr when `-v` or `LEASELOCK_LOG` is set. Otherwise we
+//! print only the library's alerts, which are its warnings on the targets below.
 
 use std::io::{self, Write};
 
@@ -12,32 +12,33 @@ use crate::output::format;
 use crate::output::redact;
 use crate::output::stderr;
 
-/// The target of the library's events about a store that has failed the repeat of its check, whose
-/// check is long overdue, or that is a replica. The job goes on, so nothing else would tell the user.
+/// Target for warnings that a store failed a repeat of the store check, is long overdue for one, or
+/// is a replica. The job continues, so nothing else would tell the user.
 const STORE_CHECK_TARGET: &str = "leaselock::store_check";
-/// The target of its events about missed periods, a changed schedule or a wrong clock.
+/// Target for warnings about missed periods, a changed schedule or a wrong clock.
 const SCHEDULE_TARGET: &str = "leaselock::schedule";
-/// The target of its warning that `--limit` is out of date, and another limit applies.
+/// Target for the warning that `--limit` is out of date and a different limit applies.
 const RESIZED_TARGET: &str = "leaselock::resized";
-/// The target of its warning that says why the store refuses the success of `--once`.
+/// Target for the warning that explains why the store refuses to record a `--once` success.
 const UNRECORDED_TARGET: &str = "leaselock::unrecorded";
-/// The target of its warnings that a request keeps failing. That may yet succeed, so `-q` hides these.
+/// Target for warnings that a request keeps failing. Hidden by `-q`, since the request may still
+/// succeed.
 const OUTAGE_TARGET: &str = "leaselock::outage";
-/// The target of its warning that says why the store has refused a release. `-q` hides this one too.
+/// Target for the warning that explains why the store refused a release. Hidden by `-q`.
 const RELEASE_TARGET: &str = "leaselock::release";
-/// The target of its warning that `ALL_PROXY` is ignored, which `-q` hides as well.
+/// Target for the warning that `ALL_PROXY` is ignored. Hidden by `-q`.
 const PROXY_TARGET: &str = "leaselock::proxy";
 
-/// Starts the log if it is asked for, or else only the alerts.
+/// Starts logging if it was requested, and otherwise enables only the alerts.
 ///
-/// `LEASELOCK_LOG` wins over `-v`. It is a level, or a list such as
+/// `LEASELOCK_LOG` takes precedence over `-v`. Its value is either a level or a list such as
 /// `leaselock=debug,object_store=info`.
 pub(crate) fn start(global: &GlobalArgs) {
     let filter = match (std::env::var("LEASELOCK_LOG"), global.verbose) {
-        // An empty variable counts as unset. As a filter, it would override `-v`.
+        // Treat an empty variable as unset, so that it doesn't override `-v`.
         (Ok(filter), _) if !filter.is_empty() => filter,
-        // Without the variable, each `-v` adds a level, and three or more also show the store's
-        // client. With none, there is no log.
+        // Each `-v` adds a level, and three or more also enable the `object_store` client's log.
+        // Without `-v`, logging is off.
         (_, 0) => return start_alerts(global.quiet),
         (_, 1) => "leaselock=info".to_owned(),
         (_, 2) => "leaselock=debug".to_owned(),
@@ -45,7 +46,7 @@ pub(crate) fn start(global: &GlobalArgs) {
     };
     let filter: Targets = match filter.parse() {
         Ok(filter) => filter,
-        // A mistake in the log's filter is no reason to refuse the user's work.
+        // A bad log filter is no reason to refuse to do the user's work.
         Err(error) => return format::print_status(&format!("ignoring LEASELOCK_LOG: {error}")),
     };
     let layer = tracing_subscriber::fmt::layer()
@@ -56,7 +57,8 @@ pub(crate) fn start(global: &GlobalArgs) {
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// Prints the events of the targets above like the command's own messages, most of them even with `-q`.
+/// Prints events on the targets above in the style of the CLI's own messages. Most are printed even
+/// with `-q`.
 fn start_alerts(is_quiet: bool) {
     let unless_quiet = if is_quiet { LevelFilter::OFF } else { LevelFilter::WARN };
     let filter = Targets::new()
@@ -77,24 +79,24 @@ fn start_alerts(is_quiet: bool) {
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// Writes to stderr without secrets and control characters. Other crates log errors with whole URLs,
-/// and our own events quote stored text.
+/// Writes to stderr, redacting secrets and replacing control characters. This is needed because
+/// other crates log errors with full URLs, and our own events quote text from the store.
 struct RedactedStderr {
-    /// What each event begins with.
+    /// Printed before each event.
     prefix: &'static str,
 }
 
 impl Write for RedactedStderr {
-    // The layer passes a whole event in each call, so no URL is split between two of them. We
-    // always report success, because `stderr::write` drops what a slow reader does not take, rather
-    // than block a thread that renews a lease.
+    // The layer passes a whole event per call, so a URL is never split across calls. We always
+    // report success, because `stderr::write` drops output for a slow reader rather than block a
+    // thread that renews a lease.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = redact::redact(&String::from_utf8_lossy(event));
         stderr::write(format!("{}{}\n", self.prefix, format::printable(text.trim_end())));
         Ok(event.len())
     }
 
-    // We buffer nothing here. `main` waits for the queue of stderr before the exit.
+    // Nothing is buffered here. `main` flushes the stderr queue before exiting.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -1,7 +1,8 @@
-//! Opens the stores that the configuration names.
+//! Opens the configured stores.
 //!
-//! If it names none, we use the *default store*, a directory below the user's home. That lets
-//! `leaselock run` work without any setup, but it only excludes the same user on the same host.
+//! If none is configured, we use the *default store*, a directory under the user's home. This lets
+//! `leaselock run` work without any setup, but its locks only exclude the same user on the same
+//! host.
 
 use std::fs::DirBuilder;
 use std::path::{Path, PathBuf};
@@ -13,34 +14,36 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::stderr;
 
-/// Opens the only store, or the default store if none is set.
+/// Opens the single configured store, or the default store if none is set.
 ///
 /// # Errors
-/// Several stores are set, `--require-store` forbids the default, or the store cannot be opened.
+/// Fails if several stores are set, if `--require-store` forbids the default, or if the store can't
+/// be opened.
 pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
     open_at(global, &only_url(global)?).await
 }
 
-/// The URL of the only store. If none is set, this creates the default store.
+/// Returns the URL of the single configured store. If none is set, creates the default store and
+/// returns its URL.
 pub(crate) fn only_url(global: &GlobalArgs) -> Result<String, CliError> {
     match global.stores().as_slice() {
         [url] => Ok((*url).to_owned()),
-        // The user has asked for this error, because a host that lacks the setting would otherwise
-        // lock locally, and exclude nobody on other hosts.
+        // The user opted into this error. Without it, a host that lacked the setting would lock
+        // locally and not exclude other hosts.
         [] if global.require_store => Err(CliError::new(exit::CONFIGURATION, "no store is set")
             .hint("set --store or LEASELOCK_STORE: --require-store needs one")),
         [] => {
             let (url, directory) = default_store()?;
 
-            // Someone who has forgotten to set the store must learn of it, because two hosts, or a
-            // user and `sudo`, would not exclude each other. That is so even with `-q`, which is
-            // usual under cron, where variables get lost.
+            // Warn in case the user forgot to set the store: two hosts, or a user and `sudo`,
+            // wouldn't exclude each other. Do so even with `-q`, which is common under cron, where
+            // variables tend to get lost.
             let path = format::printable(&directory.display().to_string());
             let scope = "locks are local to this user on this machine";
             format::print_status(&format!("no store is set: {scope} ({path})"));
 
             let mut builder = DirBuilder::new();
-            // Other users must not see names of locks.
+            // Other users must not be able to see lock names.
             #[cfg(unix)]
             std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
             builder.recursive(true).create(&directory).map_err(|error| {
@@ -48,8 +51,8 @@ pub(crate) fn only_url(global: &GlobalArgs) -> Result<String, CliError> {
             })?;
             Ok(url)
         }
-        // Several stores are a quorum. If we picked one, the command would see or change only a
-        // part of the lock.
+        // Several stores form a quorum. If we picked one, the command would see or change only part
+        // of the lock.
         _ => Err(CliError::new(exit::USAGE, "only `run` and `hold` accept several --store")
             .hint("choose one of them with --store")),
     }
@@ -60,7 +63,7 @@ pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError
     open_all_with(global, |builder| builder).await
 }
 
-/// Like [`open_all`], with further `options` for each store.
+/// Like [`open_all`], but applies extra `options` to each store.
 pub(crate) async fn open_all_with(
     global: &GlobalArgs,
     options: impl Fn(StoreBuilder) -> StoreBuilder,
@@ -76,8 +79,10 @@ pub(crate) async fn open_all_with(
     Ok(stores)
 }
 
-/// Opens the store at `url`, with the configured store options. It also lets later messages start a
-/// thread, so do not call it before the fork of the watchdog.
+/// Opens the store at `url` with the configured store options.
+///
+/// Don't call this before forking the watchdog, because it allows later messages to start the
+/// stderr writer thread.
 pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, CliError> {
     open_builder(global, builder(global, url)).await
 }
@@ -89,25 +94,24 @@ fn builder(global: &GlobalArgs, url: &str) -> StoreBuilder {
 }
 
 async fn open_builder(global: &GlobalArgs, store: StoreBuilder) -> Result<Store, CliError> {
-    // From now on we may hold a lease, so a blocked stderr must not block us. If there is a
-    // watchdog, it has been forked by now. That matters because the thread which then writes our
-    // messages must not exist at the fork.
+    // From now on we may hold a lease, so a blocked stderr must not block us. The writer thread
+    // must not exist during a fork, but any watchdog has been forked by now.
     stderr::allow_thread();
     #[cfg(feature = "test-clock")]
     let store = match crate::clock::skewed::library_clock() {
-        // A test has asked for a skewed clock. Otherwise the library keeps the system's.
+        // A test asked for a skewed clock. Otherwise the library uses the system clock.
         Some(clock) => store.clock(clock),
         None => store,
     };
-    // `explain` adds the variable or the line of the file that has chosen this store.
+    // `explain` adds the variable or config file line that chose this store.
     store.open().await.map_err(|error| global.store_settings.explain(error.into()))
 }
 
-/// The URL and the directory of the default store. The directory may not exist yet.
+/// Returns the default store's URL and directory. The directory may not exist yet.
 ///
-/// The home comes from the user database and not from `HOME`, which cron, `sudo` and CI change. If
-/// a sandbox hides it, we fail instead of trying another place. Either would give one user two
-/// stores, and so one lock two holders.
+/// We get the home directory from the user database rather than `HOME`, which cron, `sudo` and CI
+/// change. If a sandbox hides it, we fail rather than fall back to another location. Using `HOME`
+/// or a fallback could give one user two stores, and so give one lock two holders.
 #[cfg(unix)]
 pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
     use nix::unistd::{User, geteuid};
@@ -116,8 +120,8 @@ pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
     let home = User::from_uid(uid).ok().flatten().map(|user| user.dir);
     #[cfg(feature = "test-clock")]
     let home = std::env::var_os("LEASELOCK_TEST_HOME").map(PathBuf::from).or(home);
-    // A relative home would give each working directory its own store. A missing one may be a mount
-    // that is absent, and creating it would also make a second store.
+    // A relative home would give each working directory its own store. A missing home may just be
+    // unmounted, and creating it would also result in a second store.
     let home = home.filter(|home| home.is_absolute() && home.is_dir()).ok_or_else(|| {
         no_default_error(&format!(
             "the user database names no existing home directory for uid {uid}"
@@ -127,23 +131,23 @@ pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
     Ok((file_url(&directory)?, directory))
 }
 
-/// Windows has no default store, because a directory cannot hold locks there.
+/// Windows has no default store, because directory stores aren't supported there.
 #[cfg(windows)]
 pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
     Err(no_default_error("a directory cannot hold locks on Windows")
         .hint("set --store or LEASELOCK_STORE, for example to s3://BUCKET/locks"))
 }
 
-/// The error for a user who has set no store, when the default store is unusable because of `why`.
+/// Builds the error for when no store is set and the default store is unusable because of `why`.
 fn no_default_error(why: &str) -> CliError {
     CliError::new(exit::CONFIGURATION, format!("no store is set, and there is no default: {why}"))
         .hint("set --store or LEASELOCK_STORE, for example to file:///DIRECTORY")
 }
 
-/// The `file://` URL of an absolute path. Without escapes, a `?`, `#` or `%` in the path would make
-/// it the URL of another directory.
+/// Converts an absolute path to a `file://` URL. Without percent-encoding, a `?`, `#` or `%` in the
+/// path would make the URL refer to a different directory.
 fn file_url(path: &Path) -> Result<String, CliError> {
-    // Such a path is refused, because replacing its invalid bytes would name another directory.
+    // Reject a non-UTF-8 path, because a lossy conversion would name a different directory.
     let path = path.to_str().ok_or_else(|| {
         CliError::new(exit::CONFIGURATION, format!("{} is not UTF-8", path.display()))
             .hint("choose a store with --store")

@@ -1,7 +1,7 @@
-//! Exit codes, and the error type that leads to them.
+//! Exit codes, and the error type that carries them.
 //!
-//! `run` passes on the exit code of its child, so our own codes have to be ones that programs
-//! rarely use. Most come from `sysexits.h`. Scripts depend on them, and `--help` lists them.
+//! `run` passes its child's exit code through, so our own codes must be ones that programs rarely
+//! use. Most come from `sysexits.h`. Scripts depend on them, and `--help` lists them.
 
 use leaselock::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
@@ -9,47 +9,51 @@ use serde::{Deserialize, Serialize};
 use crate::output::format;
 use crate::output::redact;
 
-/// Busy, or the wait timed out; `-E` changes it. `EX_TEMPFAIL` of sysexits.h: try again later.
+/// The lock is busy, or the wait timed out (`EX_TEMPFAIL`: try again later). `-E` overrides this
+/// code.
 pub(crate) const BUSY: u8 = 75;
 /// The lease was lost, and the child was stopped.
 pub(crate) const LOST: u8 = 120;
-/// The work ran to its end, but the lease was lost or broken by then, so another holder may have
-/// worked at the same time.
+/// The work ran to completion, but the lease had been lost or broken by then, so another holder may
+/// have been working concurrently.
 pub(crate) const OVERRUN: u8 = 121;
-/// The child of `--once` exited with 0, but its work may be unfinished. Or a command under an
-/// outer `--once` would exit with 0 because its lock is busy.
+/// The `--once` child exited with 0, but its work may be unfinished. Also used when a command
+/// nested in an outer `--once` would otherwise exit with 0 because its lock is busy.
 pub(crate) const UNFINISHED: u8 = 122;
-/// The key of `--once` has failed as often as `--max-attempts` allows, so the child was not run.
+/// The `--once` key has reached `--max-attempts`, so the child wasn't run.
 pub(crate) const GAVE_UP: u8 = 123;
-/// `break`: the lock is not held, or not by this token. `forget`: there is nothing to forget.
+/// For `break`, the lock isn't held, or is held with a different token. For `forget`, there's
+/// nothing to forget.
 pub(crate) const REFUSED: u8 = 1;
-/// `status`: a job needs attention.
+/// `status` found a job that needs attention.
 pub(crate) const LATE: u8 = 1;
-/// The command line is wrong. `EX_USAGE`
+/// The command line is invalid (`EX_USAGE`).
 pub(crate) const USAGE: u8 = 64;
-/// The key of `--once` was used with another `--fingerprint`. `EX_DATAERR`
+/// The `--once` key was used with a different `--fingerprint` (`EX_DATAERR`).
 const OTHER_REQUEST: u8 = 65;
-/// The store did not answer, or did not confirm a write. `EX_UNAVAILABLE`
+/// The store didn't respond, or didn't confirm a write (`EX_UNAVAILABLE`).
 pub(crate) const UNAVAILABLE: u8 = 69;
-/// A bug, or a failure of the operating system. `EX_SOFTWARE`
+/// A bug or an operating system failure (`EX_SOFTWARE`).
 pub(crate) const INTERNAL: u8 = 70;
-/// Credentials are missing, or the store refuses them. `EX_NOPERM`
+/// Credentials are missing, or the store rejected them (`EX_NOPERM`).
 const DENIED: u8 = 77;
-/// A setting, a file or the store itself needs an operator. `EX_CONFIG`
+/// A setting, a file or the store itself needs an operator's attention (`EX_CONFIG`).
 pub(crate) const CONFIGURATION: u8 = 78;
 /// The child's program cannot be executed. Shells use the same code.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// The child's program does not exist. Shells use the same code.
 pub(crate) const NOT_FOUND: u8 = 127;
 
-/// The exit code that a shell reports for a process that died of `signal`, such as 143 for TERM. We
-/// use it for a child that was killed, and when a signal has ended our own wait. No real signal is
-/// large enough for the fallback.
+/// Returns the exit code that a shell reports for a process killed by `signal`, such as 143 for
+/// SIGTERM.
+///
+/// We use this when the child is killed, and when a signal ends our own wait. No real signal number
+/// is large enough to reach the `u8::MAX` fallback.
 pub(crate) fn for_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
-/// An error that ends the command: what went wrong, what to do about it, and the exit code.
+/// A fatal error: what went wrong, what to do about it, and the exit code.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CliError {
     pub(crate) code: u8,
@@ -62,7 +66,7 @@ impl CliError {
         Self { code, message: message.into(), hint: None }
     }
 
-    /// Sets the line that tells the user what to do next, in place of any earlier one.
+    /// Sets the hint that tells the user what to do next, replacing any earlier one.
     pub(crate) fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }
@@ -86,17 +90,18 @@ impl From<Error> for CliError {
     fn from(error: Error) -> Self {
         let (code, general_hint) = code_and_hint(error.kind());
 
-        // The text includes the causes, and those of an HTTP client may quote URLs with credentials.
+        // The message includes the error's causes, and HTTP client errors may quote URLs with
+        // credentials.
         let mut failure = Self::new(code, redact::redact(&error.without_hint()));
 
-        // The library's message cannot name our option.
+        // The library doesn't know our option's name, so add it.
         if error.kind() == ErrorKind::FingerprintMismatch {
             failure = failure.detail("--fingerprint differs");
         }
 
-        // The library's own hint is more specific.
+        // Prefer the library's hint, which is more specific.
         match error.hint().or(general_hint) {
-            // But this one cannot name our command and option.
+            // The exception is `GaveUp`, where the hint should name our command and option.
             Some(_) if error.kind() == ErrorKind::GaveUp => {
                 failure.hint("to try again, run `leaselock forget KEY` or raise --max-attempts")
             }
@@ -106,31 +111,33 @@ impl From<Error> for CliError {
     }
 }
 
-/// The exit code for a kind of error, and a hint for errors that bring none of their own.
+/// Returns the exit code for an error kind, and a fallback hint for errors that don't have their
+/// own.
 fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
     match kind {
         ErrorKind::InvalidName => (USAGE, Some("a name looks like etl/nightly")),
-        // A duration is out of range, or two options contradict each other. The message says which.
+        // A duration is out of range, or two options conflict. The message says which.
         ErrorKind::InvalidOptions => (USAGE, None),
         ErrorKind::InvalidUrl => {
             (USAGE, Some("`leaselock config` shows the store, its options and their sources"))
         }
-        // `break` or `forget` has found another token than expected, or nothing to act on.
+        // `break` or `forget` found an unexpected token, or nothing to act on.
         ErrorKind::TokenMismatch | ErrorKind::NotHeld => {
             (REFUSED, Some("`leaselock show LOCK` shows the current holder"))
         }
-        // The name is in use by another primitive, or with another `--limit`. The way out depends
-        // on the primitive, so the library names it.
+        // The name is in use by a different primitive, or with a different `--limit`. The fix
+        // depends on the primitive, so the library provides the hint.
         ErrorKind::WrongKind | ErrorKind::LimitMismatch => (USAGE, None),
-        // The key of `--once` has succeeded for another request, so that success is not ours.
+        // The `--once` key succeeded for a different request, so we can't count that success as
+        // ours.
         ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),
         ErrorKind::GaveUp => (GAVE_UP, None),
-        // `each` runs under a command that holds one of its items.
+        // `each` is nested in a command that holds one of its items.
         ErrorKind::Deadlock => (USAGE, None),
-        // Commands that wait for a lock handle this themselves, because `-E` changes the code.
+        // Commands that wait for a lock handle `Busy` themselves, because `-E` overrides the code.
         ErrorKind::Busy => (BUSY, None),
         ErrorKind::Lost => (LOST, None),
-        // The store did not respond, or only with errors, until the library gave up retrying.
+        // The store didn't respond, or kept returning errors, until the library stopped retrying.
         ErrorKind::Unavailable => (
             UNAVAILABLE,
             Some("try again later; if the store is slow, a longer --ttl allows slower requests"),
@@ -144,22 +151,23 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::PermissionDenied => {
             (DENIED, Some("allow reading, writing and listing under the prefix"))
         }
-        // The bucket or container does not exist, or the directory is missing or unusable.
+        // The bucket or container doesn't exist, or the directory is missing or unusable.
         ErrorKind::StoreNotFound => (CONFIGURATION, Some("create it, or correct --store")),
-        // The store has failed the check of its conditional writes.
+        // The store check found that conditional writes don't work.
         ErrorKind::UnfitStore => (
             CONFIGURATION,
             Some("do not keep locks there: --no-check only hides that two holders are possible"),
         ),
         // The record is corrupt, too large or from a newer version. It counts as held, so waiting
-        // would not help. Whether a break is safe depends on the cause, so the library gives the hint.
+        // wouldn't help. Whether a break is safe depends on the cause, so the library provides the
+        // hint.
         ErrorKind::UnreadableRecord => (CONFIGURATION, None),
-        // A symbolic link leads out of the directory of a `file://` store.
+        // A symlink points outside the directory of a `file://` store.
         ErrorKind::OutsideRoot => {
             (CONFIGURATION, Some("remove the link, or name the real directory in --store"))
         }
-        // Kinds that a command should never meet, such as `Fenced`, or that the library adds later.
-        // The user can do nothing about any of them.
+        // Kinds that the CLI should never see, such as `Fenced`, and any that the library adds
+        // later. The user can't do anything about these.
         _ => (INTERNAL, None),
     }
 }

@@ -1,7 +1,7 @@
-//! Text for people: durations, owners, and one-line descriptions of locks.
+//! Human-readable formatting for durations, owners and one-line lock summaries.
 //!
-//! Programs should read `--json` instead. The times in a record come from the clocks of other
-//! hosts, so all ages and remaining times here are estimates, and nothing may be decided by them.
+//! Programs should use `--json` instead. A record's timestamps come from other hosts' clocks, so
+//! every age and remaining time here is an estimate, and must not be used to make decisions.
 
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,28 +21,30 @@ use crate::output::{screen, stderr};
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
-/// The width that we assume for a file, a pipe, or a terminal that reports none.
+/// The width we assume for a file, a pipe, or a terminal that doesn't report its size.
 pub(crate) const DEFAULT_COLUMNS: usize = 80;
-/// What a line begins with if it continues the one before.
+/// The indent for continuation lines.
 const CONTINUATION: &str = "    ";
-/// The space between two columns of a table.
+/// The number of spaces between table columns.
 const GAP: usize = 2;
-/// What the other columns of a table usually need. One column may take the rest of the line.
+/// The width that a table's other columns typically need. A single column may take up the rest of
+/// the line.
 const WIDTH_OF_OTHER_COLUMNS: usize = 50;
-/// What a column may take even in a narrow terminal. A time needs this much.
+/// The width that a column may take even in a narrow terminal. This is enough for a timestamp.
 const MIN_COLUMN_LIMIT: usize = 22;
-/// Where the values of `show` begin.
+/// The column at which values start in the output of `show`.
 const FIELD_NAME_WIDTH: usize = 12;
 
-/// Prints a [`printable`] line to stderr. Unlike `eprintln!`, it neither hangs nor panics if nobody
-/// reads it.
+/// Prints a [`printable`] line to stderr. Unlike `eprintln!`, this doesn't hang or panic if nothing
+/// is reading stderr.
 pub(crate) fn print_status(text: &str) {
     stderr::write(format!("leaselock: {}\n", printable(text)));
 }
 
-/// A duration rounded down to two units at most, such as `3m 20s`. Less than a second is `0s`. The
-/// longer it is, the less its small units matter: from an hour on we drop the seconds, and from a
-/// day on the minutes.
+/// Formats a duration, rounded down to at most two units, such as `3m 20s`.
+///
+/// Anything under a second is `0s`. Seconds are dropped from one hour upwards, and minutes from one
+/// day upwards.
 pub(crate) fn duration(time: Duration) -> String {
     let seconds = time.as_secs();
     let rounded = match seconds {
@@ -53,40 +55,46 @@ pub(crate) fn duration(time: Duration) -> String {
     exact_duration(Duration::from_secs(rounded))
 }
 
-/// A duration without rounding, such as `60days 5s`. Days are the largest unit, because a month of
-/// `humantime` has 30.44 of them, which would turn `60days` into a string of odd hours.
+/// Formats a duration without rounding, such as `60days 5s`.
+///
+/// Days are the largest unit, because a `humantime` month is 30.44 days, which would turn `60days`
+/// into an odd mix of units.
 pub(crate) fn exact_duration(time: Duration) -> String {
     let days = time.as_secs() / DAY;
     let rest = time - Duration::from_secs(days * DAY);
     match days {
-        // Below two days there are no months, and `humantime` gets the singular `1day` right.
+        // Under two days, `humantime` won't use months, and it gets the singular `1day` right.
         0 | 1 => humantime::format_duration(time).to_string(),
         _ if rest.is_zero() => format!("{days}days"),
         _ => format!("{days}days {}", humantime::format_duration(rest)),
     }
 }
 
-/// A time such as `2026-11-22T07:09:36Z`. Any client of the store can write one before 1970 or after
-/// 9999, for which `humantime` would panic, so we show the nearest that it takes.
+/// Formats a timestamp such as `2026-11-22T07:09:36Z`.
+///
+/// The time is clamped to the years 1970 to 9999. `humantime` panics outside that range, and any
+/// client of the store could write such a time.
 pub(crate) fn rfc3339(time: SystemTime) -> String {
     let end_of_9999 = UNIX_EPOCH + Duration::from_secs(253_402_300_799);
     humantime::format_rfc3339_seconds(time.clamp(UNIX_EPOCH, end_of_9999)).to_string()
 }
 
-/// `2026-11-22T07:09:36Z (3m 20s ago)`
+/// Formats a timestamp with its age, such as `2026-11-22T07:09:36Z (3m 20s ago)`.
 pub(crate) fn time_and_age(time: SystemTime) -> String {
     let ago = duration(clock::age(time));
     format!("{} ({ago} ago)", rfc3339(time))
 }
 
-/// A line of `show`: a name and its value. The name is padded, so that the values form a column, in
-/// which a long one continues on further lines.
+/// Formats a name and value for `show`. The name is padded so that values line up in a column, and
+/// a long value wraps within that column.
 pub(crate) fn field(name: &str, value: &str) -> String {
     fold(&format!("{name:<FIELD_NAME_WIDTH$}{value}"), FIELD_NAME_WIDTH, stdout_width())
 }
 
-/// `label (host, pid 123)`, without the parts that are unknown. The result is [`printable`]. The
-/// label or the host may be empty. Leaving them out avoids a stray comma or empty parentheses.
+/// Formats an owner as `label (host, pid 123)`. The result is [`printable`].
+///
+/// Unknown parts, including an empty label or host, are omitted along with their comma or
+/// parentheses.
 pub(crate) fn owner(owner: &Owner) -> String {
     let mut process = owner.host.clone();
     if let Some(pid) = owner.pid {
@@ -105,21 +113,22 @@ pub(crate) fn owner(owner: &Owner) -> String {
     }
 }
 
-/// An estimate of the time until the lease expires. We prefer the library's, which it has if it
-/// knows the store's time. The other compares our wall clock with the holder's, and so is off by
-/// their difference.
+/// Estimates the time until the lease expires.
+///
+/// We prefer the library's estimate, which is available if it knows the store's time. The fallback
+/// compares our wall clock with the holder's, so it's off by the skew between them.
 pub(crate) fn time_left(holder: &HolderInfo) -> Duration {
     holder.remaining.unwrap_or_else(|| clock::ahead(holder.expires_at))
 }
 
-/// One line about the holders and the queue, for a waiter.
+/// Summarises the holders and the queue in one line, to show while waiting.
 pub(crate) fn lock_summary(info: &LockInfo) -> String {
     let mut text = holders_summary(info);
 
     if let Some(usage) = usage(info) {
         text.push_str(&format!(" ({usage})"));
     }
-    // Whoever finds a job paused wants to know why.
+    // If a job is paused, the user will want to know why.
     if let (Some(Kind::Once), [holder]) = (info.kind, info.holders.as_slice())
         && !holder.is_run
         && let Some(note) = &holder.owner.note
@@ -128,8 +137,7 @@ pub(crate) fn lock_summary(info: &LockInfo) -> String {
     }
 
     let count = info.waiters.len();
-    // A waiter without a ticket has no position, and only learns how many have one. An empty queue
-    // is not worth a mention.
+    // Without a ticket we have no position, so just show the queue's length, unless it's empty.
     if let Some(position) = own_position(&info.waiters) {
         text.push_str(&format!("; number {position} of {count} in the queue"));
     } else if count > 0 {
@@ -138,31 +146,31 @@ pub(crate) fn lock_summary(info: &LockInfo) -> String {
     text
 }
 
-/// Who holds the lock, since when, and if we can tell, for how much longer.
+/// Describes who holds the lock, since when and, if we can tell, for how much longer.
 fn holders_summary(info: &LockInfo) -> String {
     let name = &info.name;
     match (info.state, info.holders.as_slice()) {
-        // An expired holder is named too, because it is in the way until someone has taken over.
+        // Name an expired holder too, because it blocks the lock until there's a takeover.
         (LockState::Held | LockState::Expired, [holder, others @ ..]) => {
             let who = owner(&holder.owner);
             let age = duration(clock::age(holder.acquired_at));
-            // Only for a single holder do we say what is left. With several, the lease of the first
-            // does not tell when the lock will be free.
+            // Only show the time left for a single holder. With several, the first one's lease
+            // doesn't tell us when the lock will be free.
             if !others.is_empty() {
                 format!("{name} is held by {who} and {} more for {age}", others.len())
             } else if holder.broken {
-                // An operator has ended this lease, and the entry stays until its holder has
-                // stopped or has expired. "Unless renewed" would be wrong.
+                // An operator broke this lease, so "unless renewed" would be wrong. The entry stays
+                // until its holder stops or expires.
                 format!("{name} is held by {who} for {age}, broken: waiting for it to stop")
             } else if holder.ticket.is_some() {
-                // This lease ends with its ticket, whose record we have not read.
+                // This lease ends when its ticket does, and we haven't read the ticket.
                 format!("{name} is held by {who} for {age}")
             } else {
                 let left = duration(time_left(holder));
                 format!("{name} is held by {who} for {age}, {left} left unless renewed")
             }
         }
-        // A caller with `--retry-after` waits for such a key.
+        // A caller with `--retry-after` waits on a failed key.
         (LockState::Failed, _) => match info.retry_in {
             Some(time) => {
                 format!(
@@ -176,18 +184,18 @@ fn holders_summary(info: &LockInfo) -> String {
         (LockState::Free | LockState::Absent, _) if info.waiters.is_empty() => slow_store(name),
         (LockState::Free | LockState::Absent, _) => format!("{name} is passing to its next holder"),
         (LockState::Done, _) => format!("{name} has succeeded"),
-        // Such as an unreadable record.
+        // For example, an unreadable record.
         (state, _) => format!("{name} is {state}"),
     }
 }
 
-/// What a waiter says if nobody holds `names`, so that only its own write can be slow. To call a lock
-/// free while we wait for it would read like a bug.
+/// Returns the message to show when we're waiting but `names` has no holder, so the delay can only
+/// be our own write. Calling a lock free while we wait for it would look like a bug.
 pub(crate) fn slow_store(names: &str) -> String {
     format!("the store has yet to respond to the request for {names}")
 }
 
-/// The count of a key and its last failure, such as `2 failed attempts (last: exit 3)`.
+/// Formats a key's attempt count and last failure, such as `2 failed attempts (last: exit 3)`.
 pub(crate) fn failed_attempts(info: &LockInfo) -> String {
     let count = counted(info.attempts as usize, "failed attempt", "failed attempts");
     let Some(last) = info.last_failure() else { return count };
@@ -199,7 +207,7 @@ pub(crate) fn failed_attempts(info: &LockInfo) -> String {
     format!("{count} (last: {})", printable(&why))
 }
 
-/// [`lock_summary`] for a lock on several stores.
+/// Like [`lock_summary`], but for a lock on several stores.
 pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
     let answered = info.members.iter().filter(|member| member.result.is_ok()).count();
     let stores = format!("{answered} of {} stores respond", info.members.len());
@@ -210,55 +218,55 @@ pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
             owner(&holder.owner),
             duration(clock::age(holder.acquired_at)),
         ),
-        // An entry at a minority of the stores does not hold the lock, so we name nobody.
+        // An entry in only a minority of the stores doesn't hold the lock, so don't name a holder.
         None => format!("no majority names a holder of {}; {stores}", info.name),
     }
 }
 
-/// The mark of a hold that is on a key but runs none of its work. Without it, a paused job would look
-/// as if it were running.
+/// Returns the label for a plain hold, which holds a key without running its work. Without the
+/// label, a paused job would appear to be running.
 pub(crate) fn plain_hold(kind: Kind, is_run: bool) -> Option<String> {
     if kind == Kind::Once && !is_run { Some("plain hold".to_owned()) } else { None }
 }
 
-/// How much of a semaphore is held, or in which way a read-write lock or a key is held. `None` if
-/// there is nothing to add to the lock's state.
+/// Describes how many of a semaphore's permits are held, or how a read-write lock or key is held.
+/// Returns `None` if there's nothing to add to the lock's state.
 pub(crate) fn usage(info: &LockInfo) -> Option<String> {
-    // There is no kind without a readable record.
+    // An absent or unreadable record has no kind.
     match (info.kind?, info.limit, info.holders.as_slice()) {
         (Kind::Semaphore, Some(limit), holders) => {
             let held: u32 = holders.iter().map(|holder| holder.permits).sum();
             Some(format!("{held} of {limit} permits"))
         }
-        // An exclusive holder is alone, so the first holder tells the mode of all.
+        // An exclusive holder is always alone, so the first holder's mode applies to all of them.
         (Kind::RwLock, _, [one, ..]) if one.mode == Mode::Exclusive => Some("exclusive".to_owned()),
         (Kind::RwLock, _, [_, ..]) => Some("shared".to_owned()),
         (Kind::Once, _, [holder]) => plain_hold(Kind::Once, holder.is_run),
-        // A plain lock, or a key or a read-write lock that nobody holds.
+        // A plain lock, or a key or read-write lock with no holder.
         _ => None,
     }
 }
 
-/// The position of this process in a queue, counted from 1. `None` if it has no ticket, for example
-/// because it only polls. We go by pid and host name, so it is only good for display.
+/// Returns this process's 1-based position in the queue, or `None` if it has no ticket, for example
+/// because it only polls. Matches by pid and host name, so use it only for display.
 fn own_position(waiters: &[WaiterInfo]) -> Option<usize> {
     Some(waiters.iter().position(|waiter| is_this_process(&waiter.owner))? + 1)
 }
 
-/// Whether `owner` has our pid and host name. That is good enough for display, but it proves
-/// nothing: two containers can have both in common.
+/// Whether `owner` has our pid and host name. This is good enough for display, but isn't proof: two
+/// containers can share both.
 pub(crate) fn is_this_process(owner: &Owner) -> bool {
     owner.pid == Some(std::process::id()) && owner.host == this_host()
 }
 
-/// Replaces control characters. Any client of the store can write labels and notes, and their
-/// escape sequences would otherwise control the terminal of whoever lists the locks.
+/// Replaces control characters. Any client of the store can write labels and notes, and could
+/// otherwise use escape sequences to control the terminal of anyone who lists the locks.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// The [`printable`] name of a key. That of an `item` of `each` has the item as it was in the list,
-/// or the beginning of a long one.
+/// Returns a key's [`printable`] name. For an `each` item, the name shows `item` as it appeared in
+/// the list, shortened if it's long.
 pub(crate) fn key_with_item(key: &str, item: Option<&str>) -> String {
     match (key.rsplit_once('/'), item) {
         (Some((prefix, _)), Some(item)) => printable(&format!("{prefix}/{}", shorten(item))),
@@ -266,19 +274,19 @@ pub(crate) fn key_with_item(key: &str, item: Option<&str>) -> String {
     }
 }
 
-/// A number with its noun, such as `1 warning` or `2 warnings`.
+/// Formats a count with its noun, such as `1 warning` or `2 warnings`.
 pub(crate) fn counted(count: usize, one: &str, many: &str) -> String {
     let noun = if count == 1 { one } else { many };
     format!("{count} {noun}")
 }
 
-/// The width of a terminal that reports `columns`. One of unknown size reports 0. Taken at its
-/// word, it would get nothing at all.
+/// Returns the width to use for a terminal that reports `columns`. A terminal of unknown size
+/// reports 0, which would leave no space for any output.
 pub(crate) fn columns_or_default(columns: u16) -> usize {
     if columns == 0 { DEFAULT_COLUMNS } else { usize::from(columns) }
 }
 
-/// As much of a line as fits into a terminal that reports `columns`.
+/// Truncates `line` to fit a terminal that reports `columns`.
 fn cut(mut line: String, columns: u16) -> String {
     while line.width() > columns_or_default(columns) {
         line.pop();
@@ -286,14 +294,16 @@ fn cut(mut line: String, columns: u16) -> String {
     line
 }
 
-/// Like [`cut`], for a line that may end with a [`lock_summary`]. Its end has the time left, which
-/// a waiter wants to know most, so we shorten the description of the holder before it instead.
+/// Like [`cut`], but for a line that may end with a [`lock_summary`].
+///
+/// The summary ends with the time left, which is what a waiter most wants to know, so we shorten
+/// the holder's description instead.
 pub(crate) fn cut_before_times(line: String, columns: u16) -> String {
     let width = columns_or_default(columns);
     let Some(times_start) = line.rfind(" for ") else { return cut(line, columns) };
     let (start, times) = line.split_at(times_start);
 
-    // Half of the line stays for the start, which says what we are waiting for.
+    // Reserve at least half the line for the start, which says what we're waiting for.
     let room = width.saturating_sub(times.width()).max(width / 2);
     if line.width() <= width || start.width() <= room {
         return cut(line, columns);
@@ -305,8 +315,8 @@ pub(crate) fn cut_before_times(line: String, columns: u16) -> String {
     cut(format!("{start}…{times}"), columns)
 }
 
-/// Joins the `pieces` that are not empty with `separator`, and begins an indented line for each
-/// one that would go beyond `width`. A piece is never split, even if it is wider than a line.
+/// Joins the non-empty `pieces` with `separator`, starting a new indented line whenever a piece
+/// would exceed `width`. A piece is never split, even if it's wider than a line.
 pub(crate) fn wrap<'a>(
     pieces: impl IntoIterator<Item = &'a str>,
     separator: &str,
@@ -326,15 +336,15 @@ pub(crate) fn wrap<'a>(
     lines
 }
 
-/// The width that a table has to fit into.
+/// Returns the width available for a table on stdout.
 pub(crate) fn stdout_width() -> usize {
     columns_or_default(screen::columns(io::stdout()))
 }
 
-/// Breaks `line` at spaces so that it fits into `width`, and indents the further lines.
+/// Wraps `line` at spaces to fit `width`, indenting the continuation lines.
 ///
-/// A word is never split, because people copy names and paths into other commands. One that is wider
-/// than `width` stands alone on its line, where a terminal wraps it and still copies it whole.
+/// Words are never split, because users copy names and paths into other commands. A word wider than
+/// `width` gets its own line, which the terminal soft-wraps so that it can still be copied whole.
 pub(crate) fn fold(line: &str, indent: usize, width: usize) -> String {
     let mut lines = Vec::new();
     let mut words = line.split(' ');
@@ -346,7 +356,7 @@ pub(crate) fn fold(line: &str, indent: usize, width: usize) -> String {
             if !current.trim().is_empty() {
                 lines.push(current.trim_end().to_owned());
             }
-            // A word that only just fits gets less indentation.
+            // Reduce the indent if that lets the word fit.
             let room = width.checked_sub(word.width()).unwrap_or(indent);
             current = " ".repeat(indent.min(room));
         }
@@ -356,19 +366,20 @@ pub(crate) fn fold(line: &str, indent: usize, width: usize) -> String {
     lines.join("\n")
 }
 
-/// A whole [`Table`] for stdout. The first of the `rows` is its heading.
+/// Formats a complete [`Table`] for stdout. The first row is the heading.
 pub(crate) fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
     Table::new(stdout_width()).lines(rows).join("\n")
 }
 
-/// Lays out rows so that they fit into a width. Each column is as wide as its content, and nothing is
-/// cut off: a cell that does not fit continues on an indented line.
+/// Lays out rows to fit a given width. Columns are sized to their content, and nothing is
+/// truncated: a cell that doesn't fit continues on an indented line.
 ///
-/// A column whose heading is empty has remarks. They follow the cell before them, and are not aligned.
+/// A column with an empty heading holds remarks, which directly follow the previous cell instead of
+/// being aligned.
 pub(crate) struct Table<const COLUMNS: usize> {
     width: usize,
     column_widths: [usize; COLUMNS],
-    /// For each column, whether it has remarks. `None` until we have seen the heading.
+    /// Whether each column holds remarks. `None` until we've seen the heading.
     has_remarks: Option<[bool; COLUMNS]>,
 }
 
@@ -377,8 +388,10 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
         Self { width, column_widths: [0; COLUMNS], has_remarks: None }
     }
 
-    /// The lines for the next `rows`, whose cells are made [`printable`]. The first row of the first
-    /// call is the heading. A column grows when a later call needs more room.
+    /// Formats the next `rows`, making their cells [`printable`].
+    ///
+    /// The first row of the first call is the heading. Columns widen if a later call needs more
+    /// space.
     pub(crate) fn lines(&mut self, rows: &[[String; COLUMNS]]) -> Vec<String> {
         let rows: Vec<_> =
             rows.iter().map(|row| row.each_ref().map(|cell| printable(cell))).collect();
@@ -417,12 +430,13 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
                 line = lines.pop().unwrap_or_default();
                 continue;
             }
-            // The cell before this one is wider than its column.
+            // The previous cell overflowed its column.
             if start < first_free {
                 lines.push(line);
                 line = String::new();
             }
-            // `format!` would pad by characters, but those of some scripts are two columns wide.
+            // `format!` pads by character count, but characters in some scripts are two columns
+            // wide.
             line.push_str(&" ".repeat(start - line.width()));
             line.push_str(cell);
         }
@@ -431,14 +445,15 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
     }
 }
 
-/// Whether `NO_COLOR` is unset or empty (see no-color.org). The caller still has to check that it
-/// writes to a terminal.
+/// Whether `NO_COLOR` is unset or empty (see no-color.org). The caller must still check that it's
+/// writing to a terminal.
 pub(crate) fn wants_colour() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// The name of the current user, as the default label of a holder. It is only for display, so we
-/// may trust the environment. An empty variable counts as unset, since it would name nobody.
+/// Returns the current user's name, which is a holder's default label.
+///
+/// It's only for display, so we can trust the environment. An empty variable counts as unset.
 pub(crate) fn user() -> String {
     for variable in ["USER", "LOGNAME"] {
         if let Ok(name) = std::env::var(variable)
@@ -448,7 +463,7 @@ pub(crate) fn user() -> String {
         }
     }
 
-    // The user database comes last, because it may be remote (LDAP) and slow.
+    // Try the user database last, because it may be remote (LDAP) and slow.
     account_name()
 }
 
@@ -461,13 +476,13 @@ fn account_name() -> String {
 fn account_name() -> String {
     match User::from_uid(getuid()) {
         Ok(Some(user)) => user.name,
-        // Containers often run under a uid that has no entry. That must not fail the command.
+        // Containers often run under a uid with no database entry, which must not fail the command.
         _ => format!("uid {}", getuid()),
     }
 }
 
-/// `user@host`, or `user` if the host is unknown. `break` and `forget` write it into the history,
-/// to show who did it.
+/// Returns `user@host`, or just `user` if the host is unknown. `break` and `forget` record this in
+/// the history to show who ran them.
 pub(crate) fn user_at_host() -> String {
     match this_host() {
         "" => user(),
@@ -475,8 +490,10 @@ pub(crate) fn user_at_host() -> String {
     }
 }
 
-/// The word for how a hold has ended. A record and `--json` have two for a success, depending on
-/// whether it was a run of a key, but to people these mean the same.
+/// Returns the word for how a hold ended.
+///
+/// Records and `--json` have two words for success, depending on whether the hold was a key's run.
+/// The difference doesn't matter to a user, so both become "succeeded".
 pub(crate) fn end_word(ended: &EndReason) -> &str {
     match ended {
         EndReason::Released | EndReason::Finished => "succeeded",
@@ -484,7 +501,7 @@ pub(crate) fn end_word(ended: &EndReason) -> &str {
     }
 }
 
-/// The word for a state. A key that `--json` calls `done` has the same word as its run.
+/// Returns the word for a state. `done` in `--json` becomes "succeeded", to match [`end_word`].
 pub(crate) fn state_word(state: LockState) -> &'static str {
     if state == LockState::Done { "succeeded" } else { state.as_str() }
 }

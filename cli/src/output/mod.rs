@@ -1,8 +1,7 @@
-//! What the command tells its caller: results on stdout, messages and questions on stderr, and the
-//! exit code.
+//! The CLI's output: results on stdout, messages and prompts on stderr, and the exit code.
 //!
-//! Every process of the command uses these modules. The watchdog prints only after the supervisor
-//! has died; until then it sends its messages to the supervisor.
+//! All of the CLI's processes use these modules. The watchdog only prints once the supervisor has
+//! died. Until then, it sends its messages to the supervisor.
 
 pub(crate) mod exit;
 pub(crate) mod format;

@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 
-/// Fails unless a person can see the question and answer it. In a script, we would otherwise hang,
-/// or take a line of the script's input for the answer.
+/// Fails unless stdin and stderr are both terminals, so that a person can see the prompt and answer
+/// it. In a script we'd otherwise hang, or consume a line of its input as the answer.
 pub(crate) fn require_terminal() -> Result<(), CliError> {
     if io::stdin().is_terminal() && io::stderr().is_terminal() {
         return Ok(());
@@ -15,12 +15,13 @@ pub(crate) fn require_terminal() -> Result<(), CliError> {
         .hint("pass the token with --expect-token (see `leaselock show`), or --force"))
 }
 
-/// Shows `facts`, asks, and blocks until the answer. Anything but `y` or `yes` means no. That
-/// includes the end of the input, so a slip changes nothing. After a no we say so here, and the
-/// caller only has to stop.
+/// Shows `facts`, asks `question`, and blocks until the user answers.
+///
+/// Anything other than `y` or `yes` means no, including EOF, so a slip changes nothing. On a no,
+/// this prints that nothing was changed, so the caller only has to stop.
 pub(crate) fn ask(facts: &[String], question: &str) -> Result<bool, CliError> {
-    // We bypass the queue of `output::stderr`, which may drop text. Nobody should answer a question
-    // that they have not seen.
+    // Bypass the `output::stderr` queue, which may drop text. The user must not be left answering a
+    // question that they haven't seen.
     let mut terminal = io::stderr().lock();
     let mut answer = String::new();
     write!(terminal, "{}\n{question} [y/N] ", facts.join("\n"))

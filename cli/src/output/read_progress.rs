@@ -1,4 +1,4 @@
-//! A spinner with the number of records that have been read, for commands that may have to read millions.
+//! A spinner that counts the records read so far, for commands that may have to read millions.
 
 use std::pin::pin;
 
@@ -7,7 +7,7 @@ use leaselock::Store;
 use crate::clock::{self, Timestamp};
 use crate::output::spinner::{DELAY, Spinner, TICK};
 
-/// It draws only on a terminal. Dropping it removes its line.
+/// A progress line, drawn only on a terminal and erased on drop.
 pub(crate) struct ReadProgress<'a> {
     store: &'a Store,
     /// What the command calls the records, such as "locks".
@@ -23,30 +23,31 @@ impl<'a> ReadProgress<'a> {
         Self { store, noun, quiet, spinner: Spinner::default(), next_frame }
     }
 
-    /// Shows the progress until `reading` has ended, and then removes it.
+    /// Shows progress until `reading` completes, then erases the line.
     pub(crate) async fn until<T>(mut self, reading: impl Future<Output = T>) -> T {
         self.during(reading).await
     }
 
-    /// Shows the progress during one of many steps, and leaves it on the screen for the next.
+    /// Shows progress during one of many steps, and leaves the line on screen for the next.
     pub(crate) async fn during<T>(&mut self, step: impl Future<Output = T>) -> T {
         let mut step = pin!(step);
         loop {
-            // `next_frame` keeps quick steps from redrawing for each record.
+            // `next_frame` limits the frame rate, so that fast steps don't redraw for every record.
             if !self.quiet && self.next_frame.reached(Timestamp::now()) {
                 let count = self.store.records_inspected();
                 self.spinner.draw(&format!("{count} {} read", self.noun));
                 self.next_frame = Timestamp::now().plus(TICK);
             }
-            // The timeout only keeps the spinner moving. The step keeps its requests in flight.
+            // The timeout only keeps the spinner moving. It doesn't cancel the step's in-flight
+            // requests.
             if let Some(outcome) = clock::timeout(TICK, &mut step).await {
                 return outcome;
             }
         }
     }
 
-    /// Makes room for other output. The spinner returns only after another delay, so that it does
-    /// not flicker between lines that come quickly.
+    /// Erases the spinner so that other output can be printed. It reappears only after another
+    /// `DELAY`, so that it doesn't flicker between lines printed in quick succession.
     pub(crate) fn hide(&mut self) {
         // Dropping the old spinner erases its line.
         self.spinner = Spinner::default();

@@ -1,7 +1,7 @@
 //! A line on stderr that is redrawn in place while the user waits.
 //!
-//! We draw it ourselves, through [`stderr`], because the spinners of other crates block when the
-//! terminal is paused with Ctrl-S.
+//! We draw it ourselves, through [`stderr`], because other crates' spinners block when the terminal
+//! is paused with Ctrl-S.
 
 use std::io;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use crate::output::format;
 use crate::output::screen;
 use crate::output::stderr;
 
-/// How long to wait before the first frame, so that quick commands do not flicker.
+/// Delay before the first frame, so that quick commands don't flicker.
 pub(crate) const DELAY: Duration = Duration::from_millis(500);
-/// The time between two frames.
+/// Interval between frames.
 pub(crate) const TICK: Duration = Duration::from_millis(125);
 const FRAMES: [char; 4] = ['⠋', '⠙', '⠴', '⠦'];
 /// Moves the cursor to the start of the line, and erases the line.
 const CLEAR: &str = "\r\x1b[2K";
 
-/// Dropping it removes the line.
+/// An animated status line, which is erased on drop.
 #[derive(Debug, Default)]
 pub(crate) struct Spinner {
     /// How many frames have been drawn.
@@ -26,14 +26,15 @@ pub(crate) struct Spinner {
 }
 
 impl Spinner {
-    /// Whether stderr is a terminal that we may draw on.
+    /// Whether stderr is a terminal that we can draw on.
     pub(crate) fn is_possible() -> bool {
         screen::may_draw_on_stderr()
     }
 
-    /// Draws the next frame with `text`. Returns false, and draws nothing, if that is not possible.
-    /// The user may have moved us to the background since the last frame, so we ask each time. The
-    /// caller then stops spinning.
+    /// Draws the next frame with `text`.
+    ///
+    /// Returns false without drawing if we can't use the terminal, in which case the caller stops
+    /// spinning. We check on every frame, because the user may have moved us to the background.
     pub(crate) fn draw(&mut self, text: &str) -> bool {
         if !Self::is_possible() {
             return false;
@@ -41,13 +42,12 @@ impl Spinner {
         self.frames += 1;
         let line = format!("{} {text}", FRAMES[self.frames % FRAMES.len()]);
 
-        // If the line wrapped, the next frame would erase only its last row. A width of 0 means
-        // unknown, for which we assume 80 columns.
+        // Truncate the line: if it wrapped, the next frame would erase only its last row. A width
+        // of 0 means unknown, and is treated as 80 columns.
         let columns = screen::columns(io::stderr());
         let line = format::cut_before_times(line, columns);
 
-        // We move the cursor back, because at the right edge the terminal would print ^C on a new
-        // line.
+        // Move the cursor back, because at the right edge the terminal would echo ^C on a new line.
         stderr::write(format!("{CLEAR}{line}\x1b[4D"));
         true
     }
@@ -55,8 +55,8 @@ impl Spinner {
 
 impl Drop for Spinner {
     fn drop(&mut self) {
-        // Otherwise the current line is not ours to erase. Either we have drawn nothing, or we are
-        // in the background by now and would erase the shell's prompt.
+        // Only erase a line that is ours. We may not have drawn anything, or we may now be in the
+        // background, where we'd erase the shell's prompt.
         if self.frames > 0 && Self::is_possible() {
             stderr::write(CLEAR.to_owned());
         }

@@ -1,7 +1,7 @@
 //! Writes results to stdout.
 //!
-//! `println!` panics when the reader has gone, as in `leaselock ls | head`. Here that is an
-//! ordinary outcome, which most callers ignore.
+//! `println!` panics if the reader has gone, as in `leaselock ls | head`. This module treats that
+//! as a normal outcome, which most callers ignore.
 
 use std::io::{self, Write};
 #[cfg(unix)]
@@ -11,36 +11,36 @@ use serde::Serialize;
 
 use crate::output::exit::{self, CliError};
 
-/// The most that a pipe usually holds, so that one read of this size empties it.
+/// The usual maximum capacity of a pipe, so that a single read of this size drains it.
 pub(crate) const PIPE_BYTES: usize = 1 << 20;
 
-/// What has become of some output.
+/// The outcome of a write to stdout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
     Written,
-    /// The reader has closed the pipe, so there is no point in printing more.
+    /// The reader closed the pipe, so there's no point in printing more.
     NoReader,
 }
 
-/// Whether stdout is a pipe that its reader has closed. It writes nothing to find that out.
+/// Whether stdout is a pipe that its reader has closed. Checks without writing anything.
 #[cfg(unix)]
 pub(crate) fn has_lost_its_reader() -> bool {
     is_closed_pipe(io::stdout().as_fd())
 }
 
-/// Like [`has_lost_its_reader`], for any output.
+/// Like [`has_lost_its_reader`], but for any output.
 #[cfg(unix)]
 pub(crate) fn is_closed_pipe(output: BorrowedFd<'_>) -> bool {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-    // Linux reports such a pipe as an error, and macOS as a hangup.
+    // Linux reports a closed pipe as an error, and macOS as a hangup.
     let closed = PollFlags::POLLERR | PollFlags::POLLHUP;
     let mut ends = [PollFd::new(output, PollFlags::POLLHUP)];
     poll(&mut ends, PollTimeout::ZERO).is_ok()
         && ends[0].revents().is_some_and(|events| events.intersects(closed))
 }
 
-/// Whether stdout and stderr lead to the same place, as they do after `2>&1`.
+/// Whether stdout and stderr refer to the same file, as they do after `2>&1`.
 #[cfg(unix)]
 pub(crate) fn is_also_stderr() -> io::Result<bool> {
     let (out, err) = (rustix::fs::fstat(io::stdout())?, rustix::fs::fstat(io::stderr())?);
@@ -52,12 +52,12 @@ pub(crate) fn print(line: &str) -> Result<Delivery, CliError> {
     write(format!("{line}\n").as_bytes())
 }
 
-/// Prints a result of the library as indented JSON.
+/// Prints `result` as indented JSON.
 pub(crate) fn print_json(result: &impl Serialize) -> Result<Delivery, CliError> {
     print(&serde_json::to_string_pretty(result).map_err(not_json)?)
 }
 
-/// Prints a result of the library as JSON on one line.
+/// Prints `result` as a single line of JSON.
 pub(crate) fn print_json_line(result: &impl Serialize) -> Result<Delivery, CliError> {
     print(&serde_json::to_string(result).map_err(not_json)?)
 }
@@ -66,10 +66,10 @@ fn not_json(error: serde_json::Error) -> CliError {
     CliError::new(exit::INTERNAL, error.to_string())
 }
 
-/// Writes and flushes `bytes`. It blocks for as long as the reader does not read.
+/// Writes and flushes `bytes`. Blocks for as long as the reader isn't reading.
 ///
 /// # Errors
-/// Any other failure than a closed pipe, such as a full disk.
+/// Fails on any I/O error other than a closed pipe, such as a full disk.
 pub(crate) fn write(bytes: &[u8]) -> Result<Delivery, CliError> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {

@@ -1,7 +1,7 @@
-//! A worker of `each`: a supervisor that claims one item after another, and runs the child for it.
+//! An `each` worker: a supervisor that claims items one at a time and runs the child for each.
 //!
-//! The library's [`Batch`] chooses the items. From the claim on, an item is a [`Term`] like that of
-//! `run --once`, with the same watchdog, the same rules for a success and the same recording.
+//! The library's [`Batch`] picks the items. Once claimed, an item runs as a [`Term`], just like
+//! `run --once`: it has the same watchdog, and success is decided and recorded in the same way.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::slice;
@@ -29,24 +29,25 @@ use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::protocol::{self, Item, Receiver, ToWatchdog};
 use crate::watchdog::{self, Role};
 
-/// What a worker has from the parent.
+/// A worker's connections to the parent process.
 pub(super) struct Parent {
     pub(super) to_parent: PipeWriter,
-    /// Closes when the parent dies.
+    /// Reaches EOF when the parent dies.
     pub(super) lifeline: PipeReader,
     pub(super) board: Board,
-    /// The place of this worker on the board.
+    /// This worker's index on the board.
     pub(super) number: usize,
 }
 
-/// The options of `each` that `run` does not have.
+/// The options that `each` has in addition to those of `run`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchOptions {
     pub(super) waits: bool,
     pub(super) max_failures: Option<u32>,
 }
 
-/// What a worker tells the parent. One of the last three is its last message, unless it is killed.
+/// A message from a worker to the parent. Unless the worker is killed, its last message is
+/// `Finished`, `Interrupted` or `Error`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromWorker {
     Progress(Progress),
@@ -65,15 +66,16 @@ impl BatchOptions {
     }
 }
 
-/// The main function of a worker. It forks the watchdog, and returns in both processes. Their exit
-/// codes mean nothing, since the parent goes by the messages.
+/// The worker's main function. Forks the watchdog, and returns in both processes.
+///
+/// Both exit codes are meaningless: the parent relies on the worker's messages instead.
 pub(super) fn run(
     mut job: Job<'_>,
     options: BatchOptions,
     items: &Items,
     parent: &Parent,
 ) -> Result<u8, CliError> {
-    // The directory that the parent has chosen is the same for all workers.
+    // The parent chose one directory for all workers, so derive our own from it.
     job.done_directory = job.done_directory.numbered(parent.number as u64);
 
     let mut ctrl_c = None;
@@ -95,8 +97,8 @@ pub(super) fn run(
 
     parent.send(&end.unwrap_or_else(FromWorker::Error));
 
-    // A child that asks for a password gets the terminal, and then a ^C reaches that child alone.
-    // The user means the parent and the other workers too.
+    // A child that prompts for a password takes over the terminal, so ^C reaches only that child.
+    // Pass it on, because the user wants to stop the parent and the other workers too.
     if let Some(CtrlC::ToChild) = ctrl_c {
         terminal::die_of(CtrlC::ToChild);
     }
@@ -109,7 +111,9 @@ impl Parent {
     }
 
     /// Kills this process when the parent dies. The watchdog then stops the child and frees its
-    /// item, as it does for a `run` that was killed. It returns only if it cannot watch the parent.
+    /// item, just as when `run` is killed.
+    ///
+    /// Returns only if the parent can't be monitored.
     async fn follow_into_death(&self) -> io::Error {
         let mut lifeline = match Receiver::<()>::new(&self.lifeline) {
             Ok(lifeline) => lifeline,
@@ -117,13 +121,14 @@ impl Parent {
         };
         lifeline.next().await;
 
-        // Returning would drop the guard, and so release the item while the child still runs.
+        // Don't return: that would drop the guard and release the item while the child is still
+        // running.
         let _ = raise(Signal::SIGKILL);
         std::future::pending().await
     }
 }
 
-/// Opens the store, works on the items, and cleans up. Returns the last message for the parent.
+/// Opens the store, processes the items and cleans up. Returns the final message for the parent.
 async fn work(
     job: &Job<'_>,
     options: BatchOptions,
@@ -133,7 +138,7 @@ async fn work(
     ctrl_c: &mut Option<CtrlC>,
 ) -> Result<FromWorker, CliError> {
     let mut signals = job.listen(watchdog)?;
-    // The signal of a ^C reaches us from the terminal, and once more from the parent.
+    // On ^C we get SIGINT twice: once from the terminal and once from the parent.
     signals.drop_duplicates();
 
     let store = tokio::select! {
@@ -149,13 +154,15 @@ async fn work(
     let batch = each.start_in(items, parent.board.team_of(parent.number))?;
 
     let mut worker = Worker { job, store, batch, signals, watchdog, ctrl_c: None };
-    // The library reads `LEASELOCK_HELD` too, but would not learn of an outer command through `sudo`.
+    // The library also reads `LEASELOCK_HELD`, but would miss an outer command on the other side of
+    // `sudo`.
     let outer_locks = Holding::new().inherited(nested::outer_locks());
     let end = outer_locks.scope(Box::pin(worker.run_items())).await;
     *ctrl_c = worker.ctrl_c;
 
-    // Without a watchdog, processes of the child may have survived, so the lease has to expire.
-    // Otherwise a claim that is still in flight would keep its item from others until it expires.
+    // Shut down so that a claim still in flight doesn't block its item until it expires. But if the
+    // watchdog is dead, some of the child's processes may have survived, so we have to let the
+    // lease expire instead.
     if watchdog.is_alive() {
         wait::shut_down(slice::from_ref(&worker.store), &mut worker.signals, wait::WITHDRAWAL)
             .await;
@@ -169,16 +176,16 @@ struct Worker<'a> {
     batch: Batch,
     signals: Signals,
     watchdog: &'a WatchdogHandle,
-    /// Set if a typed ^C has killed the child.
+    /// Set if the user killed the child by typing ^C.
     ctrl_c: Option<CtrlC>,
 }
 
 impl Worker<'_> {
-    /// Runs the child for one item after another, until none is left or a signal arrives.
+    /// Runs the child for each item in turn, until there are none left or a signal arrives.
     async fn run_items(&mut self) -> Result<FromWorker, CliError> {
         let mut runs = 0;
         loop {
-            // A signal that was passed on to the child was meant for the whole list.
+            // A signal that we forwarded to the child was meant to stop the whole batch.
             let signal = self.signals.last_termination_signal();
             if let Some(signal) = signal.or(self.ctrl_c.map(|_| SIGINT)) {
                 return Ok(FromWorker::Interrupted(signal));
@@ -200,10 +207,10 @@ impl Worker<'_> {
         Ok(FromWorker::Finished(self.batch.report()))
     }
 
-    /// Runs the child for one item, and records how it has ended. `number` counts our runs.
+    /// Runs the child for one item and records the outcome. `number` counts this worker's runs.
     ///
     /// # Errors
-    /// This worker should not go on to other items. A failure of the child is no such reason.
+    /// Fails if this worker shouldn't start any more items. A failing child isn't a reason to stop.
     async fn run_item(&mut self, claim: Claim, number: u64) -> Result<(), CliError> {
         let Claim { item, key, run, .. } = claim;
         let attempt = run.attempt();
@@ -237,14 +244,15 @@ impl Worker<'_> {
                     return Ok(());
                 };
                 job.inform(&format::printable(&format!("attempt {attempt} {ended}: {reason}")));
-                // Under `| head`, every further item would fail half-way, and use up its attempts.
+                // After `| head` exits, every remaining item would fail partway and use up its
+                // attempts.
                 if stdout::has_lost_its_reader() {
                     let message = "the output pipe is closed, so no further item starts";
                     return Err(CliError::new(exit::for_signal(SIGPIPE), message));
                 }
                 Ok(())
             }
-            // Further items would be done without a record too, and then be repeated.
+            // The remaining items would go unrecorded too, and so would be run again later.
             Err(error) if summary.report.outcome() == RunOutcome::Unrecorded => Err(error),
             Err(error) if job.would_fail_for_every_item(&error) => Err(error),
             Err(error) => {

@@ -1,9 +1,10 @@
-//! Tells the program what happens to its lock.
+//! Events, which tell the program what is happening to its lock.
 //!
-//! An *event* is one line of JSON on stdout, whose field `event` has its name. `hold --help` lists
-//! them, and programs in other languages depend on their names and fields. The functions here build
-//! the three events with which a wait can end. All later ones, such as `lost`, `renewed` and
-//! `finished`, are built in `mod.rs`, where they are sent.
+//! An *event* is one line of JSON on stdout, with its name in the `event` field. `hold --help`
+//! lists them all. Programs in other languages depend on the event names and fields.
+//!
+//! This module builds the three events that can end a wait. Later events, such as `lost`, `renewed`
+//! and `finished`, are built where they're sent, in `mod.rs`.
 
 use leaselock::inspect::{Completed, LockInfo, Owner};
 use leaselock::{FencingToken, LeaseStatus, Payload};
@@ -13,8 +14,10 @@ use serde_json::{Value, json};
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::request::AcquireRequest;
 
-/// The program may start its work. `name` is that of the lock. `previous` says how the last hold
-/// ended, so that the program can recover from work that was cut short.
+/// Builds the `held` event for lock `name`, which tells the program that it may start work.
+///
+/// The `previous` field says how the last hold ended, so that the program can recover from
+/// interrupted work.
 pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
     let tokens = guard.tokens(name);
     let mut event = json!({
@@ -33,28 +36,28 @@ pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
         event["period_end"] = period.end_text().into();
         event["missed_periods"] = missed.into();
     }
-    // Several locks have a token each. `token` is then `null`, and this object has them by name.
+    // With several locks, `token` is `null` and `tokens` maps each lock's name to its token.
     if let Some(tokens) = tokens.to_json() {
         event["tokens"] = tokens;
     }
     event
 }
 
-/// The event `done`. It is no `Value`, because that would sort the members of the result.
+/// The `done` event. This is a struct because a `Value` would sort the result's object keys.
 #[derive(Serialize)]
 struct Done<'a> {
     event: &'static str,
-    /// Why the result could not be stored, for example because it was too large.
+    /// Why the result couldn't be stored, for example because it was too large.
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<&'a str>,
     owner: &'a Owner,
     result: Option<&'a Payload>,
-    /// A result may be `null`, so a field of its own says whether there is one.
+    /// Distinguishes a missing result from one that is `null`.
     result_missing: bool,
     token: u64,
 }
 
-/// The work of `--once` has succeeded before.
+/// Builds the `done` event, which says that the `--once` work has already succeeded.
 pub(super) fn done(done: &Completed) -> impl Serialize {
     Done {
         event: "done",
@@ -66,8 +69,10 @@ pub(super) fn done(done: &Completed) -> impl Serialize {
     }
 }
 
-/// The wait has ended without the lock. `owner` is the first holder, or `null` if the record that
-/// we saw last had none, for example because the free lock was left to another waiter.
+/// Builds the `busy` event, which says that the wait ended without the lock.
+///
+/// `owner` is the first holder. It's `null` if the last record we saw had no holder, for example
+/// because the lock was free but it was another waiter's turn.
 pub(super) fn busy(request: &AcquireRequest, info: &LockInfo) -> Value {
     json!({
         "event": "busy",
@@ -76,7 +81,7 @@ pub(super) fn busy(request: &AcquireRequest, info: &LockInfo) -> Value {
     })
 }
 
-/// The value of the field `deadline`: the end of the lease by the wall clock of this host.
+/// Formats the `deadline` field: when the lease ends, by this host's wall clock.
 pub(super) fn deadline(status: &LeaseStatus) -> Value {
     humantime::format_rfc3339_millis(status.wall_deadline).to_string().into()
 }

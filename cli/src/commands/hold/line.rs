@@ -1,37 +1,37 @@
-//! The lines that a program writes to `hold`.
+//! Parses the lines that a program writes to `hold`.
 //!
-//! A line is a word, which for `finish`, `fail` and `interrupt` may be followed by an argument. The word
-//! `finish` says that the work is done. Nothing after it may make the line invalid, or no success
-//! would be recorded, and the next caller would do the work again. A result that we cannot store is
-//! therefore recorded as missing.
+//! Each line is a word. `finish`, `fail` and `interrupt` also take an optional argument.
+//!
+//! `finish` means that the work is done, so a bad argument must never make that line invalid. If it
+//! did, no success would be recorded and the next caller would repeat the work. Instead, a result
+//! that we can't store is recorded as missing.
 
-/// The text that the work has returned, or why that cannot be stored.
+/// The work's result as text, or the reason why it can't be stored.
 pub(super) type WorkResult = Result<String, String>;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Line {
-    /// Asks us to read the record, and to say whether it still names this holder.
+    /// Asks us to read the record and report whether it still lists this holder.
     Confirm,
-    /// The work has stopped, so the lock can go to the next holder.
+    /// The work has stopped, so the lock can pass to the next holder.
     Release,
-    /// The work of `--once` has succeeded.
+    /// The `--once` work succeeded.
     Finish(WorkResult),
-    /// The work has failed, for this reason.
+    /// The work failed, with an optional reason.
     Fail(Option<String>),
-    /// The work was stopped before its end, for this reason.
+    /// The work was stopped before it finished, with an optional reason.
     Interrupt(Option<String>),
     Unknown,
 }
 
 impl Line {
-    /// Parses a line with its newline. Only the last line of the input may lack one.
+    /// Parses a line, including its newline. Only the last line of the input may lack one.
     pub(super) fn parse(line: &[u8]) -> Self {
         match split_word(line) {
-            // Work need not have a result. Parsed as JSON, the empty text would count as a
-            // malformed one.
+            // The result is optional. Substitute `null`, because an empty string is invalid JSON.
             (b"finish", b"") => Self::Finish(Ok("null".to_owned())),
-            // Without a newline, the program may have died in the middle of the line. Every other
-            // JSON value shows where it ends, but 12 may be the beginning of 1200.
+            // There's no newline, so the program may have died mid-line. Truncation is detectable
+            // in any other JSON value, but 12 could be the start of 1200.
             (b"finish", _) if line.last().is_some_and(u8::is_ascii_digit) => {
                 Self::Finish(Err("the input ended within the result".to_owned()))
             }
@@ -42,30 +42,29 @@ impl Line {
             (b"interrupt", reason) => {
                 Self::Interrupt(Some(String::from_utf8_lossy(reason).into_owned()))
             }
-            // These take no argument. A line such as `release later` may not mean that the work has
-            // stopped, so it must not free the lock.
+            // These take no argument. A line such as `release later` might not mean that the work
+            // has stopped, so it must not release the lock.
             (b"confirm", b"") => Self::Confirm,
             (b"release", b"") => Self::Release,
             _ => Self::Unknown,
         }
     }
 
-    /// Parses the beginning of a line that was too long to keep.
+    /// Parses the start of a line that was too long to keep in full.
     pub(super) fn parse_truncated(beginning: &[u8]) -> Self {
         match Self::parse(beginning) {
-            // Even if the beginning is valid JSON, it may not be the whole result. A reason is only
-            // for the history, so its beginning will do.
+            // Even if the prefix is valid JSON, it may not be the whole result. A truncated reason
+            // is fine, because it only goes into the history.
             Self::Finish(_) => Self::Finish(Err("the result is too large".to_owned())),
             line @ (Self::Fail(_) | Self::Interrupt(_)) => line,
-            // These take no argument, and we have not seen whether the rest of the line has one.
+            // These take no argument, and the discarded part of the line may have contained one.
             Self::Confirm | Self::Release | Self::Unknown => Self::Unknown,
         }
     }
 }
 
-/// Splits a line into its leading letters and the rest, both without surrounding white space. No
-/// space is needed between them, so `finish{}` still counts as a success. A line of letters alone
-/// has an empty rest.
+/// Splits a line into its leading letters and the remainder (which may be empty), both trimmed of
+/// whitespace. No separator is required, so `finish{}` still counts as a success.
 fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
     let text = line.trim_ascii();
     let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
@@ -73,7 +72,7 @@ fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
     (word, rest.trim_ascii())
 }
 
-/// The text after `finish`. The library checks that it is JSON, and stores it as it is written.
+/// Decodes the text after `finish`. The library validates it as JSON and stores it as written.
 fn decode_result(json: &[u8]) -> WorkResult {
     String::from_utf8(json.to_vec()).map_err(|error| format!("the result is not JSON: {error}"))
 }

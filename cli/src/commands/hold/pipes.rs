@@ -1,8 +1,8 @@
 //! The two pipes between `hold` and its program: lines come in on stdin, and events go out on
 //! stdout.
 //!
-//! Each has a thread of its own, because both can block. A program that neither reads nor writes
-//! must not keep us from noticing a signal or the loss of the lease.
+//! Both can block, so each has its own thread. A program that neither reads nor writes must not
+//! stop us from noticing a signal or a lost lease.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::thread;
@@ -15,21 +15,21 @@ use crate::clock;
 use crate::commands::hold::line::Line;
 use crate::output::stdout;
 
-/// How long the last events wait for their reader. Without a limit, a program that has stopped
-/// reading would keep us from exiting.
+/// How long to wait at exit for the program to read the remaining events. Without a timeout, a
+/// program that had stopped reading would prevent us from exiting.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// In bytes. A result has at most 64 KiB as compact JSON, but escapes and spaces can make its line
-/// much longer. Without a limit, input that has no newline would fill our memory.
+/// Maximum line length in bytes, so that input without newlines can't exhaust our memory. A result
+/// is at most 64 KiB as compact JSON, but escapes and whitespace can make its line much longer.
 const MAX_LINE_LENGTH: u64 = 1024 * 1024;
-/// How many lines we read ahead. A program that writes faster than we answer then has to wait. The
-/// number only bounds our memory.
+/// How many lines we read ahead before a fast-writing program has to wait. This only serves to
+/// bound our memory use.
 const MAX_QUEUED_LINES: usize = 64;
 
 pub(super) struct Pipes {
     lines: mpsc::Receiver<Line>,
-    /// Unbounded, so that sending an event never waits for the program.
+    /// Unbounded, so that sending an event never blocks on the program.
     events: mpsc::UnboundedSender<String>,
-    /// Completes when the thread that prints the events has ended.
+    /// Completes when the printer thread exits.
     printer_ended: oneshot::Receiver<()>,
 }
 
@@ -48,13 +48,13 @@ impl Pipes {
         Ok(Self { lines, events, printer_ended })
     }
 
-    /// The program's next line, or `None` if stdin or stdout has closed or failed.
+    /// Returns the program's next line, or `None` if stdin or stdout has closed or failed.
     ///
     /// # Cancel safety
     /// No line is lost if the future is dropped.
     pub(super) async fn next_line(&mut self) -> Option<Line> {
         tokio::select! {
-            // A `release` that has arrived counts, even if stdout has failed since.
+            // Prefer a `release` that has already arrived, even if stdout has since failed.
             biased;
             line = self.lines.recv() => line,
             () = self.events.closed() => None,
@@ -64,12 +64,12 @@ impl Pipes {
     /// Queues an event for the program.
     pub(super) fn send(&self, event: impl Serialize) {
         let line = serde_json::to_string(&event).expect("every event can be written as JSON");
-        // If stdout has failed, `next_line` reports that.
+        // If stdout has failed, `next_line` will report it.
         let _ = self.events.send(line);
     }
 
-    /// Waits until the queued events are printed, but not for long. The exit would lose them.
-    /// Dropping the sender is what lets the printer end after the last one.
+    /// Waits up to `EXIT_TIMEOUT` for the queued events to be printed, since exiting would lose
+    /// them. Dropping the sender lets the printer thread exit after the last one.
     pub(super) async fn close(self) {
         drop(self.events);
         clock::timeout(EXIT_TIMEOUT, self.printer_ended).await;
@@ -79,32 +79,34 @@ impl Pipes {
 /// Prints events until there are no more, or stdout fails.
 fn print_events(events: &mut mpsc::UnboundedReceiver<String>) {
     while let Some(event) = events.blocking_recv() {
-        // For a closed pipe, `print` returns `Ok`, and we go on. If we stopped, `next_line` could
-        // report the end before the program's last line has been read. `Input` reports it after
-        // that line instead. After any other failure we return, which closes the channel, and so
-        // tells `next_line` that the program can no longer hear of a loss.
+        // `print` returns `Ok` for a closed pipe, and we deliberately keep going. If we stopped,
+        // `next_line` could return `None` before the program's last line had been read. `Input`
+        // reports the closed pipe after that line instead.
+        //
+        // On any other failure we return. That closes the channel, which tells `next_line` that the
+        // program can no longer be told about a loss.
         if stdout::print(&event).is_err() {
             return;
         }
     }
 }
 
-/// Parses and forwards lines until the input ends. Blank lines are skipped.
+/// Parses and forwards lines until EOF, skipping blank ones.
 ///
-/// Nobody looks at the result. Any return closes the channel, so `next_line` reports an error like
-/// the end of the input.
+/// The return value is ignored. Returning closes the channel, so `next_line` treats an error the
+/// same as EOF.
 fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
     let mut input = BufReader::new(Input);
     loop {
         let mut text = Vec::new();
         input.by_ref().take(MAX_LINE_LENGTH).read_until(b'\n', &mut text)?;
-        // Even a blank line has its newline, so this is the end of the input.
+        // Even a blank line contains a newline, so this is EOF.
         if text.is_empty() {
             return Ok(());
         }
 
-        // Without a newline, either the input has ended or the line is too long. We discard the
-        // rest of a long line, which would otherwise be taken for a line of its own.
+        // No newline means either EOF or an overlong line. Discard the rest of an overlong line, so
+        // that it isn't parsed as a separate one.
         let discarded = if text.ends_with(b"\n") { 0 } else { input.skip_until(b'\n')? };
         let line = if discarded > 0 {
             Line::parse_truncated(&text)
@@ -117,14 +119,14 @@ fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
     }
 }
 
-/// stdin, except that it also ends when stdout has no reader. Nobody could learn of a loss then, so
-/// we must not go on holding the lock for them.
+/// Reads stdin, but also reports EOF once stdout has no reader. At that point we can't tell the
+/// program about a loss, so we must not keep holding the lock for it.
 struct Input;
 
 #[cfg(unix)]
 impl Read for Input {
-    /// Blocks until stdin has something or stdout is closed. For the latter it returns 0, like the
-    /// end of the input, but only once nothing is left to read.
+    /// Blocks until stdin is readable or stdout is closed. A closed stdout is reported as EOF (0),
+    /// but only once stdin has been drained.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         use std::os::fd::AsFd;
 
@@ -133,9 +135,9 @@ impl Read for Input {
         let stdin = io::stdin();
         let stdout = io::stdout();
 
-        // The kernel looks at them in this order. A program writes its last line and then exits, so
-        // if the kernel finds stdout closed, it also finds that line. In the other order it could
-        // miss the line, and a `release` would be lost.
+        // The order matters, because the kernel checks these in sequence. A program writes its last
+        // line before it exits, so if the kernel sees stdout closed, it will then also see that
+        // line. In the opposite order it could miss the line, and we'd lose a `release`.
         let mut ends = [
             PollFd::new(stdout.as_fd(), PollFlags::POLLHUP),
             PollFd::new(stdin.as_fd(), PollFlags::POLLIN),
@@ -144,17 +146,17 @@ impl Read for Input {
 
         let [_, stdin_end] = &ends;
         match stdin_end.any() {
-            // There is nothing to read, so it was stdout that woke us up.
+            // There's nothing to read, so stdout must have woken us.
             Some(false) => Ok(0),
-            // stdin has data, has ended or has flags that `nix` does not know. The read tells
-            // which.
+            // stdin has data, is at EOF, or has flags that `nix` doesn't know. The read will tell
+            // us which.
             _ => Ok(nix::unistd::read(&stdin, buffer)?),
         }
     }
 }
 
-/// Windows cannot wait for the reader of a pipe to go away, so only the end of stdin counts there.
-/// A program that dies closes both pipes.
+/// Windows can't wait for a pipe's reader to go away, so only EOF on stdin counts there. A program
+/// that dies closes both pipes.
 #[cfg(windows)]
 impl Read for Input {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

@@ -1,13 +1,12 @@
-//! Reads the records for `ls`, and chooses those to show.
+//! Reads the records for `ls`, and decides which ones to show.
 //!
-//! Each record costs one read, so a listing can take long, and we show a spinner meanwhile. One
-//! record that cannot be read does not end the listing, because the operator needs the others most
-//! when something is wrong.
+//! Each record costs one read, so a listing can be slow, and we show a spinner while it runs. A
+//! failed read doesn't end the listing: when something is wrong, the operator needs the remaining
+//! records more than ever.
 //!
-//! A record is *idle* if nobody holds it or waits for it. Records stay until they are pruned, so
-//! there may be an idle one for every user and every payment. They would bury the few that matter,
-//! so the table only counts them. `--json` is for programs, which filter by themselves: it has
-//! every lock.
+//! A record is *idle* if it has no holders or waiters. Records stay until they're pruned, so there
+//! may be an idle one for every user or payment. These would bury the few that matter, so the table
+//! only counts them. `--json` includes every lock, because programs can do their own filtering.
 
 use std::collections::BTreeMap;
 
@@ -24,14 +23,15 @@ use crate::output::exit::CliError;
 use crate::output::format;
 use crate::output::read_progress::ReadProgress;
 
-/// How many records we read before we print their rows. With more, larger stores get a table that
-/// is sorted and aligned as a whole, but its first line comes later. We count records and not time,
-/// so that one store always gives the same table.
+/// How many records we read before printing their rows.
+///
+/// A higher value lets larger stores be sorted and aligned as a single table, but delays the first
+/// line. We batch by count rather than by time, so that the same store always gives the same table.
 const RECORDS_PER_BATCH: usize = 500;
-/// After this many reads, we point out the faster ways.
+/// After this many reads, we suggest faster alternatives.
 const MANY_RECORDS: u64 = 10_000;
 
-/// The records that PREFIX and `--since` choose.
+/// Returns a listing of the records selected by PREFIX and `--since`.
 pub(super) fn selection(args: &LsArgs, store: &Store) -> leaselock::Listing {
     let mut listing = store.listing(&args.prefix);
     if let Some(age) = args.since {
@@ -40,26 +40,26 @@ pub(super) fn selection(args: &LsArgs, store: &Store) -> leaselock::Listing {
     listing
 }
 
-/// One pass through the records.
+/// A single pass over the records.
 pub(super) struct Listing<'a> {
     args: &'a LsArgs,
     store: &'a Store,
     records: Fuse<BoxStream<'a, leaselock::Result<LockInfo>>>,
-    /// How many records we have read, including those that we have left out.
+    /// How many records we've read, including those not shown.
     records_read: u64,
     hidden: Hidden,
     last_folder: Option<Folder>,
-    /// How many keys of `--once` we have read in each state, by the name of the state.
+    /// How many `--once` keys we've read, by state name.
     keys_by_state: BTreeMap<&'static str, usize>,
-    /// Whether any record was to be shown.
+    /// Whether any record has been selected for display.
     has_found: bool,
-    /// We hold the last error back for the caller, who prints it after the table.
+    /// The latest error, held back so that the caller can print it after the table.
     last_error: Option<CliError>,
     quiet: bool,
     progress: ReadProgress<'a>,
 }
 
-/// A folder with keys, and whether it is a batch of `each`.
+/// A folder of keys, and whether it's an `each` batch.
 struct Folder {
     prefix: String,
     is_batch: bool,
@@ -82,7 +82,7 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// The next record to show. `None` at the end.
+    /// Returns the next record to show, or `None` at the end.
     pub(super) async fn next_shown(&mut self) -> Option<LockInfo> {
         loop {
             let info = self.next_record().await?;
@@ -92,7 +92,8 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// The rows for the next batch of records, of which there may be none. `None` at the end.
+    /// Returns the rows for the next `RECORDS_PER_BATCH` records, or `None` at the end. The list
+    /// may be empty.
     pub(super) async fn next_rows(&mut self) -> Option<Vec<Row>> {
         if self.records.is_done() {
             return None;
@@ -108,13 +109,13 @@ impl<'a> Listing<'a> {
         Some(rows)
     }
 
-    /// Gives the key of an item of `each` the name that it had in its list.
+    /// If `info` is the key of an `each` item, restores the item's original, unescaped name.
     async fn unescape_item(&mut self, info: &mut LockInfo) {
         let Some((prefix, item)) = batches::escaped_item(&info.name) else { return };
         if info.kind != Some(Kind::Once) {
             return;
         }
-        // The keys of one folder come together, so we ask once for each.
+        // A folder's keys are listed together, so we only need one lookup per folder.
         if self.last_folder.as_ref().is_none_or(|folder| folder.prefix != prefix) {
             let is_batch = batches::is_batch(self.store, prefix).await;
             self.last_folder = Some(Folder { prefix: prefix.to_owned(), is_batch });
@@ -124,7 +125,7 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// The next record that could be read. `None` at the end.
+    /// Returns the next record that was read successfully, or `None` at the end.
     async fn next_record(&mut self) -> Option<LockInfo> {
         loop {
             match self.progress.during(self.records.next()).await? {
@@ -139,7 +140,7 @@ impl<'a> Listing<'a> {
 
     fn on_record_read(&mut self) {
         self.records_read += 1;
-        // The advice comes now, while it can still save the user the wait.
+        // Give the advice now, while it can still save the user some waiting.
         if self.records_read == MANY_RECORDS + 1 && !self.quiet && self.args.since.is_none() {
             self.hide_spinner();
             format::print_status(&format!(
@@ -156,22 +157,23 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Returns the record if the options ask for it, and counts it if it is only too idle.
+    /// Returns the record if the options select it. If it's hidden only for being idle, counts it
+    /// instead.
     fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
-        // Of our own records, only that of a batch matters, and only while it keeps a worker waiting.
+        // Hide internal records, except for a batch's record while it's keeping a worker waiting.
         let is_of_batch = matches!(Part::of(&info.name), Some((_, Part::Batch)));
         let is_in_the_way = is_of_batch && !is_idle(&info);
         if leaselock::is_internal_name(&info.name) && !is_in_the_way {
             return None;
         }
         if self.args.once || self.args.failed {
-            // An unreadable record has no kind, and may be a key.
+            // An unreadable record has no kind, but may be a key, so keep it.
             if info.kind.is_some_and(|kind| kind != Kind::Once) {
                 return None;
             }
             *self.keys_by_state.entry(format::state_word(info.state)).or_default() += 1;
         }
-        // Such a key is not counted as hidden, because `--all` would not show it.
+        // Don't count this key as hidden, because `--all` wouldn't show it either.
         if self.args.failed && !has_failed(&info) {
             return None;
         }
@@ -183,10 +185,10 @@ impl<'a> Listing<'a> {
         Some(info)
     }
 
-    /// What a person should know beside the table: why it is empty, and what it leaves out.
+    /// Returns notes to print after the table, such as why it's empty and what it omits.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        // After an error we do not know that there is nothing.
+        // After an error, we can't be sure that there was nothing to find.
         if !self.has_found && self.last_error.is_none() {
             let is_about_keys = self.args.once || self.args.failed;
             let is_empty =
@@ -200,8 +202,8 @@ impl<'a> Listing<'a> {
         notes
     }
 
-    /// Such as `2000 keys: 2 failed, 1 held, 1997 succeeded`, which is the progress of a batch. `None`
-    /// unless only keys were listed.
+    /// Formats totals such as `2000 keys: 2 failed, 1 held, 1997 succeeded`, which show a batch's
+    /// progress. Returns `None` unless the listing is restricted to keys and found some.
     fn totals(&self) -> Option<String> {
         if self.keys_by_state.is_empty() {
             return None;
@@ -215,15 +217,17 @@ impl<'a> Listing<'a> {
         self.last_error
     }
 
-    /// Makes room for other output.
+    /// Clears the spinner so that other output can be printed.
     pub(super) fn hide_spinner(&mut self) {
         self.progress.hide();
     }
 }
 
-/// Explains an empty answer. It names the store and the prefix, because a mistake in either looks
-/// just like a store in which nothing is held. `is_empty` says that no record was listed at all,
-/// as opposed to none that we show.
+/// Explains an empty listing. `is_empty` is true if no records were listed at all, and false if
+/// they were all filtered out.
+///
+/// The message names the store and the prefix, because a mistake in either looks exactly like a
+/// store in which nothing is held.
 pub(super) fn nothing_found(args: &LsArgs, store: &Store, is_empty: bool) -> String {
     let what = if args.once || args.failed { "--once keys" } else { "locks" };
     let finding = if is_empty {
@@ -240,7 +244,8 @@ pub(super) fn nothing_found(args: &LsArgs, store: &Store, is_empty: bool) -> Str
     let store = store.url();
     match args.prefix.as_str() {
         "" => format!("{finding} in {store}"),
-        // This is the URL of a store, as in `aws s3 ls s3://bucket`, and it may have a secret.
+        // The user passed a store URL, as in `aws s3 ls s3://bucket`. Don't echo it: it may contain
+        // a secret.
         prefix if prefix.contains("://") => {
             format!("{finding} with such a prefix in {store}; --store names another store")
         }
@@ -248,7 +253,7 @@ pub(super) fn nothing_found(args: &LsArgs, store: &Store, is_empty: bool) -> Str
     }
 }
 
-/// How many idle records of each sort the listing has left out.
+/// Counts of the idle records that the listing omitted, by category.
 #[derive(Default)]
 struct Hidden {
     locks: usize,
@@ -265,7 +270,8 @@ impl Hidden {
         }
     }
 
-    /// Such as `201 free locks, 1 failed key`. `None` if nothing was left out.
+    /// Formats the counts, such as `201 free locks, 1 failed key`. Returns `None` if nothing was
+    /// omitted.
     fn describe(&self) -> Option<String> {
         let sorts = [
             (self.locks, "free lock", "free locks"),
@@ -281,8 +287,8 @@ impl Hidden {
     }
 }
 
-/// Whether the options ask for this record even if it is idle. Whoever asks what was used today
-/// means the work that has ended too.
+/// Whether the options select this record even if it's idle. `--since` does, because a user who
+/// asks what was used today also wants to see finished work.
 fn shows_idle(args: &LsArgs, info: &LockInfo) -> bool {
     if args.all || args.failed || args.since.is_some() {
         return true;
@@ -290,15 +296,15 @@ fn shows_idle(args: &LsArgs, info: &LockInfo) -> bool {
     if info.kind == Some(Kind::Once) { args.once } else { args.json }
 }
 
-/// Whether nobody holds the record or waits for it. An expired or unreadable one is not idle,
-/// because it may need the operator.
+/// Whether the record has no holders or waiters. An expired or unreadable record isn't idle,
+/// because it may need an operator's attention.
 fn is_idle(info: &LockInfo) -> bool {
     matches!(info.state, LockState::Done | LockState::Failed | LockState::Free)
         && info.waiters.is_empty()
 }
 
-/// Whether the last attempt of a key has gone wrong. The state does not tell, because a plain holder
-/// makes it `held`.
+/// Whether a key's last attempt was unsuccessful. We can't use the state for this, because a plain
+/// holder changes it to `held`.
 fn has_failed(info: &LockInfo) -> bool {
     info.attempts > 0 && info.run().is_none()
 }

@@ -1,8 +1,8 @@
-//! `leaselock ls`: lists the locks, and the keys of `--once`, that are in use.
+//! `leaselock ls`: lists the locks and `--once` keys that are in use.
 //!
-//! A store may have millions of records, so nothing here keeps all of them. `--json` and `--names`
-//! print each as it arrives. The table needs to know its rows before it can sort them and choose
-//! the widths of its columns, so it is printed in batches. Most stores fit into a single batch.
+//! A store may have millions of records, so we never keep them all in memory. `--json` and
+//! `--names` print each result as it arrives. The table needs its rows up front to sort them and
+//! size its columns, so it's printed in batches. Most stores fit in a single batch.
 
 mod listing;
 mod names;
@@ -19,8 +19,8 @@ use crate::output::exit::CliError;
 use crate::output::format;
 use crate::output::stdout::{self, Delivery};
 
-/// Prints the listing. If anything could not be read, the exit code is that of the last error, so
-/// that a script does not take the listing for complete.
+/// Prints the listing. If any read failed, the exit code comes from the last error, so that a
+/// script doesn't assume that the listing is complete.
 pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     if args.names {
@@ -35,8 +35,8 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
         if args.json { print_json(&mut listing).await? } else { print_table(&mut listing).await? };
     listing.hide_spinner();
 
-    // The notes go to stderr, so that `| grep` and `| wc -l` see only the table. If the reader has
-    // left early, they would count only a part of the store.
+    // Notes go to stderr, so that `| grep` and `| wc -l` see only the table. Skip them if the
+    // reader left early, because their counts would cover only part of the store.
     if !args.json && !global.quiet && delivery == Delivery::Written {
         for note in listing.notes() {
             format::print_status(&note);
@@ -48,11 +48,11 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
     }
 }
 
-/// Prints each record as it arrives. It stops if the reader has gone, as with `| head`, because
-/// further reads would be for nobody.
+/// Prints each record as it arrives. Stops if stdout's reader goes away, as with `| head`, to avoid
+/// wasted reads.
 async fn print_json(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
     while let Some(info) = listing.next_shown().await {
-        // Our output would otherwise continue the spinner's line.
+        // Otherwise our output would be appended to the spinner's line.
         if io::stdout().is_terminal() {
             listing.hide_spinner();
         }
@@ -63,8 +63,8 @@ async fn print_json(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
     Ok(Delivery::Written)
 }
 
-/// Prints the table batch by batch, until its end or until the reader has gone. A table without
-/// rows has no heading either.
+/// Prints the table in batches, stopping early if stdout's reader goes away. If there are no rows,
+/// the heading is omitted too.
 async fn print_table(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
     let mut table = Table::new(format::stdout_width());
     while let Some(rows) = listing.next_rows().await {

@@ -1,4 +1,4 @@
-//! `leaselock ls --names`: prints the names that the store lists, and reads no record.
+//! `leaselock ls --names`: lists the names in the store without reading any records.
 
 use futures::TryStreamExt;
 use leaselock::Store;
@@ -9,8 +9,8 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::stdout::{self, Delivery};
 
-/// Prints each name as it arrives. An error ends the listing, and its exit code tells a script that
-/// the names are incomplete.
+/// Prints each name as it arrives. An error ends the listing, and the exit code tells scripts that
+/// the output is incomplete.
 pub(super) async fn print(
     global: &GlobalArgs,
     args: &LsArgs,
@@ -23,7 +23,7 @@ pub(super) async fn print(
             continue;
         }
         is_empty = false;
-        // A valid name has no control characters, so it is safe to print, and takes one line.
+        // A valid name has no control characters, so it's safe to print and takes a single line.
         let line = if args.json {
             serde_json::to_string(&listed)
                 .map_err(|error| CliError::new(exit::INTERNAL, error.to_string()))?

@@ -1,27 +1,27 @@
-//! The table that `ls` prints for people.
+//! The human-readable table that `ls` prints.
 //!
-//! A long table is printed in batches, because its rows are not kept. Each batch is sorted, and a
-//! column grows when a later batch needs more room.
+//! We don't keep all rows in memory, so a long table is printed in batches. Each batch is sorted
+//! separately, and columns widen if a later batch needs more space.
 
 use leaselock::inspect::{Kind, LockInfo, LockState};
 
 use crate::clock;
 use crate::output::format;
 
-/// The cells of one lock or key.
+/// The cells for one lock or key.
 pub(super) struct Row {
     name: String,
     state: String,
     age: String,
     left: String,
     holder: String,
-    /// Follows the holder, and is usually empty.
+    /// Printed after the holder. Usually empty.
     details: String,
 }
 
 impl Row {
-    /// Describes the first holder, or else the success or failure of a key, or else what is wrong with the
-    /// record.
+    /// Builds a row that describes the first holder. If there's no holder, the row describes the
+    /// key's success or failure, or else what's wrong with the record.
     pub(super) fn new(info: &LockInfo) -> Self {
         let mut row = Self {
             name: format::printable(&info.name),
@@ -35,14 +35,15 @@ impl Row {
         if let Some(holder) = info.holders.first() {
             row.age = format::duration(clock::age(holder.acquired_at));
             row.holder = format::owner(&holder.owner);
-            // An expired lease has no time left by the store's clock, whatever the holder's own
-            // times say. A lease under a ticket ends with that, whose record we have not read.
+            // Omit the time left in two cases. An expired lease has none by the store's clock,
+            // whatever the holder's own timestamps say. A lease under a ticket ends when the ticket
+            // does, and we haven't read the ticket.
             if info.state != LockState::Expired && holder.ticket.is_none() {
                 row.left = format::duration(format::time_left(holder));
             }
         } else if let (LockState::Done, Some(done)) = (info.state, &info.done) {
-            // We look at the state too, because a success stays in the record after its retention.
-            // The key is then free, and the row must not suggest that its work is done.
+            // Check the state too, because a success stays in the record after its retention
+            // expires. The key is then free, and the row must not suggest that its work is done.
             row.age = format::duration(clock::age(done.at));
             row.holder = format::owner(&done.owner);
         } else if let (LockState::Failed, Some(failure)) = (info.state, info.last_failure()) {
@@ -66,7 +67,7 @@ impl Row {
     }
 }
 
-/// What the batches of one table have in common.
+/// State shared by all batches of one table.
 pub(super) struct Table {
     layout: format::Table<6>,
     has_heading: bool,
@@ -77,7 +78,7 @@ impl Table {
         Self { layout: format::Table::new(width), has_heading: false }
     }
 
-    /// The lines for the next batch of rows, sorted by name. The first batch gets the heading.
+    /// Formats the next batch of rows, sorted by name. The first batch includes the heading.
     pub(super) fn lines(&mut self, mut rows: Vec<Row>) -> Vec<String> {
         rows.sort_by(|a, b| a.name.cmp(&b.name));
         if !self.has_heading {
@@ -89,35 +90,37 @@ impl Table {
     }
 }
 
-/// The kind, and the numbers of holders and waiters. Empty for a plain lock with nothing special.
+/// Formats the record's kind and its holder and waiter counts. Returns an empty string for a plain
+/// lock with nothing notable.
 fn details(info: &LockInfo) -> String {
-    // An unreadable record has no kind, and shows neither holders nor waiters.
+    // An unreadable record has no kind, and reports no holders or waiters.
     let Some(kind) = info.kind else { return String::new() };
     let holders = info.holders.len();
     let waiters = info.waiters.len();
 
     let mut parts = vec![kind.as_str().to_owned()];
-    // Such as "2 of 3 permits" or "shared".
+    // For example, "2 of 3 permits" or "shared".
     parts.extend(format::usage(info));
     if info.attempts > 0 {
         parts.push(format::failed_attempts(info));
     }
-    // A broken holder stays in the record until it has stopped or expired. Without this word, the
-    // operator would think that the break has had no effect.
+    // A broken holder stays in the record until it stops or expires. Without this label, the
+    // operator would think that the break had no effect.
     if info.holders.iter().any(|holder| holder.broken) {
         parts.push("broken".to_owned());
     }
-    // The row names only the first holder, and would look as if that were the only one.
+    // The row names only the first holder, so make it clear that there are more.
     if holders > 1 {
         parts.push(format!("{holders} hold it"));
     }
-    // Only waiters with a ticket can be seen. Others may be polling, so we do not print a 0,
-    // which would claim that nobody waits.
+    // We can only see waiters that have a ticket. Others may be polling, so printing 0 would
+    // wrongly claim that nobody is waiting.
     if waiters > 0 {
         parts.push(format!("{waiters} in the queue"));
     }
 
-    // The only part is the kind. Most rows are plain locks, and `[lock]` on each would be noise.
+    // There's nothing to show but the kind. Most rows are plain locks, so `[lock]` on each would be
+    // noise.
     if kind == Kind::Lock && parts.len() == 1 {
         return String::new();
     }

@@ -1,4 +1,5 @@
-//! `leaselock ls --waiters`: who has a ticket in the queue of a lock, and for whom they wait.
+//! `leaselock ls --waiters`: lists the waiters that have a ticket in a lock's queue, and the
+//! holders they're waiting for.
 
 use leaselock::Store;
 use leaselock::inspect::{Kind, LockInfo};
@@ -33,7 +34,7 @@ pub(super) async fn print(
     Ok(0)
 }
 
-/// A row for each waiter.
+/// Formats a table with one row per waiter.
 fn table(locks: &[LockInfo]) -> String {
     let mut rows = vec![["NAME", "WAITED", "WAITER", "WAITS FOR"].map(str::to_owned)];
     for lock in locks {
@@ -47,7 +48,7 @@ fn table(locks: &[LockInfo]) -> String {
     format::table(&rows)
 }
 
-/// For whom the waiters of `lock` wait.
+/// Describes the holders that `lock`'s waiters are waiting for.
 fn holders(lock: &LockInfo) -> String {
     let mut text = match lock.holders.as_slice() {
         [] => "its turn".to_owned(),

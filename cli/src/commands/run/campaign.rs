@@ -1,16 +1,19 @@
-//! The supervisor's outer loop: acquire the lock, run the child, release the lock, perhaps again.
+//! The supervisor's outer loop: acquire the lock, run the child, release the lock, and possibly
+//! repeat.
 //!
-//! One such round is a *term*, and all terms of a job are its *campaign*. A plain `run` has a
-//! single term. `elect` begins another whenever it has lost its lease. `each` has a loop of its
-//! own, with a [`Term`] for each item.
+//! Each iteration is a *term*, and a job's terms together make up its *campaign*. A plain `run` has
+//! a single term. `elect` starts a new one whenever it loses its lease. `each` has its own loop,
+//! with one [`Term`] per item.
 //!
-//! While the child runs, signals are forwarded to it. Before that, a *termination signal*, such as
-//! INT or TERM, ends the opening of the stores or the wait for the lock.
+//! How we handle signals depends on the phase:
 //!
-//! Whatever gives the lock up yields only to a *repeated* signal, which is one that comes at least
-//! a second after the previous, if there was any. That holds for the release, the freeing after a
-//! crash and `shut_down`. The signal that ended the child often
-//! reaches us twice, and the lock would otherwise stay taken until its lease expires.
+//! - Before the child starts, a *termination signal* such as SIGINT or SIGTERM aborts opening the
+//!   stores or waiting for the lock.
+//! - While the child runs, signals are forwarded to it.
+//! - Giving up the lock (the release, freeing it after a crash, and `shut_down`) can only be
+//!   aborted by a *repeated* signal: one that arrives at least a second after the previous signal,
+//!   if there was one. The signal that ended the child often reaches us twice, and the duplicate
+//!   would otherwise leave the lock held until its lease expired.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -30,8 +33,8 @@ use crate::sys::signals::Signals;
 use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::protocol::ToWatchdog;
 
-/// The pause before an election tries again. An acquisition usually tolerates an outage for 30 s, but
-/// one that fails at once would otherwise make a busy loop.
+/// Delay before an election retries after an outage. An acquisition usually rides out an outage for
+/// 30 s, but one that failed immediately would otherwise cause a busy loop.
 const PAUSE_AFTER_OUTAGE: Duration = Duration::from_secs(1);
 
 /// Opens the stores and runs all terms of `job`. Returns the exit code.
@@ -42,7 +45,7 @@ pub(super) async fn run(
 ) -> Result<u8, CliError> {
     let mut signals = job.listen(watchdog)?;
 
-    // Opening a store can take long, so it can be interrupted, and counts as waiting.
+    // Opening a store can be slow, so it's interruptible and counts as wait time.
     let started = Timestamp::now();
     let stores = tokio::select! {
         biased;
@@ -65,8 +68,8 @@ struct Campaign<'a> {
 }
 
 impl Campaign<'_> {
-    /// Runs terms for as long as another is wanted, cleans up at the stores, and returns the exit
-    /// code or the error of the last term.
+    /// Runs terms until no more are wanted, then cleans up in the stores. Returns the last term's
+    /// exit code or error.
     async fn run(mut self) -> Result<u8, CliError> {
         let last_term = loop {
             let term = self.run_term().await;
@@ -74,20 +77,22 @@ impl Campaign<'_> {
                 break term;
             }
 
-            // An election gets here after a loss or the watchdog's death. Only the watchdog can
-            // start the child, and we cannot fork a new one now that we have threads. We would win
-            // the lock only to give it up again.
+            // An election gets here after a lost lease or the watchdog's death. Only the watchdog
+            // can start the child, and we can't fork a new one now that we have threads. Without
+            // it, we'd win the lock only to give it up again.
             if !self.watchdog.is_alive() {
                 self.job.alert("not campaigning again without a watchdog");
                 break term;
             }
             self.job.inform("the lease was lost: campaigning again");
 
-            // If the next term ends with an error, the report must not show this term's outcome.
+            // Reset the outcome, so that the report doesn't show this term's if the next term ends
+            // in an error.
             self.summary.report.set_outcome(RunOutcome::Failed);
         };
 
-        // The exit code suggests that the work is still to be done, so we print this even with `-q`.
+        // A non-zero exit code suggests that the work still needs doing, so print this even with
+        // `-q`.
         if self.summary.report.is_recorded()
             && let Ok(term) = &last_term
             && term.exit_code() != 0
@@ -96,18 +101,18 @@ impl Campaign<'_> {
             self.job.alert(&format!("the success is recorded, despite exit code {code}"));
         }
 
-        // If the watchdog has died, the child's processes may still be working. A shutdown would
-        // release their lock, so we let the lease expire instead.
+        // If the watchdog died, the child's processes may still be working. Shutting down would
+        // release their lock, so let the lease expire instead.
         if !matches!(last_term, Ok(TermEnd::WatchdogDied)) {
-            // Before its first use, each store is checked for working conditional writes, and a
-            // quorum does not wait for the checks of its slower stores. We let them finish, so that
-            // the next run finds their results cached, unless the user is waiting for an error or
-            // has typed ^C.
+            // Each store is checked for working conditional writes before its first use, but a
+            // quorum doesn't wait for its slower stores. Let those checks finish, so that the next
+            // run finds their results cached. Skip this if the user typed ^C, or if it would delay
+            // an error message.
             if last_term.is_ok() && self.summary.ctrl_c.is_none() {
                 wait::finish_checks(&self.stores, &mut self.signals, self.job.global.quiet).await;
             }
-            // A ticket, or an entry at a slow store of a quorum, would otherwise stay behind until
-            // it expires.
+            // Otherwise a ticket, or an entry in a quorum's slow store, would linger until it
+            // expired.
             wait::shut_down(&self.stores, &mut self.signals, wait::CLEANUP).await;
         }
         last_term.map(TermEnd::exit_code)
@@ -115,22 +120,22 @@ impl Campaign<'_> {
 
     /// Whether to wait for the lock and start the child again after `term`.
     fn wants_another_term(&self, term: &Result<TermEnd, CliError>) -> bool {
-        // A request to end may coincide with a loss of the lease, and must not be forgotten over
-        // it. The terminal sends ^C to the child alone, but the user means this process too.
+        // A request to end still applies if the lease was lost at the same time. That includes ^C,
+        // which the terminal sends only to the child, but which the user intends for us too.
         if self.signals.asked_to_end() || self.summary.ctrl_c.is_some() {
             return false;
         }
 
         let is_election = self.job.kind == JobKind::Election;
         match term {
-            // The child has ended by itself, or we did not get the lock. That ends an election too.
+            // The child exited on its own, or we didn't get the lock. Either one ends an election
+            // too.
             Ok(TermEnd::Finished { .. }) => false,
-            // A `run` exits, and leaves it to its caller whether work that was cut short is
-            // repeated. After a watchdog's death, our caller tells the user why the election cannot
-            // go on.
+            // `run` exits, and lets its caller decide whether to repeat the interrupted work. If
+            // the watchdog died, `Campaign::run` tells the user why the election can't continue.
             Ok(TermEnd::LeaseLost | TermEnd::WatchdogDied) => is_election,
-            // The lease can also be lost before the child has started. Other errors, such as a
-            // missing program, would only repeat themselves.
+            // The lease can also be lost before the child starts. Other errors, such as a missing
+            // program, would just recur.
             Err(error) => is_election && error.code == exit::LOST,
         }
     }
@@ -139,7 +144,7 @@ impl Campaign<'_> {
     async fn run_term(&mut self) -> Result<TermEnd, CliError> {
         let wait_started = Timestamp::now();
         let acquired = self.acquire().await;
-        // A wait that ends with an error is reported too.
+        // Record the wait time even if the wait ended in an error.
         self.summary.report.add_wait(wait_started.elapsed());
 
         let exit_code = match acquired? {
@@ -147,8 +152,8 @@ impl Campaign<'_> {
                 return self.term().run(guard).await;
             }
             AcquireOutcome::Busy(_) => self.on_busy(),
-            // With `--once`, an earlier run has succeeded. The work is done, so a caller that
-            // retries must see a success.
+            // An earlier `--once` run succeeded. The work is done, so a caller that retries must
+            // see success.
             AcquireOutcome::Done(done) => {
                 self.summary.report.set_outcome(RunOutcome::AlreadyDone);
                 let at = format::rfc3339(done.at);
@@ -165,7 +170,7 @@ impl Campaign<'_> {
     async fn acquire(&mut self) -> Result<AcquireOutcome, CliError> {
         let args = self.job.args;
         let quiet = self.job.global.quiet;
-        // Zero does not wait, and `None` waits forever.
+        // Zero means don't wait, and `None` means wait forever.
         let timeout = if args.skip_if_busy { Some(Duration::ZERO) } else { args.busy.timeout() };
 
         loop {
@@ -194,30 +199,33 @@ impl Campaign<'_> {
             };
 
             match outcome {
-                // This process was frozen after the acquisition, and the lease has run out. No work
-                // has been done under it, so we try again, with the same timeout, instead of
-                // failing.
+                // This process was frozen after acquiring the lease, which has since expired. No
+                // work was done under it, so retry with the same timeout instead of failing.
                 AcquireOutcome::Acquired(guard) if !guard.is_held() => {
                     self.term().release(guard, WorkEnd::Succeeded).await;
                 }
-                // We hold the lock, or the wait has ended without it.
+                // Either we hold the lock, or the wait ended without it.
                 outcome => return Ok(outcome),
             }
         }
     }
 
-    /// Whether the wait goes on after `error`. An election outlasts every outage, because all its
-    /// candidates would give up together, and nobody would lead afterwards. But a store that has
-    /// never answered may have a wrong address, which the user has to learn.
+    /// Whether to keep waiting after `error`.
+    ///
+    /// An election waits out any outage, because otherwise all candidates would give up together
+    /// and there would be no leader afterwards. The exception is a store that has never responded:
+    /// its address may be wrong, and the user needs to know.
     fn outlasts(&self, error: &CliError) -> bool {
         self.job.kind == JobKind::Election
             && error.code == exit::UNAVAILABLE
             && self.stores.iter().all(Store::has_responded)
     }
 
-    /// Notes that someone else has the lock, and returns the exit code. `--skip-if-busy` makes that
-    /// a success. Otherwise the code is the same with and without `--wait`, and only the report tells
-    /// a wait that ran out from an attempt that did not wait.
+    /// Records that the lock is busy, and returns the exit code.
+    ///
+    /// With `--skip-if-busy`, this counts as success. Otherwise the code is the same with or
+    /// without `--wait`, and only the report distinguishes a timeout from an attempt that didn't
+    /// wait.
     fn on_busy(&mut self) -> u8 {
         let args = self.job.args;
         let (outcome, exit_code) = if args.skip_if_busy {
@@ -243,10 +251,10 @@ impl Campaign<'_> {
     }
 }
 
-/// Keeps the watchdog informed of our tickets until the future is dropped, so that it can take them
-/// out of the queue if we are killed. A ticket that it has not heard of expires by itself.
+/// Keeps the watchdog informed of our tickets until the future is dropped, so that it can remove
+/// them from the queue if we're killed. Any ticket that it doesn't know about simply expires.
 async fn report_tickets(stores: &[Store], watchdog: &WatchdogHandle) -> Infallible {
-    // Most tickets are taken at the start of a wait, so we look less often later.
+    // Most tickets are created early in a wait, so poll less often as time goes on.
     const FIRST_PAUSE: Duration = Duration::from_millis(20);
     const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 

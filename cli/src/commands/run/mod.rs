@@ -1,13 +1,15 @@
 //! `leaselock run` and `elect`: hold a lock while the user's command, the *child*, runs.
 //!
-//! This file checks the options and then forks, so it has the main functions of two processes:
+//! This module validates the options and then forks, so it contains the main functions of two
+//! processes:
 //!
-//! - [`run_supervisor`] goes on in the process that the user started. It acquires the lock, has the
-//!   child started, releases the lock and exits with the child's code (see [`campaign`]).
-//! - [`run_watchdog`] runs in the copy. It starts the child and stops it before the lease ends,
-//!   even if the supervisor is frozen or dead (see [`crate::watchdog`]).
+//! - [`run_supervisor`] continues in the process that the user started. It acquires the lock, asks
+//!   the watchdog to start the child, releases the lock and exits with the child's exit code (see
+//!   [`campaign`]).
+//! - [`run_watchdog`] runs in the forked process. It starts the child and stops it before the lease
+//!   ends, even if the supervisor is frozen or dead (see [`crate::watchdog`]).
 //!
-//! `elect` is a `run` that waits for the lock again whenever it has lost its lease.
+//! `elect` is like `run`, but waits for the lock again whenever it loses its lease.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -27,16 +29,18 @@ use crate::watchdog::{self, Leftovers, Role, Watchdog};
 
 mod campaign;
 
-/// Runs the child once under the lock, and returns the exit code. Call it before any thread or
-/// runtime exists, because it forks. It returns in the watchdog too, if the supervisor has crashed.
+/// Runs the child once under the lock, and returns the exit code.
+///
+/// This forks, so it must be called before any thread or runtime exists. If the supervisor crashes,
+/// it also returns in the watchdog.
 pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
     run_job(JobKind::Run, global, args)
 }
 
-/// Like [`run`], but runs the child again after each loss of the lease.
+/// Like [`run`], but runs the child again each time the lease is lost.
 pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError> {
-    // With several stores, the options below would ask for a quorum lock, which we do not offer as
-    // an election.
+    // With several stores, the `RunArgs` below would request a quorum lock, which we don't support
+    // for elections.
     if global.stores().len() > 1 {
         return Err(CliError::new(exit::USAGE, "an election needs a single --store"));
     }
@@ -57,18 +61,18 @@ pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError
     run_job(JobKind::Election, global, &args)
 }
 
-/// Forks the watchdog, and returns in both processes with the exit code of each.
+/// Forks the watchdog. Returns in both processes, each with its own exit code.
 fn run_job(kind: JobKind, global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
     let job = plan_job(kind, global, args)?;
 
-    // Nothing so far has started a thread, which would make the fork unsound.
+    // Forking would be unsound with other threads running, but none has been started yet.
     match watchdog::fork(job.keeps_stderr).map_err(watchdog_error)? {
         Role::Supervisor(watchdog) => Ok(run_supervisor(&job, &watchdog)),
         Role::Watchdog(watchdog) => block_on(run_watchdog(&job, &watchdog)),
     }
 }
 
-/// Checks the options, and works out what both processes need to know.
+/// Validates the options, and builds the `Job` that both processes need.
 pub(super) fn plan_job<'a>(
     kind: JobKind,
     global: &'a GlobalArgs,
@@ -77,14 +81,15 @@ pub(super) fn plan_job<'a>(
     let locks = request::lock_names(args);
     request::check(args, locks.len(), global.stores().len())?;
 
-    // `--max-hold` can end a lease before its TTL, and the grace period has to fit into either.
+    // `--max-hold` can end a lease before its TTL, so the grace period must fit within both.
     let shortest_lease = args.ttl.min(args.max_hold.unwrap_or(Duration::MAX));
     let StopArgs { on_lost, kill_grace, max_pause } = args.stop;
     let policy = StopPolicy::new(on_lost, shortest_lease, kill_grace).map_err(|text| {
         CliError::new(exit::USAGE, text).hint("`leaselock config` shows the source of each")
     })?;
 
-    // With a pipe in its place, the child would lose its colours and prompts. Its user sees the output anyway.
+    // Don't capture stderr if it's a terminal: with a pipe, the child would lose its colours and
+    // prompts. The user sees the output anyway.
     let is_at_terminal = io::stderr().is_terminal();
 
     Ok(Job {
@@ -100,31 +105,31 @@ pub(super) fn plan_job<'a>(
     })
 }
 
-/// The main function of the supervisor. Returns the exit code, unless it dies of a ^C.
+/// The supervisor's main function. Returns the exit code, unless the process dies from ^C.
 fn run_supervisor(job: &Job<'_>, watchdog: &WatchdogHandle) -> u8 {
     let mut summary = Summary::default();
     let result = block_on(campaign::run(job, watchdog, &mut summary));
 
-    // If we simply exited, the watchdog would take that for a crash, and outlive us.
+    // If we just exited, the watchdog would assume that we had crashed, and outlive us.
     watchdog.kill_and_reap();
 
-    // We do here what `main` does for other commands. The report has to be the last line, after
-    // any message about an error, and after a ^C we never return to `main`.
+    // For other commands, `main` prints the error. We do it here because the report must be the
+    // last line, after any error message, and because after ^C we never return to `main`.
     let exit_code = result.unwrap_or_else(|error| error.print());
     if job.args.json {
         summary.report.print(exit_code);
     }
 
-    // A shell ends its loop or script after ^C only if the command has died of the signal. This is
-    // set only if a typed ^C has ended the wait or killed the child.
+    // After ^C, a shell only aborts its loop or script if the command died from the signal.
+    // `ctrl_c` is set only if a typed ^C ended the wait or killed the child.
     if let Some(ctrl_c) = summary.ctrl_c {
         terminal::die_of(ctrl_c);
     }
     exit_code
 }
 
-/// The main function of the watchdog. It gets past `serve` only if the supervisor has crashed, and
-/// then cleans up in its place.
+/// The watchdog's main function. It only gets past `serve` if the supervisor crashed, and then
+/// cleans up on the supervisor's behalf.
 pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u8, CliError> {
     let served = watchdog.serve(&job.name, &job.args.command, job.policy).await;
     let Leftovers { holders: holders_to_free, tickets, item } = served.map_err(watchdog_error)?;
@@ -134,8 +139,8 @@ pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u
 
     job.done_directory.remove();
 
-    // The list is empty if no lock was held, or if its lease has to expire. Unless the supervisor
-    // was in a queue, we then have no reason to open a store.
+    // `holders_to_free` is empty if no lock was held, or if its lease must be left to expire. We
+    // then only need to open a store if the supervisor was in a queue.
     if !holders_to_free.is_empty() {
         let stores = open::open_all(job.global).await?;
         job.free_after_crash(&stores, &holders_to_free).await;
@@ -145,8 +150,8 @@ pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u
     Ok(0)
 }
 
-/// The watchdog could not be forked or set up, for example because the host is out of processes or
-/// file descriptors. No child has been started.
+/// Builds the error for a watchdog that couldn't be forked or set up, for example because the host
+/// ran out of processes or file descriptors. No child has been started.
 pub(super) fn watchdog_error(error: io::Error) -> CliError {
     CliError::new(exit::INTERNAL, format!("cannot start the watchdog: {error}"))
 }

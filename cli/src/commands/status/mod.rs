@@ -1,5 +1,5 @@
-//! `leaselock status`: shows how jobs are doing, and fails if one needs attention. The
-//! library judges them. `leaselock retire` takes one off that list.
+//! `leaselock status`: shows the health of jobs, as assessed by the library, and fails if any needs
+//! attention. `leaselock retire` removes a job from that list.
 
 mod page;
 mod prometheus;
@@ -15,7 +15,8 @@ use crate::output::{format, stdout};
 
 pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    // By the end of a slow call, the deadline of a healthy job that was read early may have passed.
+    // Take the time before reading. By the end of a slow call, the deadline of a healthy job that
+    // was read early on may have passed.
     let asked_at = store.clock().now().wall.into();
     let answer = read(&store, args).await;
     check_no_name_is_a_file(args, answer.as_ref())?;
@@ -24,7 +25,8 @@ pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8,
 
     if args.prometheus {
         stdout::print(&prometheus::render(&overview, store.url(), &args.names, asked_at))?;
-        // The alerts judge the jobs. The caller only has to know whether to publish this output.
+        // The alert rules decide whether the jobs are healthy. The exit code only tells the caller
+        // whether to publish this output.
         return Ok(0);
     }
     if args.json {
@@ -34,7 +36,7 @@ pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8,
     } else if args.html {
         stdout::print(&page::render(&overview, store.url(), store.clock().now().wall.into()))?;
     } else {
-        // Under cron, `--quiet` then sends a mail only if something is wrong.
+        // `--quiet` hides healthy jobs, so that cron only sends mail if something is wrong.
         let shown: Vec<_> = overview.jobs.iter().filter(|it| !it.is_ok || !global.quiet).collect();
         if !shown.is_empty() {
             stdout::print(&table::render(&shown, overview.jobs.len()))?;
@@ -47,7 +49,7 @@ pub(crate) async fn retire(global: &GlobalArgs, args: &RetireArgs) -> Result<u8,
     let store = open::open(global).await?;
     match store.retire(&args.name).await {
         Ok(()) => {}
-        // The usual hint of this kind is about holders.
+        // Replace the usual hint for `NotHeld`, which is about holders.
         Err(error) if error.kind() == ErrorKind::NotHeld => {
             return Err(CliError::from(error).hint("`leaselock status` shows that list"));
         }
@@ -60,7 +62,7 @@ pub(crate) async fn retire(global: &GlobalArgs, args: &RetireArgs) -> Result<u8,
     Ok(0)
 }
 
-/// Refuses `--html out.html`, which would print a page about a job of that name.
+/// Rejects `--html out.html` and the like, where a file name would be treated as a job name.
 fn check_no_name_is_a_file(
     args: &StatusArgs,
     answer: Result<&Overview, &CliError>,
@@ -73,7 +75,8 @@ fn check_no_name_is_a_file(
     };
     let Some(name) = args.names.iter().find(is_file) else { return Ok(()) };
 
-    // A job may really have such a name. An absolute path is no valid name at all.
+    // Only complain if there's no such job, since a job may really have a name like this. An
+    // absolute path isn't a valid name at all.
     let is_no_job = match answer {
         Ok(overview) => {
             overview.jobs.iter().any(|job| job.name == *name && job.health == Health::Absent)
@@ -104,7 +107,7 @@ fn print_remarks(overview: &Overview, store: &Store) {
             format::print_status(&format::printable(&format!("{}: {warning}", job.name)));
         }
     }
-    // A wrong store looks just like one in which nothing has started, so we name it.
+    // Name the store, because the wrong store looks exactly like one in which no job has started.
     if overview.jobs.is_empty() {
         let advice = "check that address, and that a job has been started with --once-per";
         format::print_status(&format!("no scheduled job is listed in {}; {advice}", store.url()));

@@ -1,6 +1,7 @@
-//! `status --html`: one page with the table and a timeline. It has no script, and loads nothing.
+//! `status --html`: a self-contained page with the status table and a timeline. It has no scripts
+//! and loads no resources.
 //!
-//! Every client of the store can write names, hosts and output, so all of them pass [`escape`].
+//! Any client of the store can write names, hosts and output, so all of them go through [`escape`].
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,19 +14,19 @@ use crate::output::format::{self, rfc3339};
 
 const STYLE: &str = include_str!("page.css");
 
-/// The timeline has a line at each quarter, as in the style sheet.
+/// The timeline has a grid line at each quarter. Must match the style sheet.
 const TICKS: u32 = 4;
 
-/// A hold on the timeline.
+/// One hold, as drawn on the timeline.
 struct Bar {
     from: SystemTime,
     to: SystemTime,
-    /// Its class in the style sheet.
+    /// The bar's CSS class.
     class: &'static str,
     description: String,
 }
 
-/// The time that the timeline shows.
+/// The time range that the timeline shows.
 #[derive(Clone, Copy)]
 struct Window {
     start: SystemTime,
@@ -39,7 +40,8 @@ pub(super) fn render(overview: &Overview, store: &str, now: SystemTime) -> Strin
     let rows: String = overview.jobs.iter().map(row).collect();
     let timeline = timeline(&overview.jobs, now);
 
-    // The policy would keep a text that had escaped us from running a script or loading anything.
+    // If we ever missed escaping a string, the Content Security Policy would stop it from running a
+    // script or loading anything.
     format!(
         r#"<!doctype html>
 <html lang="en">
@@ -75,7 +77,7 @@ fn row(job: &JobStatus) -> String {
     )
 }
 
-/// The last lines of some output, as HTML. The cause of a failure is usually among them.
+/// Formats the last lines of `output` as HTML. They usually include the cause of a failure.
 fn end_of(output: &str) -> String {
     let lines: Vec<_> = table::last_lines(output).iter().map(|line| escape(line)).collect();
     lines.join("\n")
@@ -95,7 +97,7 @@ fn timeline(jobs: &[JobStatus], now: SystemTime) -> String {
                 html += &lane(name.take().unwrap_or_default(), &host, &track);
             }
         }
-        // A job without any run in this time is worth an empty lane.
+        // A job with no runs in the window still gets an empty lane.
         if let Some(name) = name {
             html += &lane(name, "", "");
         }
@@ -117,7 +119,7 @@ fn bars_by_host(job: &JobStatus, now: SystemTime) -> BTreeMap<String, Vec<Bar>> 
 
     for hold in &job.history {
         let class = match &hold.ended {
-            // No work has run under these.
+            // No work ran under these holds.
             EndReason::Abandoned | EndReason::Forgotten | EndReason::Reset => continue,
             _ if !hold.counts_for(kind) => "paused",
             EndReason::Expired => "died",
@@ -143,8 +145,10 @@ fn bars_by_host(job: &JobStatus, now: SystemTime) -> BTreeMap<String, Vec<Bar>> 
 }
 
 impl Window {
-    /// All jobs share one axis, which shows what has gone wrong together. It goes back as far as the
-    /// record of a typical job does, so that one monthly job does not squeeze all others into a line.
+    /// Chooses one time axis for all jobs, so that simultaneous failures line up.
+    ///
+    /// The axis goes back as far as the median job's history, so that a single monthly job doesn't
+    /// squeeze all the others into a sliver.
     fn around(lanes: &[BTreeMap<String, Vec<Bar>>], now: SystemTime) -> Self {
         let oldest_of = |hosts: &BTreeMap<String, Vec<Bar>>| {
             hosts.values().flatten().map(|bar| bar.from.max(UNIX_EPOCH)).min()
@@ -158,7 +162,7 @@ impl Window {
     }
 
     fn ticks(self) -> String {
-        // These are positions in a time such as `2026-12-30T09:06:56Z`.
+        // Byte ranges within a timestamp such as `2026-12-30T09:06:56Z`.
         let shown = match self.length.as_secs() {
             ..3600 => 11..19,
             3600..86_400 => 11..16,
@@ -172,7 +176,7 @@ impl Window {
         (0..TICKS).map(tick).collect()
     }
 
-    /// `None` if the bar has ended before the window begins.
+    /// Renders `bar` as HTML, or returns `None` if it ended before the window starts.
     fn draw(self, bar: &Bar) -> Option<String> {
         if bar.to < self.start {
             return None;
@@ -181,7 +185,8 @@ impl Window {
         let width = (self.percent(bar.to) - left).max(0.0);
         let (class, title) =
             (bar.class, escape(&format!("{} {}", rfc3339(bar.from), bar.description)));
-        // A bar is at least 4px wide, and one that has only just begun must not slip off the edge.
+        // Bars are at least 4px wide, so clamp `left` to keep one that has only just started from
+        // overflowing the edge.
         let style = format!("left:min({left:.2}%,100% - 4px);width:{width:.2}%");
         Some(format!("<i class=\"{class}\" style=\"{style}\" title=\"{title}\"></i>"))
     }
@@ -192,7 +197,7 @@ impl Window {
     }
 }
 
-/// Makes `text` safe as the content of an element, and as an attribute in double quotes.
+/// Escapes `text` for use as element content or as a double-quoted attribute value.
 fn escape(text: &str) -> String {
     let text = format::printable(text);
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")

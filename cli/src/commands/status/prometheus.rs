@@ -1,8 +1,9 @@
-//! `status --prometheus`: the verdicts as gauges, in the text format of Prometheus.
+//! `status --prometheus`: job health as gauges, in the Prometheus text format.
 //!
-//! The output stays in a file for minutes, in which a frequent job succeeds again. So the alerts in
-//! `docs/alerts/` compare a job's deadline with the time of this check, and only that time with the clock
-//! of Prometheus, to notice that `status` has stopped running.
+//! The output sits in a file for minutes, during which a frequent job will succeed again. The
+//! alerts in `docs/alerts/` therefore compare a job's deadline with the time of this check, not
+//! with the current time. Only the time of the check is compared with Prometheus's clock, to detect
+//! that `status` has stopped running.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -13,14 +14,15 @@ const SUCCEEDED_WITHIN: &str = "leaselock_check_succeeded_within_seconds";
 const JOBS: &str = "leaselock_check_jobs";
 const TIMESTAMP: &str = "leaselock_check_timestamp_seconds";
 
-/// `names` are those that `status` was asked for.
+/// Renders the gauges. `names` are the names that were passed to `status`.
 pub(super) fn render(
     overview: &Overview,
     store: &str,
     names: &[String],
     asked_at: SystemTime,
 ) -> String {
-    // A host may publish the files of several calls. These labels tie each job to the time of its own.
+    // A host may publish files from several `status` calls. These labels match each job to the
+    // timestamp of the call that reported it.
     let labels = format!("store={},names={}", quoted(store), quoted(&names.join(" ")));
 
     let mut lines = vec![header(LAST_SUCCESS, "When the job last succeeded, or 0.")];
@@ -51,7 +53,7 @@ fn timestamp(time: SystemTime) -> f64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// The value of a label. The format has only these three escapes.
+/// Quotes a label value. The format defines only these three escapes.
 fn quoted(text: &str) -> String {
     let escaped = text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
     format!("\"{escaped}\"")

@@ -1,4 +1,4 @@
-//! The table of `status`.
+//! The table that `status` prints.
 
 use leaselock::status::{JobStatus, PeriodOutcome};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
@@ -8,16 +8,17 @@ use crate::output::format::{self, Table};
 const HEADING: [&str; 5] = ["JOB", "STATE", "PERIODS", "LAST SUCCESS", "WHY"];
 pub(super) const LEGEND: &str = "+ success, x failed, > running, . not run";
 
-/// How much of a job's output we show. `show` has the rest.
+/// How many lines of a job's output we show. `show` prints the rest.
 const OUTPUT_LINES: usize = 3;
 const QUOTE: &str = "    | ";
 
-/// The table of the `shown` jobs, of `total` that were judged.
+/// Renders the table for the `shown` jobs. `total` is the number of jobs that were checked.
 pub(super) fn render(shown: &[&JobStatus], total: usize) -> String {
     let mut rows = vec![HEADING.map(str::to_owned)];
     rows.extend(shown.iter().map(|job| cells(job)));
 
-    // The output of a job comes between the rows, so we first let the table find the widths of all.
+    // Job output is printed between the rows, so we format them one at a time. Pass them all in
+    // first to fix the column widths.
     let mut table = Table::new(format::stdout_width());
     table.lines(&rows);
 
@@ -35,13 +36,13 @@ pub(super) fn render(shown: &[&JobStatus], total: usize) -> String {
     lines.join("\n")
 }
 
-/// The cells of a job below the [`HEADING`].
+/// Returns a job's cells, in the order of [`HEADING`].
 pub(super) fn cells(job: &JobStatus) -> [String; 5] {
     let age = job.age.map_or("-".to_owned(), |age| format!("{} ago", format::duration(age)));
     [job.name.clone(), job.health.to_string(), strip(job), age, job.why.clone().unwrap_or_default()]
 }
 
-/// Such as `5 of 7 need attention`.
+/// Formats a summary such as `5 of 7 need attention`.
 pub(super) fn tally(needing_attention: usize, total: usize) -> String {
     match needing_attention {
         0 if total == 0 => "no scheduled job was found".to_owned(),
@@ -51,7 +52,7 @@ pub(super) fn tally(needing_attention: usize, total: usize) -> String {
     }
 }
 
-/// A sign for each of the latest periods.
+/// Returns one symbol for each recent period.
 fn strip(job: &JobStatus) -> String {
     if job.periods.is_empty() {
         return "-".to_owned();
@@ -68,8 +69,10 @@ fn sign(outcome: PeriodOutcome) -> char {
     }
 }
 
-/// The cause of a failure is often at the end of a line, so we wrap long ones and cut none. Unlike a name,
-/// this text may be split anywhere.
+/// Formats the last lines of a job's output as a quoted block.
+///
+/// Long lines are wrapped rather than truncated, because the cause of a failure is often at the
+/// end. Unlike a name, this text can be split anywhere.
 fn end_of_output(job: &JobStatus) -> Vec<String> {
     let width = format::stdout_width();
     let mut lines = Vec::new();
@@ -87,10 +90,10 @@ fn end_of_output(job: &JobStatus) -> Vec<String> {
     lines
 }
 
-/// The last lines of a job's output that are not blank.
+/// Returns the last non-blank lines of a job's output.
 pub(super) fn last_lines(output: &str) -> Vec<String> {
     let lines: Vec<_> = output.lines().filter(|line| !line.trim().is_empty()).collect();
     let last = &lines[lines.len().saturating_sub(OUTPUT_LINES)..];
-    // A tab is a control character, and would be shown as a replacement.
+    // Tabs are control characters, so they would otherwise be shown as replacement characters.
     last.iter().map(|line| line.replace('\t', " ")).collect()
 }
