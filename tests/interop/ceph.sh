@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Tests locks on a real Ceph with its S3 gateway: tests/interop/ceph.sh LEASELOCK
+# Tests locks against a real Ceph cluster and its S3 gateway: tests/interop/ceph.sh LEASELOCK
 #
-# The cluster has one monitor and one disk in memory, on the loopback interface. Needs Debian or a derivative, and
-# root: the script installs radosgw, ceph-mon and ceph-osd if they are missing.
+# The cluster runs on the loopback interface, with one monitor and one in-memory disk. Requires Debian or a derivative,
+# and root, because the script installs radosgw, ceph-mon and ceph-osd if they're missing.
 set -euo pipefail
 
 leaselock=$(realpath "$1")
@@ -26,7 +26,7 @@ for each in sockets:
     each.bind(("127.0.0.1", 0))
 print(*(each.getsockname()[1] for each in sockets))')
 
-# The gateway needs cephx, so the daemons have keys.
+# The gateway requires cephx authentication, so the daemons need keys.
 cluster=$(cat /proc/sys/kernel/random/uuid)
 disk=$(cat /proc/sys/kernel/random/uuid)
 keys=$work/keyring
@@ -90,7 +90,7 @@ url_of() { # bucket
 
 ceph-mon --version
 "$leaselock" --store "$(url_of locks)" doctor
-# This fails unless Ceph's 404 can be told from a proxy's.
+# This fails unless leaselock can distinguish Ceph's 404 from a proxy's.
 "$leaselock" --store "$(url_of locks)" show never-used
 
 echo 0 >"$work/counter"

@@ -1,4 +1,7 @@
-"""What all tests of this folder use. It needs no packages, because some run in the environment of another tool."""
+"""Helpers shared by all interop tests.
+
+Uses only the standard library, because some tests run in another tool's Python environment.
+"""
 
 import os
 import re
@@ -6,14 +9,14 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-#: The command. The other programs and libraries of the same build are in its folder.
+#: Path to the CLI. The build's other binaries and libraries are in the same directory.
 LEASELOCK = Path(os.environ.get("LEASELOCK_COMMAND", ROOT / "target/debug/leaselock")).resolve()
-#: Seconds. It only ends a test that hangs. The longest wait is a TTL of two minutes.
+#: Timeout in seconds, meant only to end a hung test. The longest legitimate wait is a two-minute TTL.
 PATIENCE = 400
 
 
 def wait_for(what, condition, every=0.1):
-    """Calls `condition` until its result is true, and returns that result."""
+    """Polls `condition` until it returns a truthy value, and returns that value."""
     end = time.monotonic() + PATIENCE
     while not (found := condition()):
         assert time.monotonic() < end, f"waited in vain for {what}"

@@ -1,6 +1,6 @@
-"""Tests of the documents' recipes and examples, most of them in other people's programs.
+"""Tests for the recipes and examples in the documentation. Most run them in third-party programs.
 
-Each file has a step of ./test, which installs its programs. verify/README.md lists them.
+Each file has a step in ./test that installs the programs it needs. verify/README.md lists the steps.
 """
 
 import shutil
@@ -10,19 +10,19 @@ from pathlib import Path
 
 import pytest
 
-# Background jobs ignore Ctrl-C, and the processes of the tests would inherit that.
+# Background jobs ignore Ctrl-C. Restore the handler so that the tests' child processes don't inherit that setting.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-# The jobs of the hosts are in sessions of their own, so only the teardown ends them.
+# Make SIGTERM run the teardown too. The hosts' jobs are in their own sessions, so nothing else would kill them.
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
 @pytest.fixture
 def site(request):
-    """A folder for the hosts of one test. It stays if the test fails."""
-    # This needs psutil, which the tests without hosts may lack.
+    """Provides a `Site` with a temporary directory for one test's hosts. The directory is kept if the test fails."""
+    # Imported here because it needs psutil, which may not be installed for tests that use no hosts.
     from host import Site
 
-    # Other users cannot enter pytest's own folders, and Postgres has to run as one.
+    # Avoid pytest's temporary directories: Postgres has to run as another user, who can't access them.
     folder = Path(tempfile.mkdtemp(prefix="interop-"))
     earlier_failures = request.session.testsfailed
     with Site(folder) as site:
@@ -35,7 +35,7 @@ def site(request):
 
 @pytest.fixture
 def host(site):
-    """The host of a test that needs only one."""
+    """Provides a `Host` for tests that need only one."""
     from host import Host
 
     return Host(site)

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Tests locks in a directory that several hosts share, and after a power failure: tests/interop/directories.sh LEASELOCK
+# Tests directory stores that are shared between hosts or suffer a power failure: tests/interop/directories.sh LEASELOCK
 #
-# Two sshfs mounts of one directory simulate two hosts. They need sshfs, sshd and FUSE. A copy of a disk's image,
-# made while a lock is held, shows the disk after a power failure. This needs loop devices. Both need root. The script
-# reports each test that cannot run here.
+# - To simulate two hosts, we mount one directory twice with sshfs. This needs sshfs, sshd and FUSE.
+# - To simulate a power failure, we copy a disk image while a lock is held. This needs loop devices.
+#
+# Both need root. The script reports every test that it has to skip on this host.
 set -euo pipefail
 
 leaselock=$(realpath "$1")
@@ -38,7 +39,7 @@ shares() {
         sleep 0.1
     done
     for mount in a b c d; do
-        # The last two remember that a name was missing, as NFS does by default.
+        # Mounts c and d cache negative lookups, as NFS does by default.
         local remembers=0
         [[ $mount == [ab] ]] || remembers=30
         timeout 30 sshfs -p "$port" -o "IdentityFile=$work/user,BatchMode=yes,StrictHostKeyChecking=no" \
@@ -49,7 +50,7 @@ shares() {
 
     count "two sshfs mounts" "$work"/mount-{a,a,a,a,b,b,b,b}/locks
 
-    # One mount has the listing of an object in its cache, while the other one removes the object.
+    # Delete an object through one mount while the other mount has the object's listing cached.
     "$leaselock" -q --store "file://$work/mount-b/locks" run gone -- true
     "$leaselock" -q --store "file://$work/mount-a/locks" show gone >/dev/null
     rm -r "$work/mount-b/locks/gone.lock#"
@@ -61,14 +62,15 @@ shares() {
     look_for_names_that_were_missing "$work"/mount-{c,d}/locks
 }
 
-# One host has looked for the folder of a queue before it existed, and remembers that it was missing. Then a holder
-# on the other host comes from that queue. Its ticket must not be taken for ended, which would give the lock two holders.
-look_for_names_that_were_missing() { # the directory on two hosts
+# Tests negative lookup caching. One host looks up a queue's directory before it exists, and caches the miss. A waiter
+# on the other host then acquires the lock through that queue. The first host must not conclude that this holder's
+# ticket has ended, or the lock would have two holders.
+look_for_names_that_were_missing() { # the same directory as each of two hosts sees it
     local here=$1 there=$2 what="two mounts that remember missing names" code=0
     # shellcheck disable=SC2016 # The inner shell expands the variables.
     local hold=(sh -c 'touch "$1.began"; while [ ! -e "$1.end" ]; do sleep 0.1; done' -)
 
-    # A check of the store would take so long that a host could forget the name meanwhile.
+    # Skip the store check, which is slow enough that a cached miss could expire in the meantime.
     local on_here=("$leaselock" -q --no-check --store "file://$here")
     local on_there=("$leaselock" -q --no-check --store "file://$there")
 
@@ -77,7 +79,7 @@ look_for_names_that_were_missing() { # the directory on two hosts
 
     timeout 60 "${on_here[@]}" run --fair --ttl 60s queued -- "${hold[@]}" "$work/first" &
     await test -e "$work/first.began"
-    # The listing of a queue looks for its folder in the same way.
+    # Cache the miss. Listing a queue does the same lookup of its directory.
     [[ ! -e $there/.leaselock/queue/queued.lock ]] || fail "$what: the queue exists too early"
     timeout 60 "${on_here[@]}" run --fair --ttl 60s queued -- "${hold[@]}" "$work/second" &
     local second=$!
@@ -99,7 +101,7 @@ look_for_names_that_were_missing() { # the directory on two hosts
     echo "$what: the ticket of a holder and a new record are found"
 }
 
-await() { # a command that will succeed
+await() { # a command to retry until it succeeds
     for _ in {1..300}; do
         if "$@"; then return; fi
         sleep 0.1
@@ -107,7 +109,8 @@ await() { # a command that will succeed
     fail "waited in vain for: $*"
 }
 
-# Two stores that have one folder in common would share its records, but not the tickets of their holders.
+# A mount point inside a store must be refused. Two stores with a directory in common would share the records in it, but
+# not their holders' tickets.
 mount_inside_a_store() {
     mkdir -p "$work"/{common,mount-inside}
     mount --bind "$work/common" "$work/mount-inside" || { missing "a mount inside a store: it cannot be made"; return; }
@@ -120,9 +123,11 @@ mount_inside_a_store() {
     echo "a mount inside a store is refused"
 }
 
-# Readers on two hosts disturb each other when they refresh their listings. If one of them then takes a record for
-# deleted, a holder loses its lock for no reason. When our code believed every "not found" of sshfs, 8 of these 200
-# reads failed. We read the lock that `count` has left, which is "free" if it is found and "absent" if not.
+# Readers on two hosts interfere with each other when they refresh their listings. If a reader then concludes that a
+# record was deleted, a holder loses its lock for no reason. When our code trusted every "not found" from sshfs, 8 of
+# these 200 reads failed.
+#
+# We read the lock left behind by `count`. Its state is "free" if the record is found, and "absent" otherwise.
 read_from_both_mounts() {
     local loops=() mount
     for mount in a a b b; do
@@ -138,8 +143,9 @@ read_from_both_mounts() {
     echo "two sshfs mounts: all 200 simultaneous reads have found the record"
 }
 
-# A reader has the listing of a deleted record in its cache, and another host creates the record again. The reader must
-# see that, even if a third one disturbs its refresh. We play both other hosts on the server, which is much faster.
+# A reader has cached the listing of a deleted record when another host recreates the record. The reader must see the
+# new record, even if a third host interferes with its refresh. We simulate the other two hosts directly on the server,
+# which is much faster.
 read_a_record_that_returns() {
     python3 - "$leaselock" "$work" <<'END' || fail "two sshfs mounts: not every read has found the record that has returned"
 import contextlib, json, subprocess, sys, threading
@@ -173,7 +179,8 @@ sys.exit(set(states) != {"free"})
 END
 }
 
-# Runs one loop for each directory. The counter is on the local disk, so only the lock prevents lost increments.
+# Increments a counter under a lock, with one concurrent loop per directory. The counter is on the local disk, so only
+# the lock prevents lost increments.
 count() { # name, directories
     local what=$1 loops=()
     shift
@@ -186,7 +193,7 @@ count() { # name, directories
         done &
         loops+=($!)
     done
-    # All loops have to end first, or they would keep the mounts busy.
+    # Wait for every loop before failing, or the remaining loops would keep the mounts busy.
     local failed=
     for loop in "${loops[@]}"; do wait "$loop" || failed=1; done
     [[ -z $failed ]] || fail "$what: a run has failed"
@@ -196,11 +203,11 @@ count() { # name, directories
     echo "$what: none of $all increments is lost"
 }
 
-# A container whose image already contains the lock.
+# Uses overlayfs to simulate a container whose image already contains the lock.
 layers() {
     mkdir -p "$work"/{mount-layers,image/locks,layers}
     "$leaselock" -q --store "file://$work/image/locks" run counter -- true
-    # The file system of the disk may be an overlay itself.
+    # Use tmpfs, because the disk's file system may itself be an overlay.
     mount -t tmpfs -o size=50M tmpfs "$work/layers"
     mkdir "$work"/layers/{upper,work}
     if mount -t overlay -o "lowerdir=$work/image,upperdir=$work/layers/upper,workdir=$work/layers/work" \
@@ -213,7 +220,7 @@ layers() {
     umount "$work/layers"
 }
 
-# Each acknowledged lock must be on the disk after a power failure.
+# Checks that every acknowledged lock is still on disk after a power failure.
 power() { # file system
     local kind=$1 disk=$work/disk
     mkdir -p "$work"/mount-{before,after}
@@ -222,7 +229,7 @@ power() { # file system
     mount -o loop "$disk" "$work/mount-before" ||
         { missing "$kind: it cannot be mounted"; return; }
     local options=loop
-    # The copy has the same name as its original.
+    # The copy has the same file system UUID as the original, which XFS refuses by default.
     [[ $kind != xfs ]] || options+=,nouuid
     for cut in 1 2 3 4 5 6 7 8 9 10; do
         mkdir -p "$work/mount-before/locks"

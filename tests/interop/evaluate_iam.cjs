@@ -1,7 +1,11 @@
-// Judges requests with an evaluator of Amazon's policy language that is not ours. permissions.py runs this.
+// Evaluates requests with a third-party simulator of AWS IAM policies. Run by test_permissions.py.
 //
-// The standard input has `identity` and `bucket`, two policies, and `requests`, each a list of the
-// permissions that it needs. The output has true or false for each request.
+// Reads JSON from stdin with these fields:
+// - `identity`: the identity policies.
+// - `bucket`: the bucket policy.
+// - `requests`: for each request, a list of the permissions it needs.
+//
+// Prints true (allowed) or false for each request.
 const { readFileSync } = require("node:fs");
 const { runSimulation } = require("@cloud-copilot/iam-simulate");
 
@@ -22,7 +26,7 @@ async function isAllowed({ action, resource, context }) {
     resourceControlPolicies: [],
   };
   const answer = await runSimulation(simulation, {});
-  // An ignored key is one that Amazon does not supply for this action, so no condition could rely on it.
+  // The simulator ignores context keys that AWS doesn't supply for this action. No condition could rely on those.
   if (answer.resultType !== "single" || answer.result.ignoredContextKeys?.length) {
     throw new Error(`${action} on ${resource} cannot be judged: ${JSON.stringify(answer).slice(0, 2000)}`);
   }

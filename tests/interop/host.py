@@ -1,4 +1,4 @@
-"""Hosts for tests of real programs. A host is a set of processes, with a folder and a store of their own."""
+"""Simulated hosts for testing real programs. A host is a set of processes with its own directory and store."""
 
 import contextlib
 import os
@@ -23,14 +23,14 @@ def count_ancestors(process):
 
 
 class Site(contextlib.ExitStack):
-    """The hosts of one test, and whatever else has to end with it. The fixture `site` makes one."""
+    """Owns one test's hosts, and anything else to clean up when the test ends. Created by the `site` fixture."""
 
     def __init__(self, folder):
         super().__init__()
         self.folder, self.hosts = folder, []
 
     def print_logs(self):
-        """Shows what the last jobs of the last hosts have printed, apart from those that have succeeded."""
+        """Prints the end of the output of recent jobs on the newest hosts, skipping jobs that succeeded."""
         print(f"All logs are in {self.folder}")
         for host in self.hosts[-5:]:
             for job in [job for job in host.jobs if job.returncode != 0][-5:]:
@@ -39,7 +39,7 @@ class Site(contextlib.ExitStack):
 
 
 class Job(subprocess.Popen):
-    """A process in a session of its own. Its output goes to files, where the test can read it at any time."""
+    """A process in its own session. Its output goes to files, so the test can read it at any time."""
 
     def __init__(self, host, command, variables):
         self.stdout_file, self.stderr_file = (host.folder / f"{len(host.jobs)}.{name}" for name in ("out", "err"))
@@ -48,11 +48,11 @@ class Job(subprocess.Popen):
             super().__init__(command, env=host.env | variables, cwd=host.folder, start_new_session=True, **streams)
 
     def printed(self):
-        """Its stdout so far."""
+        """Returns stdout so far."""
         return self.stdout_file.read_text(errors="replace")
 
     def output(self):
-        """Its stdout so far, and then its stderr."""
+        """Returns stdout so far, followed by stderr."""
         return self.printed() + self.stderr_file.read_text(errors="replace")
 
     def code(self):
@@ -65,7 +65,7 @@ class Job(subprocess.Popen):
 
 
 class Host:
-    """Its jobs get only the variables in `env`, and are killed at the end of the test."""
+    """A simulated host. Its jobs get only the environment variables in `env`, and are killed when the test ends."""
 
     def __init__(self, site, name=None, variables=None):
         self.site, self.jobs = site, []
@@ -94,7 +94,7 @@ class Host:
         return job.printed()
 
     def processes(self):
-        """The processes of its jobs, including orphans."""
+        """Returns the processes of this host's jobs, including orphans."""
         found = set()
         for pid in psutil.pids():
             with contextlib.suppress(psutil.Error):
@@ -104,13 +104,13 @@ class Host:
         return found
 
     def die(self):
-        """As in a power failure, no process sees the end of another."""
+        """Kills all of the host's processes as a power failure would, so that none sees another exit."""
         for sent in (signal.SIGSTOP, signal.SIGKILL):
-            # Children die first. The death of a parent orphans their process group, which Linux then wakes with CONT.
+            # Kill children first. A parent's death orphans their process group, which Linux then wakes with SIGCONT.
             for process in sorted(self.processes(), key=count_ancestors, reverse=sent == signal.SIGKILL):
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.send_signal(sent)
         for job in self.jobs:
-            # A server may have overwritten its variables with a title, or have become another user.
+            # `processes` can miss a server that overwrote its environment with a process title, or switched users.
             job.kill()
             job.wait()

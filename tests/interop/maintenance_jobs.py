@@ -1,4 +1,7 @@
-"""The jobs of test_table_maintenance.py in each table format. As a program, it runs one: FORMAT JOB LOCKING"""
+"""The jobs that test_table_maintenance.py runs, for each table format.
+
+To run one job, execute this file with the arguments FORMAT JOB LOCKING.
+"""
 
 import os
 import sys
@@ -7,7 +10,7 @@ from pathlib import Path
 
 
 def pause():
-    """Tells the test that this job is about to commit, and waits for its word."""
+    """Tells the test that this job is about to commit, and blocks until the test resumes it."""
     print("paused", flush=True)
     sys.stdin.readline()
 
@@ -19,13 +22,13 @@ def rows(*ids):
 
 
 class Format:
-    """A table in the current folder. `create` gives it the row 1, and a whole table has the rows in `whole`."""
+    """A table in the working directory. `create` writes row 1, and `whole` lists the rows of an undamaged table."""
 
     paused_job = "write"
     whole = (1, 2)
-    #: How the report of the job `read` begins after the collision.
+    #: How the `read` job's output starts after the two jobs have collided.
     damaged = "damaged"
-    #: The function of the recipe that runs each job.
+    #: Maps each job to the recipe function that runs it.
     functions = {"write": "append", "maintain": "maintain"}
 
 
@@ -74,7 +77,7 @@ class Lance(Format):
     def maintain(self):
         import lance
 
-        # Lance spares files that are newer than its latest version.
+        # Commit a new version first, because Lance keeps files that are newer than its latest version.
         lance.write_dataset(rows(), "table", mode="append")
         lance.dataset("table").cleanup_old_versions(timedelta(0), delete_unverified=True)
 
@@ -85,7 +88,7 @@ class Lance(Format):
 
 
 class Icechunk(Format):
-    #: Icechunk keeps small chunks in its manifests, and not in files of their own.
+    #: Use large chunks, because Icechunk inlines small ones in its manifests instead of writing separate files.
     CHUNK = 1000
     functions = {"write": "rewrite", "maintain": "maintain"}
 
@@ -120,12 +123,13 @@ class Icechunk(Format):
 
 
 class IcechunkRollback(Icechunk):
-    """A job rolls back the wrong value 9, while a writer is about to commit the cell beside it with a rebase.
+    """A job rolls back an incorrect value, 9, while a writer is about to commit the adjacent cell with a rebase.
 
-    The writer's copy of their chunk still has the 9. No remaining commit has written that chunk, so nothing conflicts.
+    Both cells are in one chunk, and the writer's copy still contains the 9. No commit that survives the rollback has
+    written that chunk, so Icechunk detects no conflict.
     """
 
-    #: The rollback comes last, so it removes the writer's value too.
+    #: The rollback runs last, so it also removes the writer's value.
     whole = (1,)
     damaged = "damaged (1, 2, 9)"
     functions = {"write": "rewrite", "maintain": "rewrite"}
@@ -162,12 +166,13 @@ class IcechunkRollback(Icechunk):
 
 
 class IcechunkShift(IcechunkRollback):
-    """A job moves all cells one place back, while a writer is about to commit one of them with a rebase.
+    """A job shifts all cells back by one position, while a writer is about to commit one of them with a rebase.
 
-    That cell's chunk was empty, so nothing conflicts, and the value stays in a place that now means something else.
+    That cell's chunk was empty, so Icechunk detects no conflict. The writer's value stays at its old index, which now
+    means something else.
     """
 
-    #: The places of the values 1 and 2, after the shift has moved them from 1 and 2.
+    #: The indexes of the values 1 and 2 after the shift. They're written at indexes 1 and 2.
     whole = (0, 1)
     damaged = "damaged (0, 2)"
 
@@ -209,7 +214,7 @@ class DuckLake(Format):
 
         with ducklake.create(self.CATALOG, data_path=f"{Path.cwd()}/table/") as lake:
             table = lake.create_table("orders", {"id": ducklake.Int64()})
-            table.set_metadata(data_inlining_row_limit=0)  # Few rows would stay in the catalog.
+            table.set_metadata(data_inlining_row_limit=0)  # Otherwise small writes are inlined in the catalog.
             table.write_polars(polars.from_arrow(rows(1)))
 
     def write(self):
@@ -233,7 +238,7 @@ class DuckLake(Format):
 
 
 class Iceberg(Format):
-    """Maintenance expires the first snapshot, while the writer rolls back to it."""
+    """Maintenance expires the first snapshot while the writer rolls back to it."""
 
     paused_job = "maintain"
     functions = {"write": "rewrite", "maintain": "maintain"}
@@ -252,7 +257,7 @@ class Iceberg(Format):
     def write(self):
         table = self.catalog().load_table("shop.orders")
         first = table.current_snapshot().parent_snapshot_id
-        # After the expiry there is nothing to roll back to, and the table keeps both rows.
+        # Once the snapshot has expired, there's nothing to roll back to, and the table keeps both rows.
         if first and table.snapshot_by_id(first):
             table.manage_snapshots().rollback_to_snapshot(first).commit()
 
@@ -269,7 +274,7 @@ FORMATS = {kind.__name__: kind() for kind in [*Format.__subclasses__(), Icechunk
 
 
 def run_job(name, job, locking):
-    """The body of a job's process. It prints how the job has ended."""
+    """Runs one job in this process, and prints its outcome."""
     work = getattr(FORMATS[name], job)
     if job == "read":
         try:

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Runs the packed command, wheel and npm packages on one platform, beside the command for this host.
+"""Tests the packaged CLI, wheel and npm packages for one platform, alongside this host's native CLI.
 
-They lock in a directory, and in each store that is named. `./test packages` installs what the emulated platforms need.
-The workflow of a release runs this on each real platform, so it needs nothing but Python, pip, Node.js and npm.
+They take locks in a directory store and in each store passed with --store. `./test packages` installs what the emulated
+platforms need. The release workflow runs this script on every real platform, so it depends only on Python, pip, Node.js
+and npm.
 """
 
 import argparse
@@ -22,20 +23,20 @@ from typing import Optional
 
 TARGET = Path(__file__).resolve().parents[2] / "target"
 WORKERS = Path(__file__).resolve().with_name("packed_workers")
-#: Seconds.
+#: Timeout in seconds.
 PATIENCE = 300
-#: How often the contender on the tested platform takes the lock.
+#: How many times the contender on the platform under test acquires the lock.
 ROUNDS = 10
 
 
 @dataclass
 class Platform:
-    #: Rust's name for the platform of the command, and what starts a program of that platform.
+    #: The CLI's Rust target triple, and the command prefix that runs a binary for that target.
     target: str
     emulator: list
     python: Optional[list]
     node: list
-    #: The options with which pip and npm choose the packages for it.
+    #: Options that make pip and npm select this platform's packages.
     pip: list
     npm: list
 
@@ -46,7 +47,7 @@ def native():
     return Platform(f"{processor}-{system}", [], [sys.executable], ["node"], [], [])
 
 
-# The processor of Graviton2. qemu's default has pointer authentication, which is very slow to emulate.
+# Emulate Graviton2's CPU. QEMU's default CPU has pointer authentication, which is very slow to emulate.
 QEMU = ["qemu-aarch64-static", "-cpu", "neoverse-n1", "-L", TARGET / "debian-arm64"]
 PLATFORMS = {
     "native": native(),
@@ -66,7 +67,7 @@ PLATFORMS = {
         pip=["--platform=musllinux_1_2_x86_64"],
         npm=["--libc=musl"],
     ),
-    # No registry has Python for this one.
+    # No registry has a Python build for this platform.
     "arm-musl": Platform(
         "aarch64-unknown-linux-musl",
         QEMU,
@@ -95,7 +96,7 @@ def shell_worker(*leaselock):
 
 
 def install(packages, system):
-    """Installs the packages into the current folder, and returns what starts the worker of each."""
+    """Installs the packages in the working directory, and returns the command that starts each package's worker."""
     workers = {"the command": shell_worker(*system.emulator, unpack_command(packages, system.target))}
 
     if system.python:
@@ -108,9 +109,9 @@ def install(packages, system):
     Path("package.json").write_text("{}")
     npm = ["npm", "--offline", "--cache=.npm", "--no-audit", "--no-fund", "--loglevel=warn", *system.npm]
     run(*npm, "install", "--save-optional", *(packages / "node").glob("*.tgz"))
-    # The lock file of npm 10 forgets the C library, so this installs the addons for both, and the loader has to choose.
+    # npm 10's lock file omits the libc, so this installs both the glibc and musl addons, and the loader must choose.
     run(*npm, "ci")
-    # Node.js looks for packages above the file of the program.
+    # Copy the worker here, because Node.js resolves packages by searching upwards from the script.
     Path("worker.mjs").write_bytes((WORKERS / "worker.mjs").read_bytes())
     workers["Node.js"] = [*system.node, "worker.mjs"]
     return workers
@@ -119,7 +120,7 @@ def install(packages, system):
 @contextlib.contextmanager
 def started(*command):
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        # The end of its output then fails a test that would wait forever.
+        # Killing the process closes its output, so a test that would otherwise wait forever fails.
         limit = threading.Timer(PATIENCE, process.kill)
         limit.start()
         try:
@@ -152,11 +153,12 @@ def runs_once(worker, leaselock, name):
 
 
 def contends(worker, leaselock, name):
-    """Both write their token twice, with a pause between. An overlap would mix the pairs."""
+    """Two contenders each write their token twice, with a pause in between. Overlapping holds would mix the pairs."""
     log = Path(uuid.uuid4().hex)
     rounds = ROUNDS
     with started(*worker, "count", name, log, str(ROUNDS)) as contender:
-        # An emulated process is so slow that a neighbour with a fixed number of rounds would be gone before it starts.
+        # Keep competing until the contender exits. Emulation is so slow that a fixed number of rounds would finish
+        # before the contender had started.
         while contender.poll() is None:
             run(*shell_worker(leaselock), "count", name, log, "1")
             rounds += 1

@@ -1,6 +1,6 @@
-"""Runs python/examples/payment_service.py in processes that keep a journal, and sends payments to them.
+"""Runs python/examples/payment_service.py in several processes that share a journal, and sends payments to them.
 
-As a program, this file is one of those processes.
+When executed as a script, this file runs one of those processes.
 """
 
 import contextlib
@@ -21,13 +21,13 @@ import uvicorn
 import leaselock
 from checks import ROOT
 
-#: How far a test moves the clock between two prunes.
+#: How far a test advances the clock between prunes.
 PERIOD = timedelta(days=20)
-#: The example's `RETENTION`. It lies between one period and two.
+#: The example's `RETENTION`, which is longer than one period and shorter than two.
 RETENTION = timedelta(days=30)
 OLDER_THAN = "10d"
 PROCESSES = 2
-#: Seconds. It only ends a run that hangs.
+#: Timeout in seconds, meant only to end a hung run.
 PATIENCE = 600
 
 
@@ -50,10 +50,10 @@ class Payment:
 
 @contextlib.contextmanager
 def service(environment, journal):
-    """Starts the processes of the service, and yields their ports.
+    """Starts the service's processes, and yields their ports.
 
-    Each period has new processes. To one that lived through a skip, the store's clock would seem to
-    jump, and leaselock would rightly stop trusting that clock for an hour.
+    Each period gets new processes. A process that lived through a clock skip would see the store's clock jump, and
+    leaselock would rightly distrust that clock for an hour.
     """
     with contextlib.ExitStack() as stack:
         ports = []
@@ -68,7 +68,7 @@ def service(environment, journal):
 
 
 def pay(payment, port):
-    """Repeats the request for as long as the service asks for that, and returns the id of the charge."""
+    """Sends a payment, retrying for as long as the service responds with `Retry-After`. Returns the charge id."""
     body = json.dumps({"user": payment.user, "amount": "9.99"})
     headers = {"Content-Type": "application/json", "Idempotency-Key": payment.order}
     end = time.monotonic() + PATIENCE
@@ -87,7 +87,7 @@ def pay(payment, port):
 
 
 class RecordingStore:
-    """Stands between the example and its store, and notes the token of every hold while it lasts."""
+    """Wraps the example's store, and logs the token of every hold while the lock is still held."""
 
     def __init__(self, store, note):
         self.store = store
@@ -112,7 +112,7 @@ class RecordingStore:
 
 
 def serve(listener, journal):
-    # Each line is one appending write, so the journal has the events of all processes in their real order.
+    # Each line is a single atomic append, so the journal has all processes' events in the order they happened.
     descriptor = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
     def note(**event):

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Prints the packages that recipes of the documents need: tests/interop/recipe_packages.py RECIPE…
+"""Prints the packages that the documentation's recipes need: tests/interop/recipe_packages.py RECIPE…
 
-A recipe is named by the first word of its heading, and its first block begins with "# pip install PACKAGE…".
+RECIPE is the first word of the recipe's heading. The recipe's first code block starts with "# pip install PACKAGE…".
 """
 
 import shlex
@@ -15,7 +15,7 @@ from markdown_blocks import blocks_of
 PAGES = ["tasks/tables.md", "tasks/job-runners.md"]
 BLOCKS = [block for page in PAGES for block in blocks_of(ROOT / "docs" / page)]
 PIP = "# pip install "
-#: What the scenes of table_scenes.py need besides the packages that a recipe names.
+#: Packages that the scenes in table_scenes.py need in addition to those the recipe lists.
 SCENE_PACKAGES = {
     # polars cleans up after a failed commit only if pyarrow is installed.
     "Delta": ["pyarrow==26.0.1"],

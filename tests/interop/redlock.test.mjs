@@ -1,4 +1,5 @@
-// Runs the two programs of docs/tasks/from-redlock.md into the troubles of its table, with a real Redis and MinIO.
+// Runs both programs from docs/tasks/from-redlock.md against a real Redis and MinIO, and injects the faults listed in
+// that page's table.
 //
 // `./test redlock` installs the programs, builds the package, and starts MinIO.
 import assert from "node:assert/strict";
@@ -16,10 +17,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 const ROOT = join(import.meta.dirname, "../..");
 const PAGE = readFileSync(join(ROOT, "docs/tasks/from-redlock.md"), "utf8");
 const [REDLOCK, LEASELOCK] = [...PAGE.matchAll(/```js\n(.*?)```/gs)].map((match) => match[1]);
-/** Longer than the page's locks of 10 s last, also with leaselock's margin for a takeover. */
+/** How long a fault lasts: longer than the page's 10 s locks plus leaselock's takeover margin. */
 const TROUBLE_MS = 16_000;
 
-/** Prints each step, and prepares its invoice until a byte arrives on standard input. */
+/** A worker that prints each step, and stays in `prepare` until a byte arrives on stdin. */
 const WORKER = `
   import { once } from "node:events";
   import { readSync, writeSync } from "node:fs";
@@ -43,7 +44,7 @@ function start(t, command, words, env) {
   return { child, nextLine: async () => (await lines.next()).value };
 }
 
-/** A way to the server. Once it is cut, its connections stay open, but nothing passes. */
+/** Starts a TCP relay to `server`. While `isCut` is set, connections stay open but all data is dropped. */
 async function startNetwork(t, server) {
   const network = { isCut: false };
   const relay = createServer((near) => {
@@ -83,7 +84,7 @@ async function withMinio(t) {
   return { program: LEASELOCK, network, env: { LEASELOCK_STORE: url.replace(address, network.address) } };
 }
 
-/** Returns what the holder says after its trouble, and whether a rival has sent the invoice meanwhile. */
+/** Injects a fault. Returns what the holder prints afterwards, and whether a rival sent the invoice meanwhile. */
 async function play(t, withServer, trouble) {
   const folder = mkdtempSync(join(tmpdir(), "redlock-"));
   t.after(() => rmSync(folder, { recursive: true }));

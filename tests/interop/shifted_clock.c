@@ -1,10 +1,9 @@
-// Lets days pass in an instant for the processes that have this library in LD_PRELOAD.
-// shifted_clock.py builds it, and decides when time is skipped.
+// An LD_PRELOAD library that lets tests skip days in an instant. shifted_clock.py builds it and adds the skips.
 //
-// A shift of the processes' clocks alone would not make a record old, because leaselock takes the age
-// of a record from the store, and the clock of a directory store is the kernel's. So we also translate
-// the times of files. Each real time is moved by the skips that came before it: a file from before a
-// skip keeps its date, and so grows old. libfaketime cannot do that, since it moves all files alike.
+// Shifting the process clock alone wouldn't age a record: leaselock gets a record's age from the store, and a
+// directory store's timestamps come from the kernel. So we translate file times too. Each real timestamp is shifted
+// only by the skips that preceded it, so a file written before a skip keeps its date and appears older afterwards.
+// libfaketime can't do this, because it shifts all files by the same amount.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -17,7 +16,7 @@
 #include <time.h>
 #include <unistd.h>
 
-// The file SHIFTED_CLOCK has this size, and is an array of skips that ends with zeros.
+// Size of the file named by SHIFTED_CLOCK, which holds a zero-terminated array of `struct skip`.
 #define FILE_BYTES 4096
 
 struct skip {
@@ -27,7 +26,7 @@ struct skip {
 
 static const volatile struct skip *skips;
 
-// The file is mapped, so that a running emulator sees a new skip without a system call for each reading.
+// Maps the file, so that a running emulator sees new skips without a system call on every clock read.
 __attribute__((constructor)) static void map_skips(void) {
     const char *path = getenv("SHIFTED_CLOCK");
     int file = path ? open(path, O_RDONLY) : -1;
@@ -38,7 +37,8 @@ __attribute__((constructor)) static void map_skips(void) {
     close(file);
 }
 
-// The seconds that were skipped up to a real time. The constructors of other libraries may ask before ours has run.
+// Returns the total seconds skipped up to the given real time. `skips` can be null, because another library's
+// constructor may call us before ours has run.
 static int64_t skipped_before(int64_t seconds, int64_t nanoseconds) {
     int64_t skipped = 0;
     for (const volatile struct skip *skip = skips; skip && skip->real_nanoseconds != 0; skip++) {
@@ -51,7 +51,7 @@ static int64_t skipped_before(int64_t seconds, int64_t nanoseconds) {
 
 #define SHIFT(time) ((time).tv_sec += skipped_before((time).tv_sec, (time).tv_nsec))
 
-// Declares `real` as the function of the C library that we replace.
+// Declares `real` as the libc function that we're overriding.
 #define REAL(name)                     \
     static __typeof__(name) *real;     \
     if (!real) {                       \
@@ -85,7 +85,7 @@ time_t time(time_t *now) {
     return exact.tv_sec;
 }
 
-// Rust's standard library reads all metadata of files with this call.
+// Rust's standard library uses this call for all file metadata.
 int statx(int folder, const char *path, int flags, unsigned int mask, struct statx *status) {
     REAL(statx);
     int result = real(folder, path, flags, mask, status);

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Lets days pass in an instant, for tests that need old records. It needs Linux, glibc and a C compiler.
+"""Skips days in an instant, for tests that need old records. Requires Linux, glibc and a C compiler.
 
     eval "$(tests/interop/shifted_clock.py FOLDER DAYS)"
 
-skips DAYS for all programs that this shell starts afterwards. FOLDER keeps the skips so far.
-shifted_clock.c explains how the clocks of the processes and of a directory store are moved.
+This skips DAYS days for every program that the shell starts afterwards. FOLDER stores the skips made so far. See
+shifted_clock.c for how process clocks and a directory store's clock are shifted.
 """
 
 import shlex
@@ -15,13 +15,13 @@ import time
 from datetime import timedelta
 from pathlib import Path
 
-#: `FILE_BYTES` and `struct skip` of shifted_clock.c.
+#: Must match `FILE_BYTES` and `struct skip` in shifted_clock.c.
 FILE_BYTES = 4096
 SKIP = struct.Struct("qq")
 
 
 class ShiftedClock:
-    """The clock of all processes that are started with `environment`. That of this process stays right."""
+    """The clock of every process started with `environment`. The current process's clock is unaffected."""
 
     def __init__(self, folder):
         self.skips = folder / "skips"
@@ -34,9 +34,9 @@ class ShiftedClock:
         self.environment = {"LD_PRELOAD": str(library), "SHIFTED_CLOCK": str(self.skips)}
 
     def skip(self, duration):
-        """Moves the clock forward, or back if `duration` is negative, also for processes that are running."""
-        # We take the real time from a file, because Python's clock is shifted too if a shell has already
-        # called us. That time can lag by 100 ms, so the pause keeps it clear of all earlier files.
+        """Moves the clock forward, or back if `duration` is negative. Also affects running processes."""
+        # Get the real time from a file's mtime, because Python's clock is shifted too if the shell has run this script
+        # before. An mtime can lag by 100 ms, so sleep first to keep it later than that of every existing file.
         time.sleep(0.2)
         self.skips.touch()
         now = self.skips.stat().st_mtime_ns

@@ -1,6 +1,7 @@
-// Looks at the page of `leaselock status --html` in Chromium. `./test morning-after` runs this, after
-// `test_morning_after.py` has written target/bad-night.html. README's picture is a copy of the target/bad-night.png
-// that it leaves.
+// Tests the output of `leaselock status --html` in Chromium.
+//
+// `./test morning-after` runs this after `test_morning_after.py` has written target/bad-night.html. These tests write
+// target/bad-night.png, which is the source of the screenshot in the README.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
@@ -9,7 +10,7 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { after, test } from "node:test";
 
-// Unlike `import`, `require` also looks in NODE_PATH, where `./test` has installed the package.
+// Use `require`, because `import` ignores NODE_PATH, which is where `./test` installs the package.
 const { chromium } = createRequire(import.meta.url)("playwright-core");
 
 const PHONE = 360;
@@ -21,7 +22,7 @@ const browser = await chromium.launch({
 });
 after(() => browser.close());
 
-/** Returns a function that runs the command on a new store, and returns what it has printed. */
+/** Creates a store, and returns a function that runs the CLI against it and returns the CLI's stdout. */
 function newStore(context) {
   const cwd = mkdtempSync(`${tmpdir()}/status-`);
   context.after(() => rmSync(cwd, { recursive: true }));
@@ -33,7 +34,7 @@ function newStore(context) {
   };
 }
 
-/** Opens the page, and checks that it asks for nothing and fits into the width. */
+/** Opens the page, and checks that it makes no requests and fits within `width`. */
 async function open(html, width) {
   const page = await browser.newPage({ viewport: { width, height: 300 } });
   const requests = [];
@@ -50,7 +51,7 @@ test("the bad night has a bar for each kind of hold, also on a phone", async () 
     [DESKTOP, "bad-night"],
   ]) {
     const page = await open(readFileSync("target/bad-night.html", "utf8"), width);
-    // The address of a temporary store means nothing to the readers of README.
+    // Remove the temporary store's URL, which would mean nothing to README readers.
     await page.evaluate(() => document.querySelector("h1 + p").replaceChildren());
     await page.screenshot({ path: `target/${picture}.png`, fullPage: true });
 

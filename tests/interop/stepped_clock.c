@@ -1,8 +1,8 @@
-// A clock for Debian's cron on which time passes only when the daemon sleeps, and then at once.
-// schedulers.py builds it, and puts it into LD_PRELOAD.
+// A fake clock for Debian's cron. Time advances only when the daemon calls `sleep`, which skips the delay.
+// test_schedulers.py builds this library and loads it with LD_PRELOAD.
 //
-// The daemon's jobs end before the clock moves on, so even a very busy host gives the same firings.
-// With a clock that merely ran fast, cron would take each stall for a change of the time.
+// The clock doesn't advance until the daemon's jobs have exited, so cron fires at the same times even on a very busy
+// host. If the clock simply ran fast, cron would mistake every stall for a clock change.
 
 #include <errno.h>
 #include <stdio.h>
@@ -14,7 +14,7 @@
 static time_t now, end;
 static pid_t daemon_process;
 
-// Both variables are seconds since 1970.
+// Both environment variables are Unix timestamps in seconds.
 __attribute__((constructor)) static void start(void) {
     now = atoll(getenv("STEPPED_CLOCK_START"));
     end = atoll(getenv("STEPPED_CLOCK_END"));
@@ -39,14 +39,14 @@ unsigned int sleep(unsigned int seconds) {
         _exit(0);
     }
 
-    // The jobs do not have this clock, so they read the time here.
+    // Jobs don't run on this clock, so they read the time from this file.
     FILE *file = fopen("/run/now", "w");
     fprintf(file, "%lld\n", (long long)now);
     fclose(file);
     return 0;
 }
 
-// A user namespace forbids this call, and cron would then start no job.
+// Stubbed out because the real call is forbidden in a user namespace, which would stop cron from starting any job.
 int initgroups(const char *user, gid_t group) {
     (void)user;
     (void)group;

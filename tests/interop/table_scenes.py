@@ -1,7 +1,8 @@
-"""Forces the orders in which tools lose data, for the recipes of docs/tasks/tables.md. test_tables.py runs them.
+"""Scenes that force the interleavings in which table tools lose data, to test the recipes in docs/tasks/tables.md.
 
-Most scenes run a block of the page twice. The *naive* run lacks one precaution of the block, and must lose data. That
-shows that the scene has reached the harmful order, and that the precaution is still needed.
+test_tables.py runs them. Most scenes run one of the page's code blocks twice: once as written, and once in a *naive*
+version that omits one precaution. The naive run must lose data, which proves that the scene reaches the harmful
+interleaving and that the precaution is still needed.
 """
 
 import contextlib
@@ -21,7 +22,7 @@ from checks import PATIENCE, changed, expect, wait_for
 
 
 class Relay(ThreadingHTTPServer):
-    """Passes requests on to the emulator. It can hold back one upload, or lose the answer to one write."""
+    """A proxy for the emulator that can hold back one upload, or lose the response to one write."""
 
     request_queue_size = 128
 
@@ -35,7 +36,7 @@ class Relay(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, request, client_address):
-        # A client may hang up, for example when the copy of a slow request has been answered first.
+        # Clients may disconnect, for example when the hedge for a slow request gets its response first.
         if not isinstance(sys.exc_info()[1], ConnectionError):
             super().handle_error(request, client_address)
 
@@ -56,9 +57,10 @@ class Relay(ThreadingHTTPServer):
 
     @contextlib.contextmanager
     def losing_an_answer(self, part_of_target, meanwhile=lambda: None):
-        """Lets the emulator apply the next write to such a target, calls `meanwhile`, and answers with the status 500.
+        """Loses the response to the next write whose target contains `part_of_target`.
 
-        The target is the path of an upload, or the name of an operation of Glue.
+        The relay lets the emulator apply the write, calls `meanwhile`, and then responds with status 500. A target is
+        an upload's path or the name of a Glue operation.
         """
         self.lost_answer = (part_of_target, meanwhile)
         try:
@@ -77,13 +79,13 @@ class Relay(ThreadingHTTPServer):
         return True
 
     def sees_a_waiter(self):
-        """Whether a job keeps reading a lock or a key of `once`. A job that gets it needs fewer reads."""
+        """Returns whether a job is polling a lock or a `once` key. Acquiring one without waiting takes fewer reads."""
         with self.mutex:
             return any(count >= 5 for count in self.looks_at_locks.values())
 
 
 class Forward(BaseHTTPRequestHandler):
-    # With it, the handler answers boto's "Expect: 100-continue".
+    # HTTP/1.1 makes the handler respond to boto's "Expect: 100-continue".
     protocol_version = "HTTP/1.1"
 
     def forward(self):
@@ -115,7 +117,7 @@ class Forward(BaseHTTPRequestHandler):
     do_DELETE = do_GET = do_HEAD = do_POST = do_PUT = forward
 
 
-#: The variables of the jobs in this process. They outlive a job, as in a worker that runs one job after another.
+#: Globals for the jobs in this process. They persist between jobs, as they would in a long-lived worker.
 VARIABLES = {"__name__": __name__}
 
 
@@ -124,51 +126,51 @@ def job(code, variables):
     try:
         exec(compile(code, "recipe", "exec"), VARIABLES)
     except Exception as error:
-        # The errors of some tools cannot be pickled.
+        # Some tools raise exceptions that can't be pickled.
         raise RuntimeError(f"{type(error).__name__}: {error}") from error
 
 
 def start_job(code, variables):
-    """Returns the process of a job that may be killed, which a worker would not survive."""
+    """Starts a job in its own process, so that it can be killed without killing a worker. Returns the process."""
     process = multiprocessing.get_context("spawn").Process(target=job, args=(code, variables))
     process.start()
     return process
 
 
 def inputs_after_an_empty_one(schema):
-    """The variables of two jobs that read a CSV file. The first file has only a header."""
+    """Returns the variables for two jobs that each read a CSV file. The first file contains only a header."""
     import polars
 
     return [{"orders": polars.read_csv(io.StringIO(text), schema=schema)} for text in ("cents\n", "cents\n500\n70\n")]
 
 
 def elsewhere(code, name):
-    """Gives the naive run a table and a lock of its own."""
+    """Rewrites `code` so that the naive run has its own table and lock."""
     return code.replace(name, f"naive-{name}")
 
 
 def on_table(code, name):
-    """Lets a recipe for the table `orders` use another table, with a lock of its own."""
+    """Rewrites a recipe for the `orders` table to use the table `name`, with its own lock."""
     return re.sub(r'(?<=["/.])orders(?=(\.lance)?")', name, code)
 
 
 def kind_of(error):
-    """The name of the exception that a job has raised, or None."""
+    """Returns the name of the exception that a job raised, or None."""
     return error and str(error).split(":")[0]
 
 
 class Scenes:
-    """Two workers, each a process, that reach the bucket at `lake` through `relay`. `share` is a local folder."""
+    """Runs scenes on two worker processes that access the bucket `lake` via `relay`. `share` is a local directory."""
 
     def __init__(self, lake, share, relay, workers):
         self.lake, self.share, self.relay, self.workers = lake, share, relay, workers
 
     def overtake(self, code, upload, slow, fast, *, is_naive):
-        """Holds a job at an upload while a second job gets as far as it can. Returns the error of each.
+        """Stalls one job at an upload while a second job gets as far as it can. Returns each job's error.
 
-        `slow` and `fast` are the variables of the two jobs. In a naive run, the second one must get to its end.
+        `slow` and `fast` are the two jobs' variables. In a naive run, the second job must run to completion.
         """
-        # An import on a busy host could outlast the timeout of the request that is held.
+        # Run the imports in advance. On a busy host, they could take so long that the stalled request times out.
         imports = "\n".join(re.findall(r"^(?:import|from) .*", code, re.M))
         self.workers[1].submit(job, imports, fast).result()
 
@@ -184,18 +186,18 @@ class Scenes:
         return [first.exception(PATIENCE), second.exception(PATIENCE)]
 
     def take_turns(self, code, turns):
-        """Runs a job for each set of variables, on the two workers in turn. No two jobs overlap."""
+        """Runs one job per set of variables, alternating between the two workers. The jobs never overlap."""
         for number, variables in enumerate(turns):
             self.workers[number % 2].submit(job, code, variables).result()
 
     def break_lease(self, lock_in):
-        """Frees a lock at once, as if its holder were frozen and its lease had expired."""
+        """Frees a lock immediately, as if its holder were frozen and the lease had expired."""
         import leaselock
 
         lock_in(leaselock.open(f"{self.lake}/locks")).break_lease(force=True, now=True)
 
     def kill_at_upload(self, code, upload, lock, variables):
-        """Kills a job at an upload, which never arrives, and frees its lock."""
+        """Kills a job during an upload, which never reaches the store, and frees the job's lock."""
         self.relay.hold_next_upload(upload)
         process = start_job(code, variables)
         try:
@@ -208,23 +210,24 @@ class Scenes:
         self.break_lease(lambda store: store.write_lock(lock))
 
     def retry_after_a_lost_answer(self, code, target, variables):
-        """Runs a job whose commit is applied but answered with an error, and then its retry. Returns their errors."""
+        """Runs a job whose commit is applied but gets an error response, then retries the job. Returns both errors."""
         with self.relay.losing_an_answer(target):
             first = self.workers[0].submit(job, code, variables).exception(PATIENCE)
         second = self.workers[0].submit(job, code, variables).exception(PATIENCE)
         return [kind_of(first), kind_of(second)]
 
     def freeze(self, code, line, lock, variables, next_code):
-        """Runs a job that loses its lock after the line that matches `line`, where the next holder runs `next_code`.
+        """Simulates a job that freezes and loses its lock just after the line matching `line`.
 
-        Both jobs get `variables`. Returns the name of the exception with which the frozen job has ended.
+        During the freeze, the next holder runs `next_code`. Both jobs get `variables`. Returns the name of the
+        exception that the frozen job raised.
         """
         import leaselock
 
         def next_holder(guard):
             self.break_lease(lambda store: store.write_lock(lock))
             self.workers[0].submit(job, next_code, variables).result()
-            # Otherwise the job would learn of its loss only at its next renewal.
+            # Otherwise the job wouldn't notice the lost lease until its next renewal.
             with contextlib.suppress(leaselock.Lost):
                 guard.confirm()
 
@@ -237,7 +240,7 @@ class Scenes:
         raise AssertionError("the frozen job has noticed nothing")
 
     def lance_late_commit(self, code, creation):
-        """A job and its retry both find that a key is new, and both commit."""
+        """A job and its retry both see a primary key as new, and both commit."""
         import lance
         import polars
 
@@ -318,12 +321,12 @@ class Scenes:
         def outcome(code, table, other_column, is_naive=False):
             slow = {"orders": polars.DataFrame({"id": [1], "price": [10]})}
             fast = {"orders": polars.DataFrame({"id": [2], other_column: [20]})}
-            # Until its commit, a job still notices that the table has appeared.
+            # Stall at the commit, because until then the job would still notice that the table has been created.
             errors = self.overtake(code, f"/{table}/_delta_log/", slow, fast, is_naive=is_naive)
             rows = polars.read_delta(f"{self.lake}/{table}").sort("id").rows()
             return [kind_of(error) for error in errors], rows
 
-        # Both succeed, but the column of the fast job is no longer part of the table.
+        # Both jobs succeed, but the fast job's column is dropped from the table.
         naive = changed(elsewhere(code, "events"), r"if not .*\n(    .*\n)+", "")
         lost = outcome(naive, "naive-events", "cost", is_naive=True)
         expect(lost, ([None, None], [(1, 10), (2, None)]), "two creators")
@@ -348,7 +351,7 @@ class Scenes:
         expect(errors_of(changed(shared, "read_lock", "write_lock"), "wider"), [None, None], "under the exclusive lock")
 
     def delta_late_write(self, code):
-        """A job loses its lock between its read and its write, and the next holder adds a row."""
+        """A job loses its lock between reading and writing, and the next holder adds a row."""
         import leaselock
         import polars
         from deltalake import write_deltalake
@@ -376,16 +379,17 @@ class Scenes:
         expect(ids_after(by_polars, self.share, "late-by-polars"), [1, 3], "a late write by polars in a directory")
 
     def delta_ids_after_a_retry(self, code, table, errors):
-        """Adds the row 2 of a new day to a table with the row 1. `errors` are those of the job and of its retry.
+        """Adds row 2, for a new day, to a table containing row 1. Expects `errors` from the job and its retry.
 
-        The first commit is stored, and then raises. `delta_commit_that_times_out` shows that this happens, but is slow.
+        The first attempt raises an exception after its commit is stored. We inject that fault:
+        `delta_commit_that_times_out` shows that it really happens, but is slow.
         """
         import polars
         from deltalake import write_deltalake
 
         write_deltalake(f"{self.lake}/{table}", polars.DataFrame({"id": [1], "day": ["monday"]}))
         variables = {"orders": polars.DataFrame({"id": [2], "day": ["tuesday"]}), "day": "tuesday"}
-        # The keys of `once` and `each` must be new for each table.
+        # Each table needs fresh `once` and `each` keys.
         code = re.sub(r'(?<=")(append|load)/', f"{table}-key/", on_table(code, table))
         code = changed(code, r"( +)write_deltalake\(.*\n", r"\g<0>\1if faults: raise faults.pop()\n")
         first = self.workers[0].submit(job, code, {**variables, "faults": [TimeoutError()]}).exception(PATIENCE)
@@ -448,13 +452,13 @@ class Scenes:
         expect(self.delta_ids_after_a_retry(code, "days", errors), [1, 2], "an item that replaces its rows")
 
     def delta_ids_after_a_late_commit(self, code, table):
-        """Adds the row 2 of a new day to a table with the row 1. A retry commits before the first attempt does."""
+        """Adds row 2, for a new day, to a table containing row 1. The retry commits before the first attempt does."""
         import polars
         from deltalake import write_deltalake
 
         write_deltalake(f"{self.lake}/{table}", polars.DataFrame({"id": [1], "day": ["monday"]}))
         variables = {"orders": polars.DataFrame({"id": [2], "day": ["tuesday"]}), "day": "tuesday"}
-        # With locks of its own, the retry gets in as if the leases of the first attempt had expired.
+        # Give the retry a separate lock store, so that it proceeds as if the first attempt's leases had expired.
         code = changed(on_table(code, table), f"{self.lake}/locks", "memory:///")
         errors = self.overtake(code, f"/{table}/_delta_log/", variables, variables, is_naive=True)
         expect(errors[1], None, "the error of the retry")
@@ -472,7 +476,7 @@ class Scenes:
         expect(self.delta_ids_after_a_late_commit(code, "late-day"), [1, 2], "a late item that replaces its rows")
 
     def load_days(self, code, table, batch, ids_by_day, after_fetch=lambda variables: None):
-        """Runs a batch of "Load a table" in this process. `after_fetch` gets the local variables of `load_orders`."""
+        """Runs a batch from "Load a table" in this process. `after_fetch` is passed the locals of `load_orders`."""
         import polars
 
         def fetch_orders(day):
@@ -489,7 +493,7 @@ class Scenes:
         return sorted(polars.read_delta(f"{self.lake}/{table}")["id"])
 
     def delta_two_versions_of_a_day(self, code):
-        """A batch has read the row 1. The source replaces it by the row 2, which a second batch loads."""
+        """After one batch has read row 1, the source replaces it with row 2, which a second batch loads."""
         import leaselock
 
         def ids_after(code, table):
@@ -497,7 +501,7 @@ class Scenes:
             later = []
 
             def overtake(_):
-                # This would never end if another day had to wait too.
+                # Other days must not be blocked. If they were, this job would never finish.
                 pool.submit(self.load_days, code, table, "other", {"tuesday": [3]}).result(PATIENCE)
                 later.append(pool.submit(self.load_days, code, table, "new", {"monday": [2]}))
                 wait_for("the second batch", lambda: later[0].done() or lock.inspect()["waiters"])
@@ -512,7 +516,7 @@ class Scenes:
         expect(ids_after(code, "versions"), [2, 3], "batches that take turns")
 
     def delta_lost_lock_of_a_day(self, code):
-        """A batch has read the row 1 and loses the day's lock. The next holder loads the row 2."""
+        """A batch reads row 1 and then loses the day's lock. The next holder loads row 2."""
         import leaselock
 
         def ids_after(code, table):
@@ -520,7 +524,7 @@ class Scenes:
                 self.break_lease(lambda store: store.lock("loading/monday"))
                 with ThreadPoolExecutor() as pool:
                     pool.submit(self.load_days, code, table, "new", {"monday": [2]}).result()
-                # Otherwise the batch would learn of its loss only at its next renewal.
+                # Otherwise the batch wouldn't notice the lost lease until its next renewal.
                 with contextlib.suppress(leaselock.Lost):
                     variables["guard"].confirm()
 
@@ -537,7 +541,7 @@ class Scenes:
 
         def ids_after_a_rerun(code, table):
             self.load_days(code, table, "first", {"sunday": [1]})
-            # `fetch_orders` raises for a day whose ids are None.
+            # `fetch_orders` raises an exception if a day's ids are None.
             for ids in None, [2]:
                 with contextlib.suppress(leaselock.ItemsFailed):
                     self.load_days(code, table, "second", {"monday": ids})
@@ -555,7 +559,7 @@ class Scenes:
         expect(self.delta_ids("emptied"), [2], "the rows after a day has become empty")
 
     def delta_commit_that_times_out(self, code):
-        """The commit of an append reaches the store only after the job has given up."""
+        """An append's commit reaches the store only after the job has given up."""
         import polars
         from deltalake import DeltaTable, write_deltalake
 
@@ -589,7 +593,7 @@ class Scenes:
         code = code.replace('"default"', '"glue"').replace("shop.", f"{database}.")
 
         def outcome(code, table):
-            # PyIceberg fails to recognise its commit only if that has rewritten a part of a file.
+            # PyIceberg only fails to recognise its own commit if the commit rewrote part of a file.
             first = polars.DataFrame({"id": [1, 3], "price": [10, 30]}).to_arrow()
             glue.create_table(f"{database}.{table}", first.schema).append(first)
             rows = {"orders": polars.DataFrame({"id": [1, 2], "price": [11, 20]})}
@@ -605,7 +609,7 @@ class Scenes:
         expect(outcome(naive, "naive"), (["ValidationException", "FileNotFoundError"], "unreadable"), "with retries")
 
     def iceberg_late_commit(self, code):
-        """A job and its retry both find that a key is new, and both commit."""
+        """A job and its retry both see a row's key as new, and both commit."""
         import polars
         from pyiceberg.catalog import load_catalog
 
@@ -628,7 +632,7 @@ class Scenes:
         expect(outcome(code, "weaker", [1], weaker), ("Lost", [1, 2, 2]), "a late overwrite with snapshot isolation")
 
     def new_icechunk_repository(self, prefix):
-        """Returns a repository with the empty array `days`."""
+        """Creates and returns a repository containing an empty array, `days`."""
         import icechunk
         import zarr
 
@@ -640,7 +644,7 @@ class Scenes:
         return repository
 
     def icechunk_lost_lock(self, code):
-        """A job loses its lock before its commit, and the next holder has not committed yet."""
+        """A job loses its lock before committing, and the next holder hasn't committed yet."""
         import zarr
 
         def days_after(code, prefix):
@@ -668,20 +672,20 @@ class Scenes:
             days = zarr.open_array(repository.readonly_session("main").store, path="days", mode="r")
             return kind_of(error), days[:].tolist()
 
-        # Under the exclusive lock, no other writer can follow before the commit has returned.
+        # The exclusive lock keeps other writers out until the commit has returned.
         expect(outcome(code, "alone", is_followed=False), (None, [1]), "a lost answer under the lock")
         naive = changed(code, "write_lock", "read_lock")
         expect(outcome(naive, "followed", is_followed=True), ("ConflictError", [1, 2]), "a lost answer without turns")
 
     def zarr_remembered_listing(self, code):
-        """A worker asks for the array's size, which lists its chunks. The other worker then begins a new chunk."""
+        """One worker queries the array's size, which lists the chunks. The other worker then starts a new chunk."""
         import zarr
 
         def counts_after(code, group):
             path = f"{self.lake}/{group}.zarr/counts"
             zarr.create_array(path, shape=5, chunks=(3,), dtype="int64")
             code = code.replace("visits", group)
-            # Zarr has a file system for each set of options, and a user may ask through either.
+            # Zarr keeps one file system per set of options, and a user might query through either.
             for options in ("None", "options"):
                 code += f"if day == 2: zarr.open_array('{path}', storage_options={options}).nbytes_stored()\n"
             self.take_turns(code, [{"day": day, "count": day} for day in range(5)])
@@ -728,7 +732,7 @@ class Scenes:
         expect(rows_after_a_retry(naive, f"{self.share}/daily.parquet"), "ComputeError", "a directory")
 
     def duckdb_reordered_columns(self, code):
-        """The table has the name of the job's variable, and another order of columns."""
+        """The table has the same name as the job's variable, but its columns are in a different order."""
         import duckdb
         import polars
 
@@ -746,7 +750,7 @@ class Scenes:
         expect(rows_after(code, "by-name"), [(1, 500), (2, 700)], "registered rows by name")
 
 
-#: The kernel kills the job when it has written 1,000 bytes to a file.
+#: Makes the kernel kill the job once it has written 1,000 bytes to a file.
 DIE_IN_A_WRITE = """
 import resource, signal, sys
 

@@ -1,7 +1,7 @@
-"""Plays deliveries to "Reprocess files that change" in docs/tools/each.md.
+"""Tests the "Reprocess files that change" recipe in docs/tools/each.md by delivering files to it.
 
-A control runs the recipe without one of its precautions, to show that the scene needs it.
-`./test changing-files` installs rsync, and starts MinIO.
+A control runs the recipe with one precaution removed, to show that the scenario needs that precaution.
+`./test changing-files` installs rsync and starts MinIO.
 """
 
 import os
@@ -16,7 +16,7 @@ from two_hosts import TwoHosts
 
 [RECIPE] = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
 
-#: Replaces the rows of one file. Between reading and writing, it waits for as long as a file `stall-ROWS` exists.
+#: Replaces one file's rows in the table. Between the read and the write, it blocks while the file `stall-ROWS` exists.
 LOAD_SH = """#!/bin/sh
 rows=$(head -c 4 "$1") || exit
 touch "read-$rows"
@@ -44,7 +44,7 @@ class TestDeliveries(TwoHosts):
         self.first.run("bash", "-c", recipe)
 
     def deliver(self, rows, name="a.csv"):
-        """The same rows always come with the same modification time, as from the sender's archive."""
+        """Delivers a file. Identical rows always get the same mtime, as if they came from the sender's archive."""
         source = self.home / f"sent-{rows}"
         if not source.exists():
             source.write_text(rows)
@@ -151,7 +151,7 @@ class TestDeliveries(TwoHosts):
 
     @recipe_and_control(r"\\\(.*\\\)", "-name '.*'")
     def test_unfinished_files_of_duckdb_and_spark_are_left_out(self, recipe):
-        """DuckDB 2.0.1 uses the first name while it replaces a file. Hadoop's committer, as in Spark, uses the second."""
+        """DuckDB 2.0.1 uses the first name while replacing a file. Hadoop's committer (as in Spark) uses the second."""
         for name in ["tmp_a.csv", "b/_temporary/0/part-0.csv", "a.csv"]:
             self.deliver("rows", name)
         self.rerun(recipe)
@@ -176,7 +176,7 @@ class TestDeliveries(TwoHosts):
 
     @pytest.mark.parametrize(("fields", "expected"), [(["ETag", "LastModified"], "good"), (["ETag"], "bad")])
     def test_last_good_object_is_uploaded_again(self, fields, expected):
-        """The page's pipeline, with the bucket's listing in place of `find`."""
+        """Runs the page's pipeline on a bucket listing instead of the output of `find`."""
         recipe = changed(RECIPE, r"find in/ .* \|", r'printf "%s in/a.csv\\0" "$VERSION" |')
         for rows in ["good", "bad", "good"]:
             self.request("PUT", "in/a.csv", rows.encode())

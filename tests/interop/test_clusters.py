@@ -1,8 +1,10 @@
-"""Runs the recipes docs/recipes/gone-from-* with the real clients.
+"""Tests the docs/recipes/gone-from-* recipes with each platform's real client.
 
-`./test clusters` installs the programs. Slurm runs real jobs. Kubernetes is an API server without nodes, so the test
-sets the phases of pods. gh talks to an imitation of GitHub's API. In Slurm, it also runs `srun` under a lock, and the
-script of docs/tasks/slurm.md.
+- Slurm runs real jobs. We also run `srun` under a lock, and the script from docs/tasks/slurm.md.
+- Kubernetes is an API server with no nodes, so the test sets pod phases itself.
+- gh talks to a fake GitHub API.
+
+`./test clusters` installs the programs.
 """
 
 import contextlib
@@ -27,18 +29,18 @@ def free_ports(count):
 
 
 class Platform(Host):
-    """A host with the recipe for one platform, which also runs the servers of that platform."""
+    """A host that has one platform's recipe installed, and also runs that platform's servers."""
 
     def __init__(self, site, name):
         super().__init__(site, name)
         recipe = ROOT / f"docs/recipes/gone-from-{name}"
         (self.folder / recipe.name).symlink_to(recipe)
-        #: The options that the recipe's comment recommends.
+        #: The options recommended in the recipe's comment.
         self.owner, self.dead_if = re.search(r"#   (--owner \S+) (--dead-if .*)", recipe.read_text()).groups()
         self.env["PATH"] += ":/usr/sbin"
 
     def attempt(self, line, **variables):
-        """Runs a line in the shell, and returns its job when that has ended."""
+        """Runs a shell command to completion, and returns its job."""
         job = self.start("sh", "-c", line, **variables)
         job.code()
         return job
@@ -50,7 +52,7 @@ class Platform(Host):
         return self.start(*line.split())
 
     def hold(self, owner=None, **variables):
-        """Acquires a new lock for a day, and returns its name."""
+        """Acquires a new lock for 24 hours, and returns its name."""
         lock = uuid.uuid4().hex
         self.shell(f"leaselock acquire --ttl 24h {owner or self.owner} {lock}", **variables)
         return lock
@@ -60,7 +62,7 @@ class Platform(Host):
         expect(ended.returncode, {"freed": 0, "busy": 75}[outcome], f"the exit code of a waiter, for {case}")
 
     def expect_only_the_label(self, label, *others):
-        """`label` names a dead holder. Labels of other forms must free nothing."""
+        """Checks that `label`, which names a dead holder, frees the lock, and that labels in other formats don't."""
         for other in ("", "ada", f"my-{label}", f"{label} 2", f"{label}:2", label.rpartition(":")[0], *others):
             self.expect("busy", self.hold('--owner "$LABEL"', LABEL=other), f"the label {other!r}")
         self.expect("freed", self.hold(f"--owner {label}"), f"the label {label!r}")
@@ -73,7 +75,7 @@ def stop(server):
 
 def test_github(site):
     host = Platform(site, "github")
-    #: The status of each attempt of run 17, or an HTTP error.
+    #: Maps each attempt of run 17 to its status, or to an HTTP error code.
     attempts = {}
 
     class Api(BaseHTTPRequestHandler):
@@ -90,7 +92,7 @@ def test_github(site):
 
     api = ThreadingHTTPServer(("127.0.0.1", 0), Api)
     threading.Thread(target=api.serve_forever, daemon=True).start()
-    # gh uses plain HTTP for this host.
+    # gh uses plain HTTP for this hostname.
     host.env |= {"GH_HOST": "github.localhost", "GH_TOKEN": "test", "HTTP_PROXY": f"http://127.0.0.1:{api.server_port}"}
     host.env |= {"DO_NOT_TRACK": "1", "GITHUB_REPOSITORY": "us/shop", "GITHUB_RUN_ID": "17"}
     first, second = host.hold(GITHUB_RUN_ATTEMPT="1"), host.hold(GITHUB_RUN_ATTEMPT="2")
@@ -152,7 +154,7 @@ def test_kubernetes(site):
         enters(phase, phase.lower())
         host.expect("freed" if phase in ("Succeeded", "Failed") else "busy", lock, f"the phase {phase}")
 
-    # These holders run in another cluster, with the same manifests, so this one has never seen their uids.
+    # These holders run in another cluster that uses the same manifests, so this cluster has never seen their UIDs.
     for name, case in [("web-1", "is not found"), ("job-0", "has the name of a failed one")]:
         elsewhere = host.hold(POD_NAMESPACE="shop", POD_NAME=name, POD_UID=str(uuid.uuid4()))
         host.expect("busy", elsewhere, f"a pod of another cluster that {case}")
@@ -170,7 +172,7 @@ def test_kubernetes(site):
 
 
 def start_accounting(host):
-    """Starts slurmdbd, through which one cluster reaches another. Returns the settings that a cluster needs for it."""
+    """Starts slurmdbd, which lets one cluster reach another. Returns the settings a cluster needs to use it."""
     (database, port), folder, user = free_ports(2), host.folder, getpass.getuser()
     (folder / "database").mkdir()
     server = host.serve(
@@ -201,7 +203,7 @@ def start_accounting(host):
 
 
 def start_controller(host, cluster, accounting):
-    """Starts the slurmctld of a cluster with one node, whose settings are in the file CLUSTER.conf."""
+    """Starts slurmctld for a single-node cluster, and writes the cluster's settings to CLUSTER.conf."""
     (control, node), folder, user = free_ports(2), host.folder, getpass.getuser()
     (folder / f"{cluster}.conf").write_text(
         f"""ClusterName={cluster}
@@ -234,7 +236,7 @@ def test_slurm(site):
     host = Platform(site, "slurm")
     folder = host.folder
     host.env["SLURM_CONF"] = f"{folder}/shop.conf"
-    # munged wants a socket that all users can reach.
+    # munged requires its socket to be reachable by all users.
     site.folder.chmod(0o755)
     folder.chmod(0o755)
     host.shell("mungekey --keyfile=munge.key")
@@ -250,7 +252,7 @@ def test_slurm(site):
     slurm_under_a_lock(host)
 
     def start(lock):
-        """A job that ends when its handle is deleted, and never releases its lock."""
+        """Submits a job that runs until its handle file is deleted, and never releases its lock."""
         script = (
             f"leaselock acquire --ttl 24h {host.owner} --handle {lock} {lock}; while [ -e {lock} ]; do sleep 1; done"
         )
@@ -258,7 +260,7 @@ def test_slurm(site):
         wait_for("the job's lock", (folder / lock).exists)
         return job
 
-    # A login node of the other cluster, on which this one is selected.
+    # Simulates a login node in the other cluster that has our cluster selected.
     from_afar = {"SLURM_CONF": f"{folder}/other.conf", "SLURM_CLUSTERS": "shop"}
     job = start("first")
     host.expect("busy", "first", "a running job")
@@ -301,18 +303,18 @@ def slurm_page(host):
     )
     host.shell("chmod +x simulate")
 
-    # Without the store, the workers on different nodes would each run the whole list.
+    # The script must fail without a store. Otherwise workers on different nodes would each run the whole list.
     reaches(host, host.shell("env -u LEASELOCK_STORE sbatch --parsable --array=1 workers"), "FAILED")
 
     array = host.shell("sbatch --parsable workers")
     wait_for("an item for each worker", lambda: len(list(host.folder.glob("item.*"))) == 3)
 
-    # An idle worker leaves without a failure, and the first one stays.
+    # An idle worker exits successfully, but the first worker keeps running.
     host.shell("touch go.1 go.2")
     reaches(host, f"{array}_2", "COMPLETED")
     reaches(host, f"{array}_1", "RUNNING")
 
-    # The item of a requeued worker is taken over, as its second attempt. A preemption requeues the job in the same way.
+    # A requeued worker's item is taken over and runs as attempt 2. Preemption requeues a job in the same way.
     host.shell(f"scontrol requeuehold {array}_3")
     reaches(host, f"{array}_1", "COMPLETED")
     stopped = host.shell("cat item.3")
@@ -322,7 +324,7 @@ def slurm_page(host):
 
 
 def slurm_under_a_lock(host):
-    """Slurm's daemon starts the tasks, so pausing their client would leave them at work."""
+    """Tasks are started by Slurm's daemon, so merely pausing the client would leave them running."""
     (host.folder / "task").write_text(
         "#!/bin/sh\necho $$ >pid.new; mv pid.new pid\nwhile [ -e pid ]; do sleep 1; done\n"
     )

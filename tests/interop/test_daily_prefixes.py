@@ -1,4 +1,4 @@
-"""Runs the script of "Rerun a list from which items leave" in docs/tools/each.md, which has a prefix for each day."""
+"""Tests the script in "Rerun a list from which items leave" in docs/tools/each.md, which uses one prefix per day."""
 
 import os
 import shutil
@@ -22,7 +22,7 @@ while [ -e "slow-${1#in/}" ]; do sleep 0.1; done
 
 
 class Inbox:
-    """The directory `in` and the program `load.sh` of the page."""
+    """The `in` directory and `load.sh` script that the page refers to."""
 
     def __init__(self, host):
         self.host, self.folder = host, host.folder
@@ -44,7 +44,7 @@ class Inbox:
         return self.start().runs_until(f"the load of {name}", (self.folder / f"began-{name}").exists)
 
     def rerun(self, code=0):
-        """Returns the files that have been loaded since the last time, sorted."""
+        """Runs the script, and returns a sorted list of the files loaded since the previous call."""
         job = self.start()
         assert job.code() == code, job.output()
         loaded = lines(self.folder / "loaded")
@@ -76,7 +76,7 @@ def test_midnight_repeats_no_file_and_a_late_one_is_loaded(inbox, clock):
     inbox.deliver(f"{today}-b c.csv", f"{tomorrow}-a.csv")
     assert inbox.rerun() == [f"{today}-b c.csv", f"{tomorrow}-a.csv"]
 
-    # The first day has long been removed when one of its files comes again, together with a new one.
+    # Long after the first day's files were removed, one of them is redelivered along with a new one.
     for path in inbox.folder.glob(f"in/{today}*"):
         path.unlink()
     clock.skip(timedelta(days=40))
@@ -87,7 +87,7 @@ def test_midnight_repeats_no_file_and_a_late_one_is_loaded(inbox, clock):
 
 def test_file_is_loaded_only_when_its_delivery_has_renamed_it(inbox):
     inbox.deliver("2027-01-04-a.csv")
-    # The first two are what rsync makes, the second with --delay-updates.
+    # The first two are rsync's temporary names. It uses the second with --delay-updates.
     temporary = [".2027-01-04-b.csv.SpjKbj", ".~tmp~/2027-01-04-b.csv", "2027-01-04-b.csv.part", "._2027-01-04-b.csv"]
     inbox.deliver(*temporary)
     assert inbox.rerun() == ["2027-01-04-a.csv"]
@@ -129,7 +129,7 @@ def test_call_without_the_store_loads_nothing(inbox):
 def test_run_that_overlaps_a_stuck_one_loads_the_other_days_and_ends_as_incomplete(inbox):
     inbox.deliver("2027-01-04.csv")
     first = inbox.start_until_stuck_in("2027-01-04.csv")
-    # The older day comes after the stuck one, so its success must not replace the 75.
+    # The older day is processed after the stuck one, and its success must not overwrite exit code 75.
     inbox.deliver("2027-01-03.csv", "2027-01-05.csv")
     assert inbox.rerun(code=75) == ["2027-01-03.csv", "2027-01-05.csv"]
 

@@ -1,6 +1,6 @@
-"""Runs the fence in SQL of docs/tools/fences.md on real databases, beside controls that lack its precautions.
+"""Tests the SQL fence from docs/tools/fences.md on real databases, along with controls that omit its precautions.
 
-Only the connection and the spelling of the parameter are replaced. `./test databases` installs the servers.
+We change only the recipe's connection and its parameter syntax. `./test databases` installs the servers.
 """
 
 import os
@@ -18,12 +18,12 @@ from checks import PATIENCE, ROOT, changed, wait_for
 
 BLOCKS = blocks_of(ROOT / "docs/tools/fences.md")
 RECIPE, OUTPUT = [block.code for block in BLOCKS if block.heading == "Databases and services"]
-#: It has the size of a real token.
+#: As large as a real fencing token.
 TOKEN = 1_798_000_000_000_000
 
 
 class Server:
-    """A database on a free port of the loopback interface. It has no password, so it never runs as root."""
+    """A database server on a free loopback port. It has no password, so we never run it as root."""
 
     def __init__(self, host):
         self.host = host
@@ -38,13 +38,13 @@ class Server:
 
     def start(self, *command, ready):
         job = self.host.start(*self.user, *command, f"--port={self.port}")
-        # A server that is killed would leave its shared memory behind. The callbacks run in reverse order.
+        # Shut down cleanly, because a killed server would leak its shared memory. Callbacks run in reverse order.
         self.host.site.callback(job.code)
         self.host.site.callback(job.terminate)
         job.runs_until("its start", lambda: ready in job.output())
 
     def cursor(self, autocommit=False):
-        """Opens a connection that lasts until the end of the test."""
+        """Returns a cursor on a new connection, which stays open until the test ends."""
         connection = self.connect(host="127.0.0.1", port=self.port, user="shop", autocommit=autocommit)
         self.host.site.callback(connection.close)
         return connection.cursor()
@@ -68,7 +68,7 @@ class MariaDB(Server):
 
     def __init__(self, host):
         super().__init__(host)
-        # To MariaDB, each folder is a database.
+        # MariaDB treats each subdirectory as a database.
         host.run(*self.user, "mkdir", self.folder / "shop")
         paths = [f"--datadir={self.folder}", f"--tmpdir={self.folder}", f"--socket={self.folder}/socket"]
         options = ["--no-defaults", "--skip-grant-tables", "--bind-address=127.0.0.1", *paths]
@@ -79,7 +79,7 @@ class MariaDB(Server):
 
 
 def run(code, cursor, parameter="%(token)s"):
-    """Runs the recipe on this cursor, and returns its variables."""
+    """Runs the recipe on `cursor`, and returns the recipe's variables."""
     variables = {"cursor": cursor}
     exec(changed(code, r"cursor = sqlite3.*", "").replace(":token", parameter), variables)
     return variables
@@ -147,7 +147,7 @@ def test_driver_without_a_count(capsys, code, expected):
 
 
 def test_keys_of_once_need_a_binary_column_on_mariadb(host):
-    """This is the advice of docs/tools/once.md."""
+    """Checks the advice in docs/tools/once.md."""
     cursor = MariaDB(host).cursor()
 
     def insert_two_keys(column):

@@ -1,6 +1,6 @@
-"""Follows the advice for dlt in docs/tasks/tables.md.
+"""Tests the advice on dlt in docs/tasks/tables.md.
 
-`./test dlt` installs dlt. Each day's run has one new row, whose id is the day.
+Each day's run loads one new row, with the day as its id. `./test dlt` installs dlt.
 """
 
 import json

@@ -1,7 +1,7 @@
-"""Writes in each way of docs/tools/fences.md on MinIO, and reads the results without leaselock.
+"""Writes to MinIO using each method in docs/tools/fences.md, and reads the results back without leaselock.
 
-The page's own blocks run, with other names for their bucket and directory. A control lacks one precaution of its block,
-and must show the damage. `./test data-tools` installs the programs.
+The tests run the page's own code blocks, with the bucket and directory names replaced. A control omits one of its
+block's precautions, and must show the resulting damage. `./test data-tools` installs the programs.
 """
 
 import asyncio
@@ -44,19 +44,19 @@ from two_hosts import ENDPOINT, MINIO, TwoHosts
 
 PAGE = ROOT / "docs/tools/fences.md"
 MANIFEST = blocks_of(PAGE)[0].code
-#: Its first lines open the store, which the later blocks use too.
+#: The first block's opening lines. They open the store, which the later blocks also use.
 BEGINNING = MANIFEST.partition("with store")[0]
 DATA_FILE, UPLOAD_FIRST, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
     block.code for block in blocks_tested_by(__file__, "tools/fences.md")
 ]
-#: The line of `IN_PYTHON` that publishes the draft, and what the page's text puts in its place for other clouds.
+#: The line in `IN_PYTHON` that publishes the draft, and the replacement that the page gives for other clouds.
 COPY_ON_S3 = r"files\.call_s3\(.*"
 [COPY_ELSEWHERE] = re.findall(r"`(files\.cp_file\(.*?)`", PAGE.read_text())
 [POLICY] = [block.code for block in blocks_tested_by(__file__, "operate/aws.md")]
 
 ROWS = [{"id": number, "city": f"city {number}"} for number in range(1000)]
 REPORT = polars.DataFrame(ROWS).write_csv()
-#: A client that finds no keys would ask its cloud's metadata service.
+#: Stops a client that finds no credentials from querying its cloud's metadata service.
 NO_METADATA = {
     "AWS_EC2_METADATA_DISABLED": "true",
     "GCE_METADATA_HOST": "127.0.0.1:1",
@@ -65,7 +65,7 @@ NO_METADATA = {
 
 
 class Lake(TwoHosts):
-    """Gives this process the bucket of the two hosts too."""
+    """Gives the test process access to the two hosts' bucket."""
 
     def prepare(self):
         self.export(AWS_ENDPOINT_URL=ENDPOINT, PYTHONPATH=os.environ["PYTHONPATH"], **NO_METADATA)
@@ -73,7 +73,7 @@ class Lake(TwoHosts):
         for name, value in self.first.env.items():
             if name.startswith(("AWS_", "GCE_", "LEASELOCK_")):
                 self.patch.setenv(name, value)
-        # Otherwise gcsfs would ask for the kind of the bucket by gRPC, which the emulator lacks.
+        # Otherwise gcsfs would query the bucket type over gRPC, which the emulator doesn't support.
         self.patch.setenv("GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT", "false")
         self.store = leaselock.open(os.environ["LEASELOCK_STORE"])
         self.files = s3fs.S3FileSystem(use_listings_cache=False)
@@ -84,10 +84,10 @@ class Lake(TwoHosts):
         return code.replace("/mnt/share", str(self.folder))
 
     def expect_rows(self, paths, kind, rows):
-        """Each reader fetches the files from the bucket. `kind` is "csv", "parquet" or "ndjson"."""
+        """Checks that every reader gets `rows` from the files in the bucket. `kind` is "csv", "parquet" or "ndjson"."""
         paths = [f"{self.bucket}/{path}" for path in paths]
         urls = [f"s3://{path}" for path in paths]
-        # DuckDB would download its own extension for S3.
+        # Stop DuckDB from downloading its S3 extension.
         with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
             database.register_filesystem(self.files)
             found = database.execute(f"FROM read_{kind}(?)", [urls]).fetchall()
@@ -196,7 +196,7 @@ class TestFencedObjects(Lake):
         assert self.files.get_tags(path) == {"from": "store"}
 
     def test_permissions_for_a_second_store(self):
-        """MinIO enforces the policy of docs/operate/aws.md on temporary keys."""
+        """Tests the policy in docs/operate/aws.md, which MinIO enforces on temporary credentials."""
         policy = json.loads(self.placed(POLICY))
         without_scratch = {**policy, "Statement": policy["Statement"][:-1]}
         sts = botocore.session.Session().create_client("sts", MINIO["aws_region"], endpoint_url=ENDPOINT)
@@ -221,7 +221,7 @@ class TestFencedObjects(Lake):
         store = self.store if place == "bucket" else leaselock.open(f"file://{folder}")
         with store.lock("one") as one, store.lock("other") as other:
             right, wrong = sorted([one, other], key=lambda guard: guard.token)
-        # Two locks can begin with the same token.
+        # Two locks can start with the same token, so advance the wrong lock's token.
         with store.lock(wrong.name):
             pass
         with store.lock(wrong.name) as guard:
@@ -245,7 +245,7 @@ class TestFencedObjects(Lake):
         staging = leaselock.open(f"s3://{self.bucket}/staging", check=False)
         with self.store.lock("state") as guard:
             guard.fence().put_fenced("state.json", b"[1]")
-        # A new lock begins at the store's time, which has steps of a second.
+        # A new lock's first token comes from the store's clock, which has one-second resolution.
         later = (staging.lock(f"state-{number}") for number in itertools.count())
         with wait_for("a larger token", lambda: begins_above(next(later), guard.token + 1000)) as wrong:
             wrong.fence((staging if is_copied_back else self.store).objects()).put_fenced("state.json", b"[2]")
@@ -264,7 +264,7 @@ class TestFencedObjects(Lake):
 
     @pytest.mark.parametrize(("passes_metadata_on", "expected"), [(True, 2), (False, 3)])
     def test_update_beside_a_writer_with_botocore(self, passes_metadata_on, expected):
-        """Each adds 1. The other writer comes between the write of `update` and its repetition."""
+        """Both writers add 1. The botocore write lands between the write by `update` and its retry."""
         client = botocore.session.Session().create_client("s3", MINIO["aws_region"], endpoint_url=ENDPOINT)
         counter = {"Bucket": self.bucket, "Key": "count.json"}
         client.put_object(**counter, Body=b"[0]")
@@ -325,7 +325,7 @@ class TestUploadsUnderTheLock(DataFiles):
     def test_writer_that_freezes_before_its_commit_leaves_only_an_orphaned_file(self):
         def take_over():
             self.store.lock("tables/orders").break_lease(force=True, now=True)
-            # In this thread, the next holder would get `Deadlock`.
+            # Use another thread, because on this one the next holder would get `Deadlock`.
             with ThreadPoolExecutor() as pool:
                 pool.submit(self.write, DATA_FILE, ROWS).result()
 
@@ -376,10 +376,10 @@ class TestUploadsBeforeTheLock(DataFiles):
 
 
 class Drafts(Lake):
-    """The tests of each recipe for drafts. A subclass has its `CODE`, and patterns for three of its steps.
+    """Tests shared by all the draft recipes. A subclass defines `CODE`, and patterns that match three of its steps.
 
-    A job that calls `freeze` stands still until the test lets it go on. Its TTL is so long that no renewal tells it of
-    its loss in the meantime.
+    A job that calls `freeze` blocks until the test resumes it. Its TTL is long enough that no renewal happens in the
+    meantime, so the job doesn't learn that it has lost its lease.
     """
 
     def prepare(self):
@@ -408,7 +408,7 @@ class Drafts(Lake):
         assert self.published() == REPORT
 
     def overtake(self, code, step):
-        """Freezes a job before the line with `step`, while the next holder publishes. Returns its exit code."""
+        """Freezes a job before the line with `step` while the next holder publishes. Returns the job's exit code."""
         frozen = changed(code, rf"(?m)^( *)(.*{step})", rf"\1{self.FREEZE}\n\1\2")
         former = self.start(self.first, frozen, "outdated\n")
         former.runs_until("its freeze", (self.first.folder / "frozen").exists)
@@ -468,26 +468,26 @@ class TestDraftsInPython(Drafts):
     CODE = BEGINNING + WORK + changed(IN_PYTHON, r'lock\("report"', r"\g<0>, ttl=3600")
     DELETION, CONFIRMATION, PUBLICATION = r"files\.rm_file\(path\)", r"guard\.confirm\(\)", COPY_ON_S3
     FREEZE = "os.system('./freeze')"
-    #: With this in place of a step, the controls also show that `check` does not help.
+    #: What the controls substitute for a step. This also shows that `check` doesn't help.
     NOTHING = "guard.check()"
-    #: Bytes. Above 150 MiB, s3fs copies in parts.
+    #: Size in bytes. Above 150 MiB, s3fs uses a multipart copy.
     LARGE = 151 << 20
 
     def command(self):
         return [sys.executable, "publish"]
 
     def test_prefix_with_a_slash_at_its_end(self):
-        """A draft below a doubled slash would be missing from the next holder's listing. MinIO refuses such a key."""
+        """The next holder's listing would miss a draft with a double slash in its key. MinIO rejects such keys."""
         code = changed(self.CODE, "drafts/report", "drafts/report/")
         assert self.overtake(code, self.PUBLICATION) != 0
         assert self.published() == REPORT
 
     def overtake_last_request(self, code):
-        """Delays the request that would publish a large report, while the next holder publishes. Returns the job."""
+        """Stalls the request that publishes a large report while the next holder publishes. Returns the stalled job."""
         is_sent, may_arrive = threading.Event(), threading.Event()
 
         def hold_up(request):
-            # A copy in one request, or the completion of one in parts.
+            # Match a single-request copy, or the completion of a multipart copy.
             if re.match(rb"PUT \S+/report\.csv |POST \S+/report\.csv\?uploadId", request):
                 is_sent.set()
                 may_arrive.wait(PATIENCE)
@@ -531,7 +531,7 @@ class TestDraftsInPython(Drafts):
             assert self.published() == expected
 
 
-#: Writes 2 MB to the path that it is given, or else to stdout.
+#: Writes 2 MB to the given path, or to stdout if there is none.
 NODE_WRITER = """node -e '
 const [path, rows] = [process.argv[1], "a,b\\n".repeat(500_000)];
 if (path) fs.writeFileSync(path, rows);
@@ -568,7 +568,7 @@ class DraftsInTheShell(Drafts):
         hanging = self.start(self.first, self.CODE, REPORT)
         hanging.runs_until("its freeze", (self.first.folder / "frozen").exists)
         assert [call(line).code() for line in (alone, under_once)] == [75, 75]
-        # An earlier call for this key still waits for the lock.
+        # Simulate an earlier call for the same key that is still waiting for the lock.
         self.first.start(*under_once.split())
         wait_for("the claim of the key", lambda: self.store.once("KEY").inspect()["holders"])
         assert call(under_once).code() == 75
@@ -597,7 +597,7 @@ class TestDraftsInABucket(DraftsInTheShell):
 
 class TestDraftsInADirectory(DraftsInTheShell):
     CODE, DELETION, PUBLICATION = IN_A_DIRECTORY, "rm -f .*", "mv "
-    #: The limit on the size of a file stands in for a full disk.
+    #: Simulates a full disk with a file size limit.
     WITHOUT_ROOM = f"#!/bin/sh\nulimit -f 16\n{NODE_WRITER}"
 
     def prepare(self):
@@ -636,7 +636,7 @@ GOOGLE = json.loads(settings_of("GCS")["google_service_account_key"])["gcs_base_
 
 
 def emulated_file_system(protocol, use_listings_cache=False):
-    """A file system of fsspec for the emulator of `gs` or `az`. As in another process, it has a cache of its own."""
+    """Returns an fsspec file system for the `gs` or `az` emulator, with its own cache, as in a separate process."""
     if protocol == "gs":
         options = {"token": "anon", "endpoint_url": GOOGLE}
     else:
@@ -656,7 +656,7 @@ class TestDraftsInOtherClouds(Lake):
         self.root = f"locks/{self.bucket}"
 
     def publish(self, files, copy):
-        """Runs the recipe on `files`, with the line `copy` in place of the one for S3."""
+        """Runs the recipe on `files`, replacing the line that copies on S3 with `copy`."""
         code = changed(changed(IN_PYTHON, r"s3fs\.S3FileSystem.*", "files"), COPY_ON_S3, copy)
         names = {"store": self.store, "files": files, "write_report": lambda file: file.write(b"new")}
         exec(code.replace('"lake', f'"{self.root}'), names)
@@ -673,7 +673,10 @@ class TestDraftsInOtherClouds(Lake):
         assert files.cat_file(report) == b"new"
 
     def outcomes_on_azure(self, copy):
-        """Lets Azurite refuse each request of the recipe in turn. Yields the files after each run that has succeeded."""
+        """Runs the recipe repeatedly, making Azurite reject each of its requests in turn.
+
+        Yields the stored files after every successful run.
+        """
         files, send = emulated_file_system("az"), AioHttpTransport.send
         sent = []
 
@@ -728,7 +731,7 @@ def interrupt(writer, half=b"half"):
 
 
 class TestWarnings(Lake):
-    """Shows that writers still do what docs/concepts/fencing.md and docs/tasks/tables.md say of them."""
+    """Checks that writers still behave as described in docs/concepts/fencing.md and docs/tasks/tables.md."""
 
     def test_writers_for_s3_publish_half_a_file(self):
         interrupt(self.files.open(f"{self.bucket}/s3fs", "wb"))

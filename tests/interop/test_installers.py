@@ -1,6 +1,6 @@
-"""Installs the packed files in each way that docs/start/installation.md offers.
+"""Installs the release packages using each method in docs/start/installation.md.
 
-`./test packages` makes them, and puts uv, pipx, npm, Ruby, act and the container engines in PATH.
+`./test packages` builds the packages, and puts uv, pipx, npm, Ruby, act and the container engines on PATH.
 """
 
 import email
@@ -32,7 +32,7 @@ ACTION = "OWNER/leaselock"
 
 
 def block_with(text):
-    """Returns the one block of the page that has this text, and that is ours to test."""
+    """Returns the page's code block that contains `text` and is marked as tested here. There must be exactly one."""
     [code] = [block.code for block in blocks_tested_by(__file__, "start/installation.md") if text in block.code]
     return code
 
@@ -47,17 +47,17 @@ class QuietHandler(http.server.SimpleHTTPRequestHandler):
 
 
 class Newcomer(unittest.TestCase):
-    """Has an empty home, in which `packages` is a copy of the packed files."""
+    """A new user whose home directory is empty except for `packages`, a copy of the release packages."""
 
     def setUp(self):
         self.home = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.packages = self.home / "releases" / f"v{VERSION}"
         shutil.copytree(PACKAGES, self.packages)
         (self.home / "packages").symlink_to(self.packages)
-        # Nothing may come from a registry, where a stranger could have published these names.
+        # Never install from a registry, where someone else could have published packages with these names.
         offline = {"UV_OFFLINE": "1", "PIP_NO_INDEX": "1", "npm_config_offline": "true"}
         self.env = {"HOME": str(self.home), "PATH": os.environ["PATH"], **offline}
-        # The default store would be that of whoever runs the test, whatever HOME says.
+        # The default store ignores HOME, so it would be the real store of the user running the test.
         (self.home / "locks").mkdir()
         self.env["LEASELOCK_STORE"] = (self.home / "locks").as_uri()
 
@@ -87,7 +87,7 @@ class Newcomer(unittest.TestCase):
         return f"http://127.0.0.1:{server.server_port}"
 
     def replace_archive(self):
-        """Puts a sound archive with other bytes in its place, which only a checksum can tell from ours."""
+        """Replaces the archive with a valid one that has different bytes, so only a checksum can tell them apart."""
         with tarfile.open(PACKAGES / ARCHIVE) as ours, tarfile.open(self.packages / ARCHIVE, "w:gz") as other:
             for member in ours:
                 member.mtime += 1
@@ -115,13 +115,13 @@ class Libraries(Newcomer):
 
 class PythonMetadata(unittest.TestCase):
     def dist_infos(self, project):
-        """Returns the folder with the metadata in each wheel of the project."""
+        """Returns the metadata directory in each of the project's wheels."""
         wheels = list((PACKAGES / "python").glob(f"{project}-*.whl"))
         self.assertTrue(wheels, f"{project} has no wheel")
         return [zipfile.Path(wheel, f"{project}-{VERSION}.dist-info/") for wheel in wheels]
 
     def assert_link_works(self, link):
-        """PyPI shows the link outside the repository, so it must be absolute."""
+        """Links must be absolute, because PyPI displays them outside the repository."""
         self.assertRegex(link, "^https://")
         if file := re.search(r"/blob/[^/]+/([^#]+)", link):
             self.assertTrue((ROOT / file[1]).exists(), link)
@@ -181,7 +181,7 @@ class Command(Newcomer):
             self.assertEqual(process.wait(PATIENCE), 7)
 
     def test_debian_package(self):
-        # The empty root has none of the programs of /sbin for which dpkg looks, and this package does not need them.
+        # dpkg looks for /sbin programs that the empty root lacks. This package doesn't need them, hence `bad-path`.
         self.sh("""
             mkdir -p debian/var/lib/dpkg/{info,updates} && touch debian/var/lib/dpkg/status
             dpkg --root=debian --force-not-root,bad-path --log=/dev/null -i packages/leaselock_*_amd64.deb
@@ -224,7 +224,7 @@ class ShellInstaller(Newcomer):
 
 class Homebrew(Newcomer):
     def test_the_formula_has_the_checksum_of_each_archive(self):
-        """No registry has Homebrew itself."""
+        """Checks the formula without installing it, because no package registry has Homebrew itself."""
         self.sh("ruby -c packages/leaselock.rb")
         formula = (PACKAGES / "leaselock.rb").read_text()
         listed = dict(re.findall(rf'url ".*/releases/download/v{VERSION}/(.*)"\s+sha256 "(.*)"', formula))
@@ -235,8 +235,8 @@ class Homebrew(Newcomer):
 class Image(Newcomer):
     def setUp(self):
         super().setUp()
-        # The engines keep everything in the test's home, and need neither systemd nor a network. Unlike crun, runc
-        # also works on a host that mixes both versions of cgroups.
+        # Configure the engines to keep all state in the test's home directory, and to need neither systemd nor a
+        # network. Use runc because, unlike crun, it also works on a host that mixes both cgroup versions.
         storage = f'[storage]\ndriver = "vfs"\ngraphroot = "{self.home}/images"\nrunroot = "{self.home}/run"\n'
         engine = (
             '[containers]\nnetns = "host"\ndefault_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]\n'
@@ -256,7 +256,7 @@ class Image(Newcomer):
         self.assertEqual(len(json.loads(self.container("leaselock show --json demo"))["holders"]), 1)
 
     def test_another_image_copies_the_command(self):
-        """No registry of images can be reached, so the user's image is a program and nothing else."""
+        """No image registry is reachable, so the user's image contains only a single program."""
         (self.home / "nightly.c").write_text('int puts(const char *); int main() { puts("the lock is mine"); }')
         lines = block_with("COPY --from")
         (self.home / "Containerfile").write_text(f"FROM scratch\nCOPY nightly /app/\nENV PATH=/usr/bin\n{lines}")
@@ -272,22 +272,22 @@ class Image(Newcomer):
 
 class Action(Newcomer):
     def workflow(self, **inputs):
-        """Runs the steps of the page in act, which is a runner for GitHub's workflows, on this host."""
+        """Runs the page's workflow steps on this host using act, a local runner for GitHub Actions."""
         inputs.setdefault("releases", self.serve_releases())
         uses, *rest = block_with("uses:").splitlines()
         steps = "\n".join([uses, f"  with: {json.dumps(inputs)}", *rest])
         (self.home / "workflow.yml").write_text(
             "on: push\njobs:\n  job:\n    runs-on: host\n    steps:\n" + re.sub("(?m)^", "      ", steps)
         )
-        # act would copy the whole folder of the action, with all that has been built in it.
+        # Copy only the files that the action needs. act would copy the whole directory, including all build output.
         action = self.home / "action"
         for name in ["action.yml", "Cargo.toml", "packaging/action.sh"]:
             (action / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, action / name)
         self.env["ACT_DISABLE_VERSION_CHECK"] = "1"
 
-        # act 0.2.87 can lose the last lines of a step that fails, because it closes the step's terminal without
-        # reading the rest (`HostEnvironment.exec`). So we let the action's shell write to a file.
+        # act 0.2.87 can lose the last lines of a failing step, because it closes the step's terminal without draining
+        # it (`HostEnvironment.exec`). Work around that by redirecting the action's output to a file.
         log, startup = self.home / "action.log", self.home / "startup.sh"
         log.write_text("")
         startup.write_text(f'[[ -z ${{GITHUB_ACTION_PATH-}} ]] || exec &>>"{log}"\n')
@@ -334,7 +334,7 @@ class Action(Newcomer):
         self.assert_refused(self.workflow(version="0.0.1"), f"/v0.0.1/{ARCHIVE}; check that the release exists")
 
     def test_it_downloads_from_its_own_repository(self):
-        # This keeps the request on this host, where it fails.
+        # The proxy keeps the request on this host, where it fails.
         self.env["https_proxy"] = self.serve_releases()
         self.assert_refused(self.workflow(releases=""), f"https://github.com/{ACTION}/releases/download/v{VERSION}/")
 

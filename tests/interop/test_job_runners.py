@@ -1,7 +1,7 @@
-"""Runs the recipes of docs/tasks/job-runners.md in the real runners.
+"""Tests the recipes in docs/tasks/job-runners.md with the real job runners.
 
-`./test job-runners` installs the programs, and starts MinIO.
-Each runner has a control: a test that changes the recipe, and must see the double run or the lost task.
+Each runner also has a control: a test that modifies the recipe and must observe a duplicate run or a lost task.
+`./test job-runners` installs the programs and starts MinIO.
 """
 
 import re
@@ -64,7 +64,7 @@ def load_orders(day=None):
 
 
 class Runner(TwoHosts):
-    """Each subclass has the `title` of its recipe, and the `environment` in target/recipes with its packages."""
+    """A subclass sets its recipe's `title`, and the `environment` in target/recipes that has the recipe's packages."""
 
     def prepare(self):
         self.recipe = code_below(self.title)[0].replace("s3://lake", f"s3://{self.bucket}").replace("\\\n", "")
@@ -101,13 +101,13 @@ class Runner(TwoHosts):
         (self.folder / "finish").touch()
 
     def plan_faults(self, *faults):
-        """The work meets each of these, "exception", "kill" or "hang", in one attempt. Otherwise it finishes at once."""
+        """Injects each fault ("exception", "kill" or "hang") into one attempt. Other attempts finish immediately."""
         for fault in faults:
             (self.folder / fault).touch()
         self.finish()
 
     def begin_outage(self):
-        """Programs that start from now on cannot reach the store, until `end_outage`."""
+        """Makes the store unreachable for programs started from now on, until `end_outage` is called."""
 
         def refuse_during_the_outage(_):
             if self.is_down:
@@ -120,9 +120,10 @@ class Runner(TwoHosts):
         self.is_down = False
 
     def start_during_refusals(self, start):
-        """Returns the job that `start` returns, after the store has refused its requests for 20 seconds.
+        """Calls `start`, has the store reject the resulting job's requests for 20 seconds, and returns the job.
 
-        The bucket is missing for that time. leaselock does not retry such a refusal, so each attempt fails at once.
+        The bucket doesn't exist during that time. leaselock doesn't retry this error, so each attempt fails
+        immediately.
         """
         bucket = f"late-{self.bucket}"
         self.change_recipe(self.bucket, bucket)
@@ -147,7 +148,7 @@ select id from incoming
 
 
 class TestDbt(Runner):
-    """A run waits before its commit while the gate is closed."""
+    """While the database's gate is closed, a dbt run blocks just before it commits."""
 
     title = environment = "dbt"
 
@@ -205,7 +206,7 @@ rule orders:
 
 
 class TestSnakemake(Runner):
-    """Both hosts work in one folder."""
+    """Both hosts use the same working directory."""
 
     title = environment = "Snakemake"
 
@@ -217,13 +218,13 @@ class TestSnakemake(Runner):
         return host.start("env", "--chdir", self.project, *shlex.split(self.recipe, comments=True), *options)
 
     def begin(self):
-        """Starts a run on the first host, and returns it in the middle of its job."""
+        """Starts a run on the first host, and returns the run once its job is in progress."""
         return self.await_notes(self.start(self.first), "runs", 1)
 
     def job_outlives_a_kill(self):
         run = self.begin()
         job = psutil.Process(int(self.notes("job")[0]))
-        # Processes that Snakemake has forked have its name too, but are further down.
+        # Kill the outermost match, because Snakemake's forked children have the same name.
         next(each for each in reversed(job.parents()) if each.name() == "snakemake").kill()
         run.code()
         return lives(job)
@@ -284,7 +285,7 @@ class TestSnakemake(Runner):
         assert self.job_outlives_a_kill(), "Snakemake's jobs end with it by now"
 
 
-#: The second block of the recipe for beat.
+#: The second code block in the Celery beat recipe.
 BEAT_SETTINGS = code_below("Celery beat")[1]
 BEAT = """
 import os, time
@@ -352,7 +353,7 @@ class TestBeat(Runner):
 
     def test_control_with_a_schedule_file(self):
         self.change_recipe("--scheduler .*")
-        # A slow start can miss the minute of the other host.
+        # Repeat, because after a slow start a host may no longer be in the same minute as the other host.
         wait_for("a repeated task", lambda: self.lead_in_turns() or self.has_repeated())
 
     def test_control_without_leaselock(self):
@@ -383,7 +384,7 @@ def sent(sender, **_):
     if loads == 3:
         os._exit(1)  # Three copies prove the fault, and thousands would only slow the other tests down.
 """
-#: It is 02:10 in Berlin for the second time. The night is in the past, so every database of zones agrees on it.
+#: The second occurrence of 02:10 in Berlin. The date is in the past, so all time zone databases agree on it.
 IN_THE_REPEATED_HOUR = datetime(2024, 10, 27, 1, 10, tzinfo=UTC)
 
 
@@ -394,7 +395,7 @@ class BeatWithAShiftedClock(Runner):
         super().prepare()
         self.start_redis()
         self.clock = ShiftedClock(self.folder / "clock")
-        # Only Celery gets this clock, because MinIO would refuse a request with such a date.
+        # Shift only Celery's clock, because MinIO would reject requests with the shifted date.
         variables = shlex.join(f"{name}={value}" for name, value in self.clock.environment.items())
         self.change_recipe("celery -A", f"env {variables} celery -A")
 
@@ -405,7 +406,7 @@ class BeatWithAShiftedClock(Runner):
 
 
 class TestBeatWhenClocksGoBack(BeatWithAShiftedClock):
-    """The application has the zone of Berlin and a task at 02:30. Another task ticks, to show that beat is at work."""
+    """The app uses Berlin time and has a task at 02:30. A second task ticks to show that beat is running."""
 
     def loads_after_more_ticks(self, beat):
         self.await_notes(beat, "ticks", len(self.notes("ticks")) + 3)
@@ -414,7 +415,7 @@ class TestBeatWhenClocksGoBack(BeatWithAShiftedClock):
     def test_the_task_is_sent_once(self):
         beat = self.start_beat(BEAT_IN_BERLIN + BEAT_SETTINGS, at=IN_THE_REPEATED_HOUR)
         expect(self.loads_after_more_ticks(beat), 0, "copies before the task is due")
-        self.clock.skip(timedelta(minutes=80))  # To 02:30 in UTC.
+        self.clock.skip(timedelta(minutes=80))  # Advance to 02:30 UTC.
         self.await_notes(beat, "loads", 1)
         expect(self.loads_after_more_ticks(beat), 1, "copies after the task was due")
 
@@ -422,8 +423,8 @@ class TestBeatWhenClocksGoBack(BeatWithAShiftedClock):
         self.await_notes(self.start_beat(BEAT_IN_BERLIN, at=IN_THE_REPEATED_HOUR), "loads", 3)
 
 
-#: Beat runs the task itself, so that one process has the shifted clock. The locks are in its memory, because MinIO
-#: would refuse its requests.
+#: Beat runs the task itself, so only one process needs the shifted clock. It uses an in-memory store, because MinIO
+#: would reject its requests.
 HOURLY_BEAT = """
 import time
 import leaselock
@@ -450,10 +451,10 @@ def tick():
 
 
 class TestBeatOnALocalClock(BeatWithAShiftedClock):
-    """Beat sends a task every hour, and `once_per` lets it work at 02:30 in Berlin."""
+    """Beat sends a task every hour, and `once_per` lets the work run at 02:30 Berlin time."""
 
     def hours_with_work(self, night):
-        """Returns those of the hours 23, 0, 1, 2 and 3 in UTC in which the task has worked."""
+        """Returns which of the UTC hours 23, 0, 1, 2 and 3 the work ran in."""
         beat = self.start_beat(HOURLY_BEAT + BEAT_SETTINGS, at=night - timedelta(minutes=110))
         self.await_notes(beat, "ticks", 1)
         for calls in range(1, 6):
@@ -462,7 +463,7 @@ class TestBeatOnALocalClock(BeatWithAShiftedClock):
         expect(self.notes("calls"), ["23", "0", "1", "2", "3"], "hours with a call")
         return [int(hour) for hour in self.notes("runs")]
 
-    # In each night, the call of 23:00 works too, because it is the first one in the period of the day before.
+    # On each night, the 23:00 call also runs the work, because it's the first call in the previous day's period.
 
     def test_an_ordinary_night(self):
         expect(self.hours_with_work(datetime(2024, 1, 15, tzinfo=UTC)), [23, 2], "hours with work")
@@ -475,14 +476,15 @@ class TestBeatOnALocalClock(BeatWithAShiftedClock):
 
 
 class Queue(Runner):
-    """Each subclass has `tasks`, a module that notes deliveries and results, and these:
+    """Tests shared by the task queues. A subclass defines:
 
-    retries                 matches the part of the recipe that asks for retries
+    tasks                   source of a module that logs deliveries and results
+    retries                 a pattern matching the part of the recipe that enables retries
     task_id                 an expression for the queue's id of the running task
     enqueue(day)            sends a new task
-    start_worker(host)      returns the worker's job
-    overlook(worker)        makes the queue give up a task that still runs
-    has_given_up()          whether the task has failed, and will not be delivered again
+    start_worker(host)      starts a worker and returns its job
+    overlook(worker)        makes the queue give up on a task that is still running
+    has_given_up()          whether the task has failed and won't be redelivered
     """
 
     def prepare(self):
@@ -626,12 +628,12 @@ class TestCelery(Queue):
         return host.start("celery", "-A", "tasks", "worker", *options)
 
     def deliver_twice(self, interrupt):
-        # In the other tests, a delivery after this timeout could be mistaken for a retry.
+        # Shorten the timeout only here. In the other tests, a redelivery could be mistaken for a retry.
         self.export(VISIBILITY_TIMEOUT="3")
         return super().deliver_twice(interrupt)
 
     def overlook(self, worker):
-        """The visibility timeout passes by itself."""
+        """Does nothing, because the visibility timeout expires by itself."""
 
     def has_given_up(self):
         return self.notes("failures") and not self.redis_has("celery", "unacked")
@@ -690,13 +692,13 @@ class TestRq(Queue):
 
 
 class TestAirflow(Runner):
-    """A real scheduler, because `DAG.test` would run the task in the process that the fault kills."""
+    """Uses a real scheduler, because `DAG.test` would run the task in-process, and the fault kills that process."""
 
     title = environment = "Airflow"
 
     def trigger(self):
-        """Returns the scheduler's job."""
-        # The wait still outlasts the lease of a killed attempt.
+        """Triggers a DAG run, and returns the scheduler's job."""
+        # The shorter timeout is still longer than a killed attempt's lease.
         self.change_recipe("timeout=600", "timeout=60")
         self.change_recipe('"@daily"', "None")
         (self.folder / "dags").mkdir()
@@ -710,10 +712,10 @@ class TestAirflow(Runner):
             AIRFLOW__CORE__EXECUTION_API_SERVER_URL=f"http://127.0.0.1:{port}/execution/",
             AIRFLOW__CORE__LOAD_EXAMPLES="false",
             AIRFLOW__CORE__PARALLELISM="1",
-            # On a busy host, the default timeouts would cost attempts.
+            # On a busy host, the default timeouts would use up attempts.
             AIRFLOW__CORE__DAGBAG_IMPORT_TIMEOUT="300",
             AIRFLOW__WORKERS__EXECUTION_API_TIMEOUT="300",
-            # Otherwise the titles of its processes overwrite the variables by which `Host.die` finds them.
+            # Otherwise Airflow's process titles overwrite the environment, which `Host.die` uses to find processes.
             SPT_NOENV="1",
         )
         self.first.run("airflow", "db", "migrate")
@@ -746,7 +748,7 @@ class TestAirflow(Runner):
 
 
 class Scheduled(Runner):
-    """Each host has its own scheduler. Each subclass has the `script` that starts a run."""
+    """Each host runs its own scheduler. A subclass defines the `script` that starts a run."""
 
     def prepare(self):
         super().prepare()
@@ -767,7 +769,7 @@ class Scheduled(Runner):
 
 
 class Scheduler(Scheduled):
-    """The tests that the first recipe of each scheduler has to pass."""
+    """Tests that each scheduler's first recipe must pass."""
 
     def start_two_runs(self):
         self.start_a_run(self.script)
@@ -789,7 +791,7 @@ class Scheduler(Scheduled):
         self.await_notes(self.start_two_runs(), "runs", 2)
 
 
-#: Its I/O manager writes until the file `written` exists, and fails if that file is not empty.
+#: Uses an I/O manager whose write blocks until the file `written` exists, and fails if that file isn't empty.
 DAGSTER_WITH_SLOW_WRITES = """
 import time, dagster, recipe
 from shop import SITE, note

@@ -1,6 +1,7 @@
-"""The path of a user's object is its key. Other clients write, read and list the objects here, and never leaselock.
+"""Checks that a user's object is stored under exactly the key given as its path.
 
-`./test object-keys` runs this on MinIO and Azurite, with the packages for Python and Node.js.
+To verify that independently, the tests write, read and list the objects with other clients. `./test object-keys` runs
+them on MinIO and Azurite, with the Python and Node.js packages.
 """
 
 import json
@@ -52,7 +53,7 @@ await store.lock("writers").run(async ({ fence }) => {
 
 
 class Emulator:
-    """A new prefix in the bucket of an emulator."""
+    """A fresh prefix in an emulator's bucket."""
 
     def __init__(self, name):
         self.url = os.environ[f"LEASELOCK_TEST_{name}"]
@@ -62,7 +63,7 @@ class Emulator:
         self.store = leaselock.open(self.url, prefix=self.prefix, check=False)
 
     def contents(self, folder):
-        """The JSON of each object below `folder`, by its key from there."""
+        """Returns the parsed JSON of each object under `folder`, indexed by its key relative to that folder."""
         start = f"{self.prefix}/{folder}/"
         return {key.removeprefix(start): json.loads(self.get(key)) for key in self.list(start)}
 
@@ -106,7 +107,7 @@ class AzureSdk(Emulator):
 
 @pytest.fixture(params=[Boto3, AzureSdk])
 def other(request):
-    """Another client, which has written an object for each key below `old/`."""
+    """Provides a third-party client that has written one object per key under `old/`."""
     other = request.param()
     for key in KEYS:
         other.put(f"{other.prefix}/old/{key}", content(key))

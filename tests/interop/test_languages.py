@@ -1,4 +1,4 @@
-"""Runs examples/languages in Go and Bash.
+"""Tests the Go and Bash examples in examples/languages.
 
 `./test languages` installs the runtimes.
 """
@@ -20,7 +20,7 @@ FOREVER = 100_000
 
 
 class Cases:
-    """The examples that work under the lock `a` for some seconds."""
+    """Tests shared by the examples. Each example holds the lock `a` and works for a given number of seconds."""
 
     @pytest.fixture(autouse=True)
     def prepare(self, host):
@@ -37,11 +37,11 @@ class Cases:
         return json.loads(self.leaselock("show", "--json", "a"))["holders"][0]["owner"]["pid"]
 
     def await_ends(self, ends):
-        """Waits for this history. `leaselock hold` may still be writing it after its program has ended."""
+        """Waits for the history to match `ends`. `leaselock hold` may still be writing it after its parent exits."""
         wait_for(f"the history {ends}", lambda: [past["ended"] for past in self.history()] == ends)
 
     def start(self, seconds, until=""):
-        """Starts the example, and waits until it has printed a text."""
+        """Starts the example, and waits until its output contains `until`."""
         job = self.host.start(*self.command, "a", seconds)
         wait_for(f"the text {until!r}", lambda: until in job.output())
         return job
@@ -82,7 +82,7 @@ class Cases:
         holder = self.start(FOREVER, until="working")
         self.leaselock("break", "--force", "a")
         self.fails(holder)
-        # Only a release writes this line, because nobody is waiting to take over.
+        # No waiter is there to take over, so this history entry proves that the holder released the lock.
         self.await_ends(["broken"])
 
     def test_killed_leaselock(self):
@@ -106,7 +106,7 @@ class Go(Cases, unittest.TestCase):
         subprocess.run(["go", "build", "-o", *cls.command, EXAMPLES / "hold.go"], check=True)
 
     def cancel(self, job):
-        """Cancels the example's context. The signal does not reach `leaselock hold`."""
+        """Cancels the example's context with a signal, which doesn't reach `leaselock hold`."""
         job.terminate()
         self.assertEqual(job.code(), 1, job.output())
         self.assertIn("context canceled", job.output())
@@ -138,7 +138,7 @@ class Bash(Cases, unittest.TestCase):
     def test_write_after_hold_has_exited(self):
         running = self.folder / "running"
         self.replace_step(f"""trap 'echo "$line"' EXIT; echo step; while [ -e {running} ]; do sleep 0.1; done""")
-        # The next line is `release` after the only step, and `confirm` after the first of two.
+        # The script's next message to `hold` is `release` if it has one step, and `confirm` if it has two.
         for steps in (1, 2):
             running.touch()
             holder = self.start(steps, until="step")
@@ -152,7 +152,7 @@ class Bash(Cases, unittest.TestCase):
             self.assertEqual(json.loads(holder.printed().splitlines()[-1])["event"], "lost")
 
     def test_script_waits_for_hold_after_a_loss(self):
-        # This `leaselock hold` is slow to exit, so a script that doesn't wait ends before the file exists.
+        # Make `leaselock hold` slow to exit. A script that doesn't wait for it will end before the file exists.
         exited = self.folder / "exited"
         self.replace_step("leaselock break --force a")
         script = self.command[1]

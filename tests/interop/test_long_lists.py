@@ -1,6 +1,6 @@
-"""Runs the recipes of "Split long lists into chunks" in docs/tools/each.md.
+"""Tests the recipes in "Split long lists into chunks" in docs/tools/each.md.
 
-Python must be able to import leaselock.
+The leaselock Python package must be importable.
 """
 
 import os
@@ -14,7 +14,7 @@ from markdown_blocks import blocks_tested_by
 
 SHELL, PYTHON = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
 
-#: Names that a shell, xargs or a list of lines would split, expand or drop.
+#: File names that a shell, xargs or a newline-separated list would split, expand or drop.
 ODD_NAMES = [
     *(b"a b", b" lead", b"trail ", b"tab\there", b"two\nlines", b"it's", b'"quoted', b"back\\slash"),
     *(
@@ -32,7 +32,7 @@ ODD_NAMES = [
     ),
 ]
 
-#: Both note each file that they load, and fail at one that is not empty.
+#: Both loaders log each file they load, and fail on a non-empty file.
 LOAD_SH = """#!/bin/sh
 for file; do
     [ -e "$file" ] && [ ! -s "$file" ] || exit 1
@@ -53,7 +53,7 @@ def load(file):
 
 
 class Workers(unittest.TestCase):
-    """A subclass has the `command` that runs its recipe."""
+    """A subclass defines the `command` that runs its recipe."""
 
     @pytest.fixture(autouse=True)
     def prepare(self, host):
@@ -68,7 +68,7 @@ class Workers(unittest.TestCase):
             (self.folder / "in" / os.fsdecode(name)).write_text(content)
 
     def load(self, locale="C.UTF-8"):
-        """Runs the recipe. Returns whether it has succeeded, and the files that it has loaded, sorted."""
+        """Runs the recipe. Returns whether it succeeded, and a sorted list of the files it loaded."""
         log = self.folder / "loaded"
         log.write_bytes(b"")
         job = self.host.start(*self.command, LC_ALL=locale, PYTHONPATH=os.environ.get("PYTHONPATH", ""))
@@ -134,7 +134,7 @@ class InPython(InTheShell):
 
 
 class WithSubfolders(Workers):
-    """Only the recipe for the shell looks into them."""
+    """Only the shell recipe descends into subdirectories."""
 
     command = InTheShell.command
 
@@ -147,7 +147,7 @@ class WithSubfolders(Workers):
 
 class InOneFolder(Workers):
     def load_beside_another_worker(self, recipe):
-        """The other worker begins to make its list just before ours is read, and gets no further."""
+        """Just before our list is read, another worker starts building its own list, and gets no further."""
         self.create(self.files)
         other = shlex.join(["bash", "-c", f"find() {{ exit 1; }}\n{recipe}"])
         self.command = (

@@ -1,6 +1,6 @@
-"""Follows `status --prometheus` through the node exporter to the alerts.
+"""Tests `status --prometheus` end to end, from the node exporter to the alerts.
 
-`./test metrics` installs the programs. The command needs the feature test-clock.
+`./test metrics` installs the programs. The CLI must be built with the test-clock feature.
 """
 
 import contextlib
@@ -16,7 +16,7 @@ from checks import PATIENCE, ROOT, wait_for
 
 RULES = ROOT / "docs/alerts/leaselock.rules.yml"
 [CRONTAB] = blocks_tested_by(__file__, "operate/monitoring.md")
-#: Its command, without the change into the exporter's folder.
+#: The crontab's command, without the `cd` into the exporter's directory.
 CRON_LINE = CRONTAB.code.partition(" && ")[2].strip()
 
 
@@ -28,14 +28,20 @@ def serve(host, *command):
 
 
 def query(prometheus, expression):
-    """The label `lock` of each series of the result, or None if it has none. Nothing while Prometheus starts."""
+    """Returns the set of `lock` labels in the query's result, with None for a series that lacks the label.
+
+    Returns None instead of a set while Prometheus is starting.
+    """
     url = f"http://{prometheus}/api/v1/query?query={quote(expression)}"
     with contextlib.suppress(OSError), build_opener(ProxyHandler({})).open(url, timeout=PATIENCE) as answer:
         return {series["metric"].get("lock") for series in json.load(answer)["data"]["result"]}
 
 
 def start_prometheus(host):
-    """Starts it with our rules, beside a node exporter that reads the host's folder. Returns its address."""
+    """Starts Prometheus with our rules, and a node exporter that reads the host's directory.
+
+    Returns the address of Prometheus.
+    """
     collectors = [
         "--collector.disable-defaults",
         "--collector.textfile",
@@ -53,7 +59,7 @@ def start_prometheus(host):
 
 @pytest.mark.parametrize(("renamed", "codes"), [("jobs", (0, 0)), ("jobs.prom", (1, 0))])
 def test_second_line_needs_its_own_temporary_file(host, renamed, codes):
-    """The second line runs while the first is between its `status` and its `mv`."""
+    """A second crontab line runs between the first line's `status` and its `mv`."""
     slow = CRON_LINE.replace("&& mv", "&& touch written && until [ -e go ]; do sleep 0.1; done && mv")
     first = host.start("sh", "-c", slow).runs_until("its status", (host.folder / "written").exists)
     second_code = host.start("sh", "-c", CRON_LINE.replace(renamed, f"other-{renamed}")).code()
@@ -71,7 +77,7 @@ def test_status_reaches_the_alerts(host):
     def expect(expression, *locks):
         wait_for(f"{expression} for {locks}", lambda: query(prometheus, expression) == set(locks), every=0.2)
 
-    # An alert is in ALERTS as soon as it is pending. leaselock.test.yml tests the minutes until it fires.
+    # An alert appears in ALERTS as soon as it's pending. leaselock.test.yml tests the delay until it fires.
     expect('ALERTS{alertname="LeaselockNoJobs", store=""}', None)
     shell(CRON_LINE)
     expect('ALERTS{alertname="LeaselockNoJobs", store=~"file:.*"}', None)
@@ -91,13 +97,13 @@ def test_status_reaches_the_alerts(host):
     expect('ALERTS{alertname="LeaselockJobLate"}', "never")
     expect("sum(leaselock_check_jobs) == 2", None)
 
-    # The last call that has reached the store was half an hour ago.
+    # Simulate that the last call to reach the store was half an hour ago.
     expect('ALERTS{alertname="LeaselockStatusStale"}')
     shell(CRON_LINE, LEASELOCK_TEST_CLOCK="-1800000 0")
     shell(CRON_LINE, code=78, LEASELOCK_STORE=f"file://{host.folder}/missing")
     expect('ALERTS{alertname="LeaselockStatusStale", alertstate="firing"}', None)
 
-    # A deadline that passes after the check raises no alert, even beside a newer file.
+    # A deadline that passes after the check doesn't raise an alert, even if another metrics file is newer.
     shell("leaselock run sync -- true")
     shell(CRON_LINE.replace("status", "status sync --succeeded-within 1s"), LEASELOCK_TEST_CLOCK="-60000 0")
     deadline = "leaselock_check_last_success_timestamp_seconds + leaselock_check_succeeded_within_seconds"

@@ -1,8 +1,9 @@
-"""Plays a bad night on three hosts with real processes, and checks that `leaselock status` names each fault.
+"""Simulates a bad night on three hosts with real processes, and checks that `leaselock status` reports every fault.
 
-A period of some seconds stands for a day. A host is killed, a job hangs, a disk is full, a job is no longer started,
-another is paused, and the batch of a third has a bad item. Each host is a UTS namespace, so this needs Linux.
-The test leaves the page of `status --html` in target/bad-night.html, where status_page.test.mjs looks at it.
+A day is compressed into a period of several seconds. The faults are a killed host, a hung job, a full disk, a job that
+is no longer started, a paused job, and a batch with a bad item. Each host is a UTS namespace, so this requires Linux.
+
+The test saves the `status --html` page as target/bad-night.html, for status_page.test.mjs to check.
 """
 
 import json
@@ -13,12 +14,12 @@ import time
 from checks import ROOT, wait_for
 
 HOSTS = ["web-1", "web-2", "web-3"]
-#: The seconds that stand for a day.
+#: Length of a simulated day, in seconds.
 PERIOD = 20
 PERIODS = 7
 LOAD = 'case $LEASELOCK_ITEM in *17*) echo "$LEASELOCK_ITEM, line 3: no price" >&2; exit 1 ;; esac'
 
-# For each job: its health, and words of its reason and of its output.
+# Each job's expected health, and substrings expected in its reason and its output.
 FAULTS = {
     "report": ("failing", "exit 2 on web-1, web-2", "No space left on device"),
     "sync/orders": ("overdue", "on web-3", ""),
@@ -29,14 +30,14 @@ FAULTS = {
 
 
 class Night:
-    """`machine` runs the processes of all hosts, and has their store."""
+    """The simulation. `machine` runs the processes of all three hosts, and provides their store."""
 
     def __init__(self, machine):
         self.machine = machine
         machine.env["USER"] = "ana"
 
     def start(self, host, *arguments):
-        """Starts the command on `host`, in a session of its own."""
+        """Starts the CLI on `host`, in a new session."""
         on_host = ["unshare", "--uts", "--map-root-user", "sh", "-c", 'hostname "$0" && exec "$@"', host]
         return self.machine.start(*on_host, "leaselock", "-q", *arguments)
 
@@ -45,7 +46,7 @@ class Night:
         return self.start(host, "run", *options, "--max-attempts=2", job, "--", "sh", "-c", script)
 
     def play(self, number):
-        """Does what the three crontabs would do in the period with this number, from 0."""
+        """Does what the three crontabs would do in period `number`, counting from 0."""
         first, second = HOSTS[number % 3], HOSTS[(number + 1) % 3]
         work = f"sleep {PERIOD / 6}"
 
@@ -66,7 +67,7 @@ class Night:
         if number == 1:
             doomed = self.cron(first, "backup", f"touch begun; sleep {PERIOD}")
             wait_for("the backup", (self.machine.folder / "begun").exists)
-            # The watchdog has to die too, or it would free the lock at once.
+            # Kill the watchdog too, or it would free the lock immediately.
             subprocess.run(["pkill", "-KILL", "--session", str(doomed.pid)], check=True)
         self.cron(second, "backup", work)
 

@@ -1,7 +1,7 @@
-"""Moves a store in each way that docs/operate/incidents.md shows, and plays the repairs of that page.
+"""Tests each method of moving a store in docs/operate/incidents.md, and that page's repair procedures.
 
-It also lets each command in the loops of that page and of docs/operate/cleaning-up.md fail.
-`./test moving` installs the copying programs, and starts MinIO.
+Also injects a failure into each command of the shell loops on that page and in docs/operate/cleaning-up.md.
+`./test moving` installs the copy tools and starts MinIO.
 """
 
 import json
@@ -29,7 +29,7 @@ FIND_CUSTOMER, ERASE_PAYMENTS, ERASE_JOBS, PRUNE_CUSTOMER = (
     if block.heading.startswith("Erase") and block.language in ("console", "bash")
 )
 
-#: Each kind of work that a store remembers. It writes its name into the file `ran`.
+#: Runs each kind of work that a store remembers. Each appends its name to the file `ran` if it runs.
 WORK = """
     leaselock run --once 'payments/Zoë 50%' -- echo payment >>ran
     leaselock run --once-per 3650d --timezone UTC nightly -- echo job >>ran
@@ -41,7 +41,7 @@ DAMAGED_RECORD = 78
 
 
 def commands_in(heading):
-    """The commands that a section of the page names in its text."""
+    """Returns the inline commands in one section of incidents.md."""
     section = (ROOT / "docs/operate/incidents.md").read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
     return re.findall(r"`(leaselock .*?)`", section)
 
@@ -149,7 +149,7 @@ class TestMove(TwoHostsWithCopyingPrograms):
         copy = COPY_BUCKET.replace("OLD", f"remote:{self.bucket}/old").replace("NEW", f"remote:{self.bucket}/new")
         failure = self.first.start("leaselock", "--store", old, "run", "--once", "pay", "--", "false")
         expect(failure.code(), 1, "a payment that fails")
-        # A copy that was interrupted can be repeated.
+        # Copy twice, because it must be safe to rerun an interrupted copy.
         for _ in range(2):
             self.first.run("bash", "-c", copy)
         self.first.run("leaselock", "--store", new, "run", "--once", "pay", "--", "true")
@@ -161,7 +161,7 @@ class TestMove(TwoHostsWithCopyingPrograms):
     @pytest.mark.parametrize("origin", ["move", "multipart upload"])
     @pytest.mark.parametrize("method", ["claim", "put_fenced", "update"])
     def test_each_change_of_an_object_from_rclone_reaches_its_backup(self, method, origin):
-        """A move leaves rclone's modification time on the object, and a multipart upload also its checksum."""
+        """A move leaves rclone's mtime in the object's metadata. A multipart upload also leaves rclone's checksum."""
         store = leaselock.open(f"s3://{self.bucket}/new?{urlencode(MINIO)}", check=False)
         path, new = "state/watermark.json", f"remote:{self.bucket}/new"
         if origin == "move":
@@ -172,7 +172,7 @@ class TestMove(TwoHostsWithCopyingPrograms):
             self.first.run("rclone", "copyto", "--s3-upload-cutoff", "0", "upload", f"{new}/{path}")
 
         def day_in_a_new_backup():
-            # rclone now goes by Last-Modified, which may have only whole seconds.
+            # rclone now relies on Last-Modified, which may have only one-second resolution.
             second = int(time.time())
             self.first.run("rclone", "sync", f"{new}/state", "backup")
             wait_for("the next second", lambda: int(time.time()) > second)
@@ -206,7 +206,7 @@ class TestMove(TwoHostsWithCopyingPrograms):
     def test_the_loop_takes_each_valid_success_without_a_schedule(self):
         old, new = self.directory("old"), f"s3://{self.bucket}/new"
         self.fill(old)
-        # A plain hold of its name hides the success of a key from its state.
+        # A plain hold on the same name makes the key's state stop showing its success.
         self.first.run("leaselock", "--store", old, "acquire", "--ttl", "1s", "payments/Zoë 50%")
         self.move(REPEAT_SUCCESSES.replace("payments/", ""), old, new)
         expect(self.work_that_runs(new), ["job", "expired"], "the work after a loop over the whole store")
@@ -255,7 +255,7 @@ class TestRepairs(TwoHostsWithCopyingPrograms):
         clock.skip(timedelta(days=-3650))
         assert "in the future" in self.output_of_failure(*job, "true")
 
-        # --force stands for the operator's answer at the terminal.
+        # --force replaces the operator's confirmation at the terminal.
         forget, remove = (f"{line.replace('KEY', 'job')} --force" for line in commands_in("A clock is wrong"))
         assert "is running it" in self.output_of_failure("sh", "-c", forget)
         self.first.run("sh", "-ec", f"{remove}; {forget}")
@@ -312,7 +312,7 @@ class TestRepairs(TwoHostsWithCopyingPrograms):
         load()
         expect(rows(), ["header", "mon"], "the rows without the repair")
 
-        # The second round must not forget the work of the first.
+        # The second round must not forget work that was redone in the first.
         for _ in range(2):
             self.first.run("bash", "-c", script)
             load()
@@ -320,7 +320,7 @@ class TestRepairs(TwoHostsWithCopyingPrograms):
         expect(store.once("payments/1").inspect()["state"], "done", "a key outside the prefix")
 
 
-#: Each program fails if its line matches the pattern in FAILS. In place of AWS's command, `aws` only notes its line.
+#: Wrappers that fail if their command line matches the pattern in FAILS. The `aws` stub only logs its arguments.
 FAILING_PROGRAMS = """
     fails() { [[ "$*" == $FAILS ]] && touch failed; }
     leaselock() { fails leaselock "$@" && return 69; command leaselock "$@"; }
@@ -330,7 +330,7 @@ JQ_HAS_HALTED = 5
 
 
 class TestLoops(TwoHosts):
-    """The failure strikes the first of two names, because a loop has the exit code of its last command."""
+    """Failures are injected at the first of two names, because a loop's exit code only reflects its last command."""
 
     def prepare(self):
         for name in ("old", "new", "restored"):
@@ -352,7 +352,7 @@ class TestLoops(TwoHosts):
     def exit_code(self, script, failing=""):
         code = self.first.start("bash", "-c", FAILING_PROGRAMS + script, FAILS=failing).code()
         if failing:
-            (self.first.folder / "failed").unlink()  # This raises if the failure has not struck.
+            (self.first.folder / "failed").unlink()  # Raises if the failure was never injected.
         return code
 
     def expect_failures(self, script, *patterns):
@@ -382,7 +382,7 @@ class TestLoops(TwoHosts):
 
     def test_forgetting_lost_work(self):
         self.pay()
-        # Without a prefix, a key can look like an option.
+        # Without a prefix, a key can be mistaken for a command-line option.
         leaselock.open(self.old).once("--force").run(int)
         self.expect_failures(forget_between("2000", "3000").replace("load/", ""), "* ls *", "* forget */1")
         expect(self.successes(self.old), [], "the successes")
@@ -407,7 +407,7 @@ class TestLoops(TwoHosts):
 
     def test_erasing_jobs(self):
         self.schedule()
-        # The third failure leaves a job that is retired, but not forgotten.
+        # The third failure leaves a job retired but not yet forgotten.
         self.expect_failures(ERASE_JOBS, "* ls *", "* retire */1", "* forget */1")
         expect(self.successes(self.old), [], "the successes")
 
@@ -441,7 +441,7 @@ class TestLoops(TwoHosts):
     def test_deleting_restored_records(self):
         for name, kind in [("a", "lock"), ("b", "lock"), ("paid", "once")]:
             (self.first.folder / f"restored/{name}.lock").write_text(json.dumps({"kind": kind, "nonce": "5f0c"}))
-        # Another program's file is below a prefix that is shared or too high.
+        # Another program's file can be present if the prefix is shared or too broad.
         (self.first.folder / "restored/Pipfile.lock").write_text(json.dumps({"default": {}}))
         self.expect_failures(DELETE_RESTORED, "* sync *", "* rm */a.lock", "* rm */b.lock", "* --recursive")
         deleted = {call.split()[2] for call in lines(self.first.folder / "aws-calls") if call.startswith("s3 rm")}
@@ -464,5 +464,5 @@ class TestLoops(TwoHosts):
 
 
 def whole_seconds(timestamp):
-    """tar drops the fraction of a second."""
+    """Truncates a timestamp to whole seconds, as tar does."""
     return timestamp[: len("2027-01-01T00:00:00")]

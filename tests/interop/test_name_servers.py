@@ -1,6 +1,7 @@
-"""Jobs on a host whose first name server is silent, which costs glibc five seconds for each look-up.
+"""Tests jobs on a host whose first DNS server doesn't respond, which delays every glibc lookup by five seconds.
 
-They run in the network of own_network.sh. So do the tests of a metadata service at its well-known address.
+These tests run in the network namespace created by own_network.sh. The tests that need a metadata service at its
+well-known address run there too.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ CLOUDS = {
 
 
 class NameServer(socketserver.BaseRequestHandler):
-    """Says that every name has the address 127.0.0.1, and none of IPv6. RFC 1035 has the format."""
+    """A DNS server that resolves every name to 127.0.0.1, with no IPv6 address. See RFC 1035 for the format."""
 
     def handle(self):
         query, connection = self.request
@@ -42,7 +43,7 @@ class NameServer(socketserver.BaseRequestHandler):
 
 
 class SilentNameServer(socketserver.BaseRequestHandler):
-    """Counts the lookups as they begin. Each asks once for IPv4."""
+    """A DNS server that never responds. It counts lookups as they start: each sends exactly one IPv4 query."""
 
     def handle(self):
         query, _ = self.request
@@ -61,7 +62,7 @@ def serving(server):
 
 
 def web_server(address, answer):
-    """`answer` gets the request, and returns a status and a body."""
+    """Serves HTTP. `answer` takes a request, and returns a status and a body."""
 
     class Handler(BaseHTTPRequestHandler):
         def respond(self):
@@ -79,8 +80,8 @@ def web_server(address, answer):
 
 @pytest.fixture(scope="module", autouse=True)
 def name_servers():
-    """Yields the silent one, which counts its `lookups`."""
-    # In any other network, these tests could reach the real metadata service of the host.
+    """Starts both DNS servers, and yields the unresponsive one, which counts its `lookups`."""
+    # Check that we're in our own network. Anywhere else, these tests could reach the host's real metadata service.
     with socket.create_server(METADATA_SERVICE):
         pass
     with (
@@ -95,7 +96,7 @@ def name_servers():
 
 
 def test_job_starts_keeps_its_lease_and_is_recorded(host):
-    # Each connection has a thread of its own.
+    # Each connection is handled on its own thread.
     connection = threading.local()
     closed = []
 
@@ -108,7 +109,7 @@ def test_job_starts_keeps_its_lease_and_is_recorded(host):
 
     with slow_link(os.environ["LEASELOCK_TEST_MINIO"], close_if_idle) as url:
         host.env["LEASELOCK_STORE"] = url.replace("127.0.0.1", "store.test")
-        # The job outlasts its TTL of 30 s.
+        # The job runs for longer than its 30 s TTL.
         job = ["leaselock", "run", "--no-check", "--once", "job", "--", "sh", "-c", "sleep 35; echo ran"]
         assert host.run(*job) == "ran\n"
         assert closed, "no renewal has needed a new connection"
@@ -116,7 +117,7 @@ def test_job_starts_keeps_its_lease_and_is_recorded(host):
 
 
 def test_burst_of_reads_leaves_no_lookups_for_a_renewal_to_wait_behind(name_servers):
-    """Most reads begin to connect, and then take the one connection that is open (hazard H79)."""
+    """Most reads start a new connection, but end up using the one that's already open (hazard H79)."""
     test_has_ended = threading.Event()
 
     def stall(request):
@@ -131,7 +132,7 @@ def test_burst_of_reads_leaves_no_lookups_for_a_renewal_to_wait_behind(name_serv
             name_servers.lookups = 0
             with ThreadPoolExecutor(10) as threads:
                 list(threads.map(objects.read, ["absent"] * 600))
-            # A request without a response replaces the connection pool, so the renewal needs a lookup.
+            # A request that gets no response causes the connection pool to be replaced, so the renewal needs a lookup.
             with pytest.raises(TimeoutError):
                 asyncio.run(asyncio.wait_for(objects.read_async("stalled"), 1))
 
@@ -185,7 +186,7 @@ def test_googles_metadata_service_gets_its_time_although_its_name_is_slow(host):
 @pytest.mark.parametrize("url", CLOUDS)
 def test_silence_at_the_well_known_address_means_that_there_are_no_credentials(url, host):
     with socket.create_server(METADATA_SERVICE):
-        # If we waited for the service, this wait would run out, with another exit code.
+        # If leaselock waited for the metadata service, `-w` would time out and give a different exit code.
         job = host.start("leaselock", "run", "-w", "15s", "job", "--", "true", LEASELOCK_STORE=url)
         assert job.code() == 77
     assert "no credentials" in job.output() and CLOUDS[url] in job.output()

@@ -1,6 +1,6 @@
-"""Runs the CLI behind the real nginx, with the `location` block of docs/operate/minio.md.
+"""Tests the CLI against a store behind a real nginx, using the `location` block from docs/operate/minio.md.
 
-`./test reverse-proxy` installs nginx, and starts MinIO.
+`./test reverse-proxy` installs nginx and starts MinIO.
 """
 
 import json
@@ -18,8 +18,8 @@ from two_hosts import ENDPOINT, MINIO, TwoHosts
 
 [LOCATION] = (block.code for block in blocks_tested_by(__file__, "operate/minio.md"))
 
-#: While the file `no-route` exists, nginx responds with its own 404. Without `always`, `add_header` skips errors, so the
-#: store's 404 lacks a request id that its successes have.
+#: While the file `no-route` exists, nginx responds with its own 404. Without `always`, `add_header` skips error
+#: responses, so the store's 404 lacks the request id that its successful responses have.
 CONFIGURATION = """
 daemon off;
 master_process off;
@@ -42,7 +42,7 @@ http {{
     }}
 }}
 """
-#: It loses increments unless a lock keeps its runs apart.
+#: A racy increment, which loses updates unless a lock serialises it.
 INCREMENT = 'n=$(cat "$0"); sleep 0.02; echo $((n + 1)) >"$0"'
 
 
@@ -52,7 +52,7 @@ def accepts_connections(port):
 
 
 def start_nginx(host, upstream):
-    """Returns its URL."""
+    """Starts nginx as a reverse proxy for `upstream`, and returns its URL."""
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
     location = changed(LOCATION, r"http://127\.0\.0\.1:9000", upstream)
@@ -96,14 +96,14 @@ class TestBehindNginx(TwoHosts):
     def test_counter_loses_no_increment(self):
         counter = self.folder / "counter"
         counter.write_text("0")
-        # The key of this name has escapes, which nginx must not decode.
+        # This lock's object key contains escape sequences, which nginx must not decode.
         loop = 'for _ in 1 2 3; do leaselock run "day #1" -- sh -c "$0" "$1" || exit; done'
         jobs = [host.start("sh", "-c", loop, INCREMENT, counter) for host in self.hosts * 4]
         expect([job.code() for job in jobs], [0] * 8, "the exit codes")
         expect(int(counter.read_text()), 24, "the counter")
 
     def test_writer_follows_a_crowd_of_readers(self):
-        # The fifth and sixth reader hold the lock under tickets, and release it by deleting those.
+        # The fifth and sixth readers hold the lock under their queue tickets, and release it by deleting the tickets.
         inside, leave = self.folder / "inside", self.folder / "leave"
         inside.mkdir()
         read = 'touch "$0/$$"; until [ -e "$1" ]; do sleep 0.05; done'

@@ -1,6 +1,6 @@
-"""Plays the nights of "Run a batch every night" in docs/tools/each.md.
+"""Tests "Run a batch every night" in docs/tools/each.md over several simulated nights.
 
-It runs the lines of that page in a directory store, under a clock that skips the days.
+The page's commands run against a directory store, with a shifted clock to skip from day to day.
 """
 
 import json
@@ -19,14 +19,14 @@ NIGHTLY, LATE_REPAIR, PRUNE = (block.code.strip() for block in blocks_tested_by(
 PAGE = (ROOT / "docs/tools/each.md").read_text()
 (FIND_PREFIX,) = re.findall(r"`(leaselock history --since .*?)`", PAGE)
 (FORGET_JOB,) = re.findall(r"`(leaselock forget nightly)`", PAGE)
-#: The night that the page repairs.
+#: The night that the page's example repairs.
 PAGE_NIGHT = "2027-01-04T00:00:00+00:00"
 
 
 class Nights(unittest.TestCase):
     @pytest.fixture(autouse=True)
     def prepare(self, host):
-        """One machine runs the processes of all hosts."""
+        """Sets up one machine that runs the processes of all hosts."""
         self.machine, self.folder = host, host.folder
         self.clock = ShiftedClock(self.folder / "clock")
         self.machine.env |= self.clock.environment
@@ -36,7 +36,7 @@ class Nights(unittest.TestCase):
         self.first_period = first_night.strftime("%Y-%m-%dT00:00:00+00:00")
 
     def host(self, name, work='[ ! -e "bad-$1" ]'):
-        """The working folder of a host, with the two programs of the page."""
+        """Creates and returns a host's working directory, containing the two programs that the page calls."""
         host = self.folder / name
         host.mkdir()
         programs = {"make-list": "seq 3; [ ! -e bad-list ]", "load.sh": f'echo "$1" >>../loaded; {work}'}
@@ -54,7 +54,7 @@ class Nights(unittest.TestCase):
         return job.printed()
 
     def expect(self, host, line, code, items=""):
-        """Runs a line, which must exit with this code and load just these items. Returns its output."""
+        """Runs a command, checks that it exits with `code` and loads exactly `items`, and returns its output."""
         output = self.finish(self.start(host, line), code)
         self.assertEqual(self.take_loaded(), items)
         return output
@@ -91,7 +91,7 @@ class Nights(unittest.TestCase):
 
         (host / "make-list").write_text("#!/bin/sh\nseq 3\n")
         self.expect(host, NIGHTLY, 0)
-        # Without a terminal, nobody could confirm.
+        # Use --force, because there's no terminal to confirm at.
         self.expect(host, f"{FORGET_JOB} --force", 0)
         self.expect(host, NIGHTLY, 0, "3")
 
@@ -125,7 +125,7 @@ class Nights(unittest.TestCase):
         self.expect(host, NIGHTLY, 0, "1")
 
     def test_night_waits_for_the_repair_of_an_old_one(self):
-        """Otherwise the repair could write an item's old data after the night has written the new."""
+        """Otherwise the repair could overwrite an item's new data from the nightly run with old data."""
         host = self.host("a", "touch began; until [ -e ../go-on ]; do sleep 0.1; done")
         (host / "old-list").write_text("1\n")
         self.clock.skip(timedelta(days=1))

@@ -1,15 +1,19 @@
-"""Prunes the store of python/examples/payment_service.py while that service takes payments.
+"""Prunes the store of python/examples/payment_service.py while the service is taking payments.
 
-The run has five periods, each 20 days after the one before by a shifted clock, which the service, `prune`
-and the store all share. The example remembers a receipt for 30 days. So in each period, `leaselock prune`
-must delete the idle locks of the last period and the receipts of the one before, but keep the receipts of
-the last. Meanwhile clients make new payments and repeat earlier ones, so they race with the deletions.
+The test runs five periods, 20 days apart on a shifted clock shared by the service, `prune` and the store. The example
+keeps receipts for 30 days. So in each period, `leaselock prune` must:
 
-The provider here charges for every request, unlike a real one, so that no repetition stays hidden. The run
-fails if a charge is repeated within its retention, if a fencing token does not rise, or if anything but
-the recent records remains. It also fails if the cases that could show such a fault did not occur.
+- delete the previous period's idle locks,
+- delete the receipts from two periods ago, and
+- keep the previous period's receipts.
 
-`./test payments` runs this with a Python that has leaselock, FastAPI, httpx and uvicorn.
+Meanwhile, clients send new payments and repeat earlier ones, racing with the deletions.
+
+Unlike a real payment provider, ours charges for every request, so no duplicate goes unnoticed. The test fails if a
+charge is repeated within its retention, if a fencing token doesn't increase, or if any records other than the recent
+ones remain. It also fails if the situations that could expose these bugs never occurred.
+
+`./test payments` runs this in a Python environment with leaselock, FastAPI, httpx and uvicorn.
 """
 
 import collections
@@ -32,14 +36,14 @@ from checks import LEASELOCK, ROOT, wait_for
 from payment_processes import OLDER_THAN, PATIENCE, PERIOD, RETENTION, Payment, pay, service
 from shifted_clock import ShiftedClock
 
-#: On each store. With fewer than 200, some of the cases would not occur.
+#: Payments per store. With fewer than 200, some of the cases in `check_cases` wouldn't occur.
 PAYMENTS = 1_000
 PERIODS = 5
 CLIENTS = 8
 
 
 class Run:
-    """The payments on one store, and what they should have left behind."""
+    """Sends the payments for one store, and tracks the state they should leave behind."""
 
     def __init__(self, environment, journal):
         self.environment = environment
@@ -47,9 +51,9 @@ class Run:
         self.random = random.Random(0)
         self.mutex = threading.Lock()
         self.counts = collections.Counter()
-        #: For each payment, the period of its last charge and that charge's id.
+        #: Maps each payment to the period and id of its latest charge.
         self.charges = {}
-        #: For each user's lock, the last period in which it was held.
+        #: Maps each user's lock to the last period in which it was held.
         self.last_held = {}
 
     def command(self, *arguments):
@@ -58,7 +62,7 @@ class Run:
         return subprocess.run(command, check=True, **options).stdout
 
     def requests_of(self, period):
-        """This period's new payments, mixed with repeats of some of them and of earlier ones."""
+        """Returns this period's new payments, shuffled together with repeats of some new and some earlier ones."""
         users = max(1, PAYMENTS // 4)
         numbers = range(period, PAYMENTS, PERIODS)
         new = [Payment(f"u{self.random.randrange(users)}", f"order-{number}") for number in numbers]
@@ -72,7 +76,7 @@ class Run:
         return requests
 
     def send(self, payment, port, period):
-        """Sends one request, and compares its receipt with those that the client has got before."""
+        """Sends one request, and checks its receipt against those received earlier."""
         charge = pay(payment, port)
         with self.mutex:
             self.counts["requests"] += 1
@@ -95,7 +99,7 @@ class Run:
 
     def run_period(self, period):
         requests = self.requests_of(period)
-        # The last part waits for the end of the prune, so that it certainly meets deleted records.
+        # Hold back the last fifth until the prune has finished, so that those requests are sure to hit deleted records.
         split = len(requests) * 4 // 5
         with service(self.environment, self.journal) as ports, ThreadPoolExecutor(CLIENTS) as clients:
 
@@ -104,7 +108,7 @@ class Run:
 
             try:
                 sent = start(requests[:split])
-                sent[0].result()  # The service is up.
+                sent[0].result()  # Wait for the service to come up.
                 self.prune()
                 for request in sent + start(requests[split:]):
                     request.result()
@@ -126,7 +130,8 @@ class Run:
             self.counts["tokens"] += 1
             if name in tokens:
                 assert event["token"] > tokens[name], f"{name}: token {event['token']} came after {tokens[name]}"
-                # A record counts up in small steps. Only a new one starts from the time, in microseconds.
+                # Tokens grow in small steps within a record. Only a new record starts from the time in microseconds, so
+                # a large jump means that the record was recreated.
                 if timedelta(microseconds=event["token"] - tokens[name]) > PERIOD / 2:
                     self.counts["keys reused" if name.startswith("payments/") else "locks reused"] += 1
             tokens[name] = event["token"]
@@ -162,7 +167,7 @@ class Run:
 
 @contextlib.contextmanager
 def store_url(store, folder, clock):
-    """Yields the URL of an empty store. An emulator is our own, because it has to follow the shifted clock."""
+    """Yields the URL of an empty store. Emulators are started just for this test, so they can use the shifted clock."""
     if store == "directory":
         (folder / "store").mkdir()
         yield f"file://{folder}/store"
@@ -179,10 +184,10 @@ def store_url(store, folder, clock):
 
 
 def await_date(url, earliest):
-    """Waits until the emulator's responses have a later `Date`.
+    """Waits until the emulator's `Date` response header is later than `earliest`.
 
-    Servers reuse that header for up to a second. Just after a skip it would be weeks old, so the service would
-    distrust the store's clock, and let no retention end.
+    Servers cache that header for up to a second, so just after a skip it would be weeks old. The service would then
+    distrust the store's clock, and never let a retention expire.
     """
     address = re.search(r"endpoint=http://([^/&]+)", url)[1]
 
@@ -205,7 +210,7 @@ def test_pruning_beside_payments(store, tmp_path):
             "LEASELOCK_CONFIG": "",
             "LEASELOCK_STORE": url,
             "PROVIDER_URL": "http://provider",
-            # A lease that a stall has ended could repeat a charge without any fault of `prune`.
+            # Use a long TTL. If a stall ended a lease, a charge could be repeated through no fault of `prune`.
             "LEASE_TTL": str(PATIENCE),
         }
         run = Run(environment, tmp_path / "journal")

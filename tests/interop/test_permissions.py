@@ -1,15 +1,15 @@
-"""Does each role's work with only the shipped permissions, under the profile of each cloud.
+"""Checks that each role can do its work with only the permissions we ship, under each cloud's profile.
 
-Each role reaches the emulator through a `fault-proxy` of its own, which enforces the role's policy from
-docs/policies/ and notes every request. The run fails if a request is denied. The one exception is the
-record that `leaselock doctor` asks for in order to learn whether that is denied. For Amazon, the evaluator
-@cloud-copilot/iam-simulate then judges the same requests, and must agree about each.
+Each role reaches the emulator through its own `fault-proxy`, which enforces the role's policy from docs/policies/ and
+logs every request. The test fails if any request is denied, except those for the record that `leaselock doctor` uses to
+probe its permissions. For AWS, @cloud-copilot/iam-simulate then evaluates the same requests, and must agree with every
+decision.
 
-The work ends with python/examples/payment_service.py, whose records are then pruned. To make them old, we
-move the clocks of the programs and of the proxies, which date the answers. The emulators stay behind, so
-whatever is written afterwards looks old at once. Only one request at a time is therefore sent from then on.
+The last step runs python/examples/payment_service.py and prunes its records. To age the records, we shift the clocks of
+the programs and of the proxies, which set the date on responses. The emulators' clocks aren't shifted, so anything
+written afterwards immediately looks old. From then on, we therefore send only one request at a time.
 
-`./test permissions` runs this with the emulators, Node.js, and a Python that has leaselock and FastAPI.
+`./test permissions` runs this with the emulators, Node.js, and a Python environment with leaselock and FastAPI.
 """
 
 import contextlib
@@ -31,9 +31,9 @@ from shifted_clock import ShiftedClock
 POLICIES = ROOT / "docs/policies"
 EMULATORS = {"s3": "MINISTACK", "azure": "AZURITE", "gcs": "GCS"}
 ROLES = ["holder", "observer", "operator", "pruner"]
-#: The folders of the holder's names. The payment example uses the last two.
+#: The folders that the holder's locks and keys are in. The payment example uses the last two.
 APPLICATIONS = ["app", "payments", "users"]
-#: The operations that each role's work must have sent, or their permissions would be untested.
+#: Operations that each role must send at least once. Otherwise the permissions for them would go untested.
 EXPECTED = {
     "holder": {"Read", "Miss", "Create", "Update", "Delete", "List"},
     "observer": {"Read", "Miss", "List"},
@@ -41,7 +41,8 @@ EXPECTED = {
     "pruner": {"Read", "Miss", "Create", "Update", "Delete", "DeleteIf", "List"},
 }
 
-#: Dies as five readers of each lock. The fifth holds it under a ticket, which is left for the operator or the pruner.
+#: Takes each lock as five readers, then crashes. The fifth reader holds the lock under a queue ticket, which is left
+#: behind for the operator or the pruner.
 CRASH = """
 import leaselock, os
 stores = [leaselock.open(os.environ["LEASELOCK_STORE"]) for _ in range(5)]
@@ -51,7 +52,7 @@ os._exit(0)
 
 
 class Role:
-    """One identity: its proxy, and the commands that it runs."""
+    """One identity, with its own proxy through which it runs commands."""
 
     def __init__(self, name, cloud, prefix, environment):
         self.name = name
@@ -80,7 +81,10 @@ class Role:
 
     @contextlib.contextmanager
     def asking_for(self, *arguments):
-        """Starts `leaselock run`. It holds its lock until the end of the block, or waits for it then."""
+        """Starts `leaselock run`, which holds the lock until the block ends.
+
+        If it hasn't acquired the lock by then, leaving the block waits until it has.
+        """
         command = [LEASELOCK, "--quiet", "run", *arguments, "--", "cat"]
         with subprocess.Popen(command, env=self.environment, stdin=subprocess.PIPE) as process:
             try:
@@ -91,11 +95,11 @@ class Role:
                 process.terminate()
 
     def finish(self):
-        """Ends the proxy, and returns its decisions."""
+        """Stops the proxy, and returns the access decisions it made."""
         return json.loads(self.proxy.communicate(timeout=PATIENCE)[0])
 
 
-# --- the work of the roles ---------------------------------------------------
+# --- each role's work --------------------------------------------------------
 
 
 def hold_every_kind(holder, observer):
@@ -116,7 +120,7 @@ def hold_every_kind(holder, observer):
                 assert name in observer.run("ls", "--waiters", name)
                 holding.stdin.close()
 
-    # Holders beyond the fourth stay under their tickets, and leave without a write of the record.
+    # Holders after the fourth stay under their tickets, and release the lock without writing the record.
     with contextlib.ExitStack() as readers:
         for count in range(1, 8):
             readers.enter_context(holder.asking_for("--shared", "app/crowd"))
@@ -127,7 +131,7 @@ def hold_every_kind(holder, observer):
     for name in "app/broken", "app/crashed":
         assert observer.show(name)["holders"][-1]["ticket"], f"no holder of {name} has left a ticket"
 
-    # This is the check at the end of each cloud's guide.
+    # This is the check that each cloud's guide ends with.
     assert "app/plain" in holder.run("ls", "--all", "app/")
 
 
@@ -135,7 +139,7 @@ def schedule_and_batch(holder, observer):
     holder.run("run", "--once-per", "3650d", "--timezone", "UTC", "app/nightly", "--", "true")
     holder.run("resize", "app/semaphore", "2")
 
-    # The second call finds the keys by a listing, and surveys them.
+    # The second call lists the keys, and surveys them to find the items that are already done.
     store = leaselock.open(holder.url)
     each = store.each("app/batch", retention=3600)
     assert [each.run(range(17), str)["ran_here"] for _ in range(2)] == [17, 0]
@@ -167,7 +171,7 @@ def operate(operator, holder):
 def diagnose(cloud, roles):
     for role in roles["holder"], roles["operator"], roles["pruner"]:
         found = {it["feature"]: it["status"] for it in json.loads(role.run("doctor", "--json"))["features"]}
-        # Amazon's policies name the records that a role may write, and Google's cannot forbid deletions.
+        # The AWS policies restrict which records a role may write, and the GCS policies can't forbid deletions.
         locks = "limited" if cloud == "s3" and role.name != "operator" else "works"
         pruning = "works" if cloud == "gcs" or role.name == "pruner" else "fails"
         assert found == {"plain_locks": locks, "queues": locks, "retention": locks, "pruning": pruning}, found
@@ -184,7 +188,7 @@ def pay_and_prune(roles, clock, journal):
     def prune():
         pruner.run("prune", "--older-than", payments.OLDER_THAN, "--also", "crashes,payloads")
 
-    # Each payment arrives at both processes at once.
+    # Send each payment to both processes at once.
     with payments.service(environment, journal) as ports, ThreadPoolExecutor(len(ports)) as clients:
         charges = {order: set(clients.map(payments.pay, [order] * len(ports), ports)) for order in orders}
     assert all(len(ids) == 1 for ids in charges.values()), f"a duplicate was charged: {charges}"
@@ -204,7 +208,7 @@ def pay_and_prune(roles, clock, journal):
     assert journal.read_text().count('"charge"') == len(orders)
 
 
-# --- the decisions -----------------------------------------------------------
+# --- access decisions --------------------------------------------------------
 
 
 def check_decisions(role, decisions, prefix):
@@ -217,13 +221,13 @@ def check_decisions(role, decisions, prefix):
 
 
 def evaluate(policy, decisions, prefix):
-    """Lets the other evaluator repeat the decisions with one of Amazon's policies, and the bucket's."""
+    """Checks that iam-simulate reaches the same decisions, given one AWS identity policy and the bucket policy."""
 
     def filled_in(name, application=""):
         text = (POLICIES / f"aws/{name}.json").read_text()
         return json.loads(text.replace("PREFIX", prefix).replace("APP", application))
 
-    # No role may send this request, so an evaluator that allows everything cannot pass.
+    # Add a request that no role may send, so that an evaluator that allows everything fails the test.
     record = f"arn:aws:s3:::BUCKET/{prefix}/app/plain.lock"
     plain_delete = {"needs": [{"action": "s3:DeleteObject", "resource": record, "context": {}}], "permitted": False}
     decisions = [*decisions, plain_delete]
@@ -250,7 +254,7 @@ def test_each_role_can_do_its_work(cloud, tmp_path):
         "XDG_RUNTIME_DIR": str(tmp_path),
         "LEASELOCK_CONFIG": "",
     }
-    # After a failure, the proxies end with this process, which closes their input.
+    # If the test fails, the proxies exit when this process does, because their stdin closes.
     roles = {name: Role(name, cloud, prefix, environment) for name in ROLES}
 
     hold_every_kind(roles["holder"], roles["observer"])

@@ -1,8 +1,9 @@
-"""Runs the loader of docs/tasks/pipelines.md on three emulators and a directory, and reads its table without leaselock.
+"""Tests the loader in docs/tasks/pipelines.md on three emulators and a directory. Reads its table without leaselock.
 
-The example runs unchanged, with the default TTL. To stop it in the middle of an upload, a test gives it a named pipe as its
-input. A control is the page's program without one precaution, and must show the damage. `./test pipeline` builds the
-example and installs the readers.
+The example runs unmodified, with the default TTL. To stall it mid-upload, a test gives it a named pipe as input. A
+control is the page's program with one precaution removed, and must show the resulting damage.
+
+`./test pipeline` builds the example and installs the readers.
 """
 
 import contextlib
@@ -36,7 +37,7 @@ FIRST_TRY, READ, DEPENDENCIES, RUN, RUN_IN_PARTS, READ_A_BUCKET, CORRECT = [
     block.code for block in blocks_tested_by(__file__, "tasks/pipelines.md")
 ]
 
-#: A client that finds no credentials would ask its cloud's metadata service.
+#: Stops a client that finds no credentials from querying its cloud's metadata service.
 NO_METADATA = {
     "AWS_EC2_METADATA_DISABLED": "true",
     "AWS_METADATA_ENDPOINT": "http://127.0.0.1:1",
@@ -44,21 +45,21 @@ NO_METADATA = {
     "GCE_METADATA_HOST": "127.0.0.1:1",
     "GCE_METADATA_IP": "127.0.0.1:1",
 }
-#: So many rows take more than 10 MiB, above which the loader uploads in parts.
+#: Enough rows to exceed 10 MiB, above which the loader uses a multipart upload.
 LARGE = 12_000
 UPLOAD = rb"PUT \S*/data/"
 
 
 def built(name, program):
-    """Builds a program in an empty crate with the page's dependencies, and returns its path."""
+    """Builds `program` in an empty crate with the page's dependencies, and returns the binary's path."""
     crates = ROOT / "target/page-crates"
     (crates / name / "src").mkdir(parents=True, exist_ok=True)
     (crates / name / "src/main.rs").write_text(program)
     package = f'package = {{ name = "{name}", edition = "2024" }}\nworkspace = {{}}\nprofile.dev.debug = false\n'
     (crates / name / "Cargo.toml").write_text(package + changed(DEPENDENCIES, r"\.\./leaselock", str(ROOT)))
-    # Otherwise a new release of a dependency could change the result.
+    # Pin the dependencies, or a new release of one could change the result.
     shutil.copy(ROOT / "Cargo.lock", crates / name)
-    # A user's crate does not have our lints, which the gate applies through this wrapper.
+    # Disable the wrapper through which the gate applies our lints. A user's crate wouldn't have them.
     environment = os.environ | {"RUSTC_WORKSPACE_WRAPPER": ""}
     command = ["cargo", "build", "-q", "--target-dir", crates / "target"]
     subprocess.run(command, cwd=crates / name, env=environment, check=True)
@@ -83,18 +84,18 @@ def file_system(emulator, settings):
             connection = (account + ";BlobEndpoint={azure_storage_endpoint}").format(**settings)
             options = {"protocol": "az", "connection_string": connection}
         case "GCS":
-            # Otherwise gcsfs would ask for the kind of the bucket by gRPC, which the emulator lacks.
+            # Otherwise gcsfs would query the bucket type over gRPC, which the emulator doesn't support.
             os.environ["GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT"] = "false"
             options = {"protocol": "gs", "token": "anon", "endpoint_url": Gcs("", settings).base}
     return fsspec.filesystem(**options, skip_instance_cache=True, use_listings_cache=False)
 
 
-#: The tests of a process take turns in one bucket for each emulator, which spares most of them the store check.
+#: One bucket per emulator, reused by all tests in this process so that most of them skip the store check.
 BUCKETS = {}
 
 
 class Lake:
-    """An empty table `orders`, and a host with its inputs."""
+    """An empty `orders` table, and a host that has the input files."""
 
     def __init__(self, site, store):
         self.site, self.program = site, LOADER
@@ -115,7 +116,7 @@ class Lake:
                     self.files.rm_file(path)
 
         self.host = self.new_host()
-        #: The list of the host, with the rows of each input.
+        #: The host's input list, mapping each input to its rows.
         self.inputs = {}
 
     @property
@@ -145,7 +146,7 @@ class Lake:
         return self.host.start(self.program, self.url, *(inputs or self.inputs), **variables)
 
     def load(self, *names):
-        """Adds these inputs, and loads the whole list."""
+        """Adds the given inputs, then loads the whole list."""
         self.add(*names)
         return self.host.run(self.program, self.url, *self.inputs)
 
@@ -155,8 +156,8 @@ class Lake:
         assert message in job.output()
 
     def start_behind(self, hold_up):
-        """Starts a loader whose requests go through `hold_up`."""
-        # The link serves as a proxy, because each new endpoint would get a store check of its own.
+        """Starts a loader whose requests pass through `hold_up`."""
+        # Use the link as an HTTP proxy rather than an endpoint, because each new endpoint needs its own store check.
         return self.start(HTTP_PROXY=self.site.enter_context(slow_link(self.endpoint, hold_up)))
 
     def requests_of_a_run(self):
@@ -166,7 +167,7 @@ class Lake:
         return requests
 
     def start_on_a_pipe(self, name, *other_inputs):
-        """Returns a loader that has opened this input on a host of its own, and waits for rows from its `pipe`."""
+        """Starts a loader on a new host, and returns it once it has opened `name` and awaits rows from its `pipe`."""
         host = self.new_host()
         os.mkfifo(host.folder / name)
         for other in other_inputs:
@@ -175,7 +176,7 @@ class Lake:
         job.pipe = None
 
         def has_opened_it():
-            with contextlib.suppress(OSError):  # It has no reader yet.
+            with contextlib.suppress(OSError):  # Fails until the pipe has a reader.
                 job.pipe = job.pipe or os.open(host.folder / name, os.O_WRONLY | os.O_NONBLOCK)
             return job.pipe
 
@@ -185,8 +186,11 @@ class Lake:
         return job
 
     def start_an_upload(self, name):
-        """Adds an input, and returns a loader that has read another version of it, up to its end. The job has its `rows`."""
-        # The emulator of GCS has no multipart uploads.
+        """Adds an input, and returns a loader that is partway through uploading a different version of it.
+
+        The loader has been sent all of that version's rows, but not EOF. They're available as `job.rows`.
+        """
+        # The GCS emulator doesn't support multipart uploads.
         count = 3 if self.scheme == "gs" else LARGE
         self.add(name, count=count)
         job = self.start_on_a_pipe(name)
@@ -226,7 +230,7 @@ class Lake:
         return self.files.glob(f"{self.root}/data/*.csv")
 
     def rows(self):
-        # DuckDB would download its own extensions for the clouds.
+        # Stop DuckDB from downloading its cloud storage extensions.
         with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
             if self.scheme != "file":
                 database.register_filesystem(self.files)
@@ -236,7 +240,7 @@ class Lake:
         return sorted(row for rows in self.inputs.values() for row in rows)
 
     def expect_whole(self):
-        # pytest would take minutes to print the difference of two large tables.
+        # Compare outside the assertion, because pytest would take minutes to diff two large tables.
         is_whole = self.rows() == self.rows_of_the_inputs()
         assert is_whole, f"the files are {self.stored()}"
 
@@ -257,7 +261,7 @@ def kill(job):
 
 def test_the_page_has_the_whole_example():
     example = (ROOT / "examples/loader.rs").read_text()
-    # The lines before it are for this repository alone.
+    # The lines before the imports only apply to this repository.
     assert example[example.index("use std") :] == PROGRAM
 
 
@@ -284,7 +288,7 @@ def test_the_first_try_and_the_correction_of_the_page(host, monkeypatch):
 
 
 def keys_with_the_permissions_of_the_page(lake):
-    """MinIO enforces a policy on temporary keys."""
+    """Returns temporary credentials limited to the page's permissions, which MinIO enforces."""
     bucket = f"arn:aws:s3:::{lake.bucket}"
     rights = {bucket: ["s3:ListBucket"], f"{bucket}/orders/*": ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]}
     statements = [{"Effect": "Allow", "Action": actions, "Resource": on} for on, actions in rights.items()]
@@ -317,7 +321,7 @@ def test_the_crate_the_commands_and_the_reader_of_the_page_on_a_bucket(lake, mon
             names = {"duckdb": database}
             exec(placed(code), names)
             rows = sorted(names["orders"].fetchall())
-        # As in a notebook, whose user looks at the files.
+        # Simulate a notebook user who lists the files.
         eval(re.search(r"s3fs\.S3FileSystem\(.*?\)", code)[0], names).ls(f"{lake.root}/data")
         return rows
 
@@ -343,7 +347,7 @@ def test_kills_and_freezes(lake):
     assert [loader.code() for loader in [lake.start() for _ in range(4)]] == [0] * 4
     lake.expect_whole()
 
-    # If it finishes its upload before it notices the takeover, its version replaces the other as a whole.
+    # If the frozen loader finishes its upload before noticing the takeover, its version replaces the other entirely.
     frozen.pipe.close()
     frozen.send_signal(signal.SIGCONT)
     assert frozen.code() == 0
@@ -365,13 +369,13 @@ def test_only_a_reader_without_the_extension_sees_a_killed_upload(lake):
 
 
 def overtake_an_upload(lake):
-    """A loader dies while its upload is on its way. That arrives after the next loader has uploaded another version."""
+    """A loader dies with its upload in flight. The upload arrives after the next loader has written another version."""
     heads = []
 
     def keep_the_upload(piece):
         if re.match(UPLOAD, piece):
             heads.append(piece.partition(b"\r\n\r\n")[0])
-            # The link cannot hold it until the takeover, because MinIO closes idle connections.
+            # Drop it and replay it later. MinIO closes idle connections, so the link can't hold it until the takeover.
             raise ConnectionError
 
     lake.add("in/a.csv", letter="y")
@@ -417,7 +421,7 @@ def test_a_large_input_is_a_multipart_upload_and_a_rerun_only_lists(lake):
 
 
 def test_sigterm_drops_the_upload_and_releases_its_input(lake):
-    # The pipe stays open, so the loader's read hangs.
+    # The pipe stays open, so the loader's read blocks.
     job = lake.start_an_upload("in/a.csv")
     assert lake.state_of("in/a.csv") == "held"
     job.terminate()
@@ -456,7 +460,7 @@ def test_an_input_that_kills_every_loader_keeps_no_other_out(lake):
 def test_a_failed_input_is_reported_and_loaded_later(lake):
     lake.add("in/a.csv")
     lake.expect_failure("No such file", "in/b.csv", "in/a.csv")
-    # This one can be opened, and fails at its first read.
+    # A directory can be opened, but the first read fails.
     lake.expect_failure("Is a directory", "in")
     assert lake.stored() == [lake.file_of("in/a.csv")]
 
@@ -500,7 +504,7 @@ def test_one_empty_file_makes_pyarrow_fail(lake):
 
 @on("directory")
 def test_what_the_page_says_of_names(lake):
-    """Each slip loses or doubles rows, although the loader exits with 0."""
+    """Each of these mistakes loses or duplicates rows, even though the loader exits with 0."""
     lake.load("in/a.csv")
     rows = lake.rows()
 
@@ -597,7 +601,7 @@ def test_control_without_the_first_listing(lake):
 
 @pytest.mark.parametrize("forgets_one_key", [True, False], ids=["the page", "control"])
 def test_a_correction_keeps_the_guard_of_other_inputs(lake, forgets_one_key):
-    # With more than 16 inputs, `each` also keeps notes on which of them are done.
+    # With more than 16 inputs, `each` also stores a summary of which ones are done.
     lake.load(*(f"in/{number}.csv" for number in range(20)))
 
     lake.add("in/7.csv", letter="y")
@@ -609,7 +613,7 @@ def test_a_correction_keeps_the_guard_of_other_inputs(lake, forgets_one_key):
     lake.load()
     lake.expect_whole()
 
-    # This input is withdrawn, but a host still has it on its list.
+    # Withdraw an input that is still on a host's list.
     withdrawn = lake.file_of("in/8.csv")
     lake.files.rm_file(withdrawn)
     assert lake.start().code() == (1 if forgets_one_key else 0)

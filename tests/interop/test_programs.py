@@ -1,7 +1,7 @@
-"""Runs the recipes of docs/tasks/programs.md in the real programs.
+"""Tests the recipes in docs/tasks/programs.md with the real programs.
 
-`./test programs` installs them, and starts MinIO.
-The recipes keep their TTLs, so the tests wait side by side.
+`./test programs` installs the programs and starts MinIO. The recipes run with their real TTLs, so the tests run in
+parallel to overlap the waits.
 """
 
 import contextlib
@@ -32,16 +32,16 @@ def contents(folder):
 
 
 class Program(TwoHosts):
-    """Each subclass has a program, the lock of its recipe, and these methods:
+    """Tests shared by the programs. A subclass sets `program` and its recipe's `lock`, and defines these methods:
 
     prepare()                 creates what the recipe needs
-    begin(*wrapper)           starts endless work on the first host, and returns its job in the middle of it
+    begin(*wrapper)           starts endless work on the first host, and returns its job once the work is under way
     follow()                  starts the recipe on the second host
-    verify(job, is_orderly)   checks the data after that job; is_orderly: the first host could clean up
+    verify(job, is_orderly)   checks the data after that job; `is_orderly` means the first host was able to clean up
     """
 
     def change_hosts(self, interrupt, ended, wrapper=(), is_orderly=True):
-        """Interrupts the first host while the second one waits. Their programs must never run together."""
+        """Interrupts the first host while the second is waiting, and checks that their programs never overlap."""
         job = self.begin(*wrapper)
         programs = [process for process in self.first.processes() if self.is_program(process)]
         assert programs, f"{self.program} does not run"
@@ -82,7 +82,7 @@ class Program(TwoHosts):
         expect(code, 120, "the exit code of the former holder")
 
     def test_timeout(self):
-        # ALRM is the timer of `timeout`.
+        # SIGALRM makes `timeout` behave as if its timer had expired.
         code = self.change_hosts(lambda job: job.send_signal(signal.SIGALRM), "interrupted", wrapper=("timeout", "1h"))
         expect(code, 124, "the exit code of timeout")
 
@@ -142,7 +142,7 @@ class TestRclone(Program):
             (host.folder / "data").mkdir()
             self.add_files(host, 1)
             host.run(*self.resync)
-            # --recover needs the listings of an earlier run with changes.
+            # --recover needs the listings from an earlier run that had changes.
             self.add_files(host, 1)
             host.run(*self.sync)
 
@@ -161,7 +161,7 @@ class TestRclone(Program):
         return self.second.start(*self.sync)
 
     def wait_for_locks_of_rclone(self):
-        """Waits until those that the first host has left have expired, and returns their number."""
+        """Waits for the rclone lock files left by the first host to expire, and returns how many there are."""
         locks = list(self.first.folder.glob(".cache/rclone/bisync/*.lck"))
         wait_for("the end of --max-lock", lambda: all(time.time() > lock.stat().st_mtime + 121 for lock in locks))
         return len(locks)
@@ -181,7 +181,7 @@ class TestRclone(Program):
         self.second.run(*self.sync)
 
     def files_after_a_restore(self, command, restore="mv backup data"):
-        """The first host loses its directory, of which it has an older copy. It runs `restore`, and then `command`."""
+        """The first host loses its directory but has an older backup. It runs `restore` and then `command`."""
         self.publish(b"old")
         self.first.run(*self.sync)
         self.first.run("cp", "-a", "data", "backup")
@@ -214,7 +214,7 @@ class TestRclone(Program):
         job = self.first.start(*self.sync, "--bwlimit=10k")
         job.runs_until("the download", lambda: list(self.first.folder.glob("data/plan.*.partial")))
         self.first.die()
-        # With the same content, the next download would use the same temporary name again.
+        # Change the content, or the next download would reuse the same temporary name.
         self.publish(b"newer")
         self.wait_for_locks_of_rclone()
         for host in self.hosts:
@@ -222,14 +222,14 @@ class TestRclone(Program):
         expect(contents(self.second.folder / "data").keys(), self.files.keys(), "the files of the second host")
 
 
-#: Waits while the gate is closed. A second run would multiply the price again.
+#: Blocks while the gate is closed. It isn't idempotent: a second run would multiply the price again.
 TO_CENTS = "update prices set price = price * 100 where not exists (select from gate)"
 
 
 class Migration(TwoHosts):
-    """Each host is a replica of a service. The one migration of their database turns the price 5 into 500.
+    """Each host is a replica of a service. Their database has one migration, which changes the price from 5 to 500.
 
-    Each subclass has its `recipe`, and the method `write_migration`.
+    A subclass defines `recipe` and `write_migration`.
     """
 
     def prepare(self):
@@ -247,7 +247,7 @@ class Migration(TwoHosts):
         expect(int(*self.database.sql("table prices")), expected, "the price")
 
     def begin(self, command):
-        """Starts the first replica, and returns it in the middle of its statement."""
+        """Starts the first replica, and returns its job once its statement is running."""
         self.database.close_gate()
         return self.first.start(*command).runs_until("its statement", self.database.clients_at_the_gate)
 
@@ -272,7 +272,7 @@ class TestDbmate(Migration):
         self.export(DBMATE_MIGRATIONS_DIR="migrations")
 
     def follow(self, command):
-        """Starts the second replica. Opens the gate when it waits there or for the lock, and returns its exit code."""
+        """Runs the second replica, opening the gate once it blocks on the gate or the lock. Returns its exit code."""
         job = self.second.start(*command)
         job.runs_until("its wait", lambda: "held by" in job.output() or self.database.clients_at_the_gate() == 2)
         self.database.open_gate()
@@ -338,7 +338,7 @@ class TestDbmate(Migration):
         self.expect_price(50000)
 
     def stop_the_replica_that_builds_an_index(self, option=""):
-        """Leaves the build waiting at the gate."""
+        """Stops the replica, leaving its index build blocked at the gate."""
         self.database.sql(
             "create function gated(price int) returns int immutable language plpgsql"
             " as 'begin perform from public.gate; return price; end'"
@@ -348,7 +348,7 @@ class TestDbmate(Migration):
         self.stop_in_the_statement()
 
     def stop_the_build_of_an_index(self, option=""):
-        """Also ends the build, as the server does when it notices that the client is gone."""
+        """Stops the replica and aborts its index build, as the server does once it notices that the client is gone."""
         self.stop_the_replica_that_builds_an_index(option)
         self.database.sql("select pg_terminate_backend(pid) from pg_stat_activity where wait_event_type = 'Lock'")
         wait_for("the end of the old statement", lambda: not self.database.is_busy())
@@ -369,7 +369,7 @@ class TestDbmate(Migration):
         self.expect_index(is_valid=True, is_recorded=True)
 
     def drop_during_the_build(self, statement):
-        """Returns the drop, which waits for the build, and a query that has ended or is waiting too."""
+        """Returns two jobs: the drop, which is blocked by the build, and a query that is finished or also blocked."""
         self.stop_the_replica_that_builds_an_index()
         drop = self.second.start("psql", "-c", statement)
         drop.runs_until("its wait", lambda: self.database.clients_at_the_gate() == 2)
@@ -400,7 +400,7 @@ class TestKnex(Migration):
     recipe = [*MIGRATE[: MIGRATE.index("--") + 1], "knex", "migrate:latest"]
 
     def write_migration(self):
-        # knex looks for itself among the packages of the project.
+        # knex expects to find itself in the project's packages.
         (self.folder / "node_modules").symlink_to(os.environ["NODE_PATH"])
         self.write("knexfile.js", "module.exports = { client: 'pg', connection: {} }")
         steps = f"up: (knex) => knex.raw({TO_CENTS!r}), down: async () => {{}}"

@@ -1,8 +1,9 @@
-"""Runs examples of the documents in the real runtimes.
+"""Tests the documentation's examples in the real runtimes.
 
-`./test runtimes` installs the programs, and starts MinIO.
-Lambda is AWS's runtime client with a stand-in for the service, and its durable functions are in AWS's local runner.
-Every runtime listens on the loopback interface only.
+Lambda handlers run in AWS's runtime client against a fake Lambda service, and durable functions run in AWS's local
+runner. Every runtime listens only on the loopback interface.
+
+`./test runtimes` installs the programs and starts MinIO.
 """
 
 import contextlib
@@ -53,10 +54,10 @@ def deploy(event):
 
 
 class Link:
-    """Delays what a client sends by `delay` seconds, and notes the days about which each connection has asked."""
+    """Delays client data by `delay` seconds, and records which days each connection has made requests for."""
 
     delay = 0
-    #: While this is set, a request only ends its connection.
+    #: While this is set, every request fails by having its connection closed.
     is_down = False
 
     def __init__(self):
@@ -66,7 +67,7 @@ class Link:
     def carry(self, data):
         if self.is_down:
             raise ConnectionError("the link is down")
-        # Each connection has a thread of its own.
+        # Each connection is handled on its own thread.
         days = self.days_by_connection.setdefault(threading.current_thread(), set())
         days.update(re.findall(rb"/orders/(day-\d+)", data))
         self.requests += re.findall(rb"^[A-Z]+ /\S+(?= HTTP)", data)
@@ -89,7 +90,7 @@ class JsonHandler(BaseHTTPRequestHandler):
 
 
 class CredentialAgent(JsonHandler):
-    """Hands out the keys of MinIO, as the agent of a container does."""
+    """Serves MinIO's credentials, like a container's credential agent."""
 
     def do_GET(self):
         self.server.fetches.append(self.path)
@@ -98,7 +99,7 @@ class CredentialAgent(JsonHandler):
 
 
 class Runtime(TwoHosts):
-    """Each subclass has the `title` of its example, which becomes the module `example`."""
+    """A subclass sets `title` to the heading of its example, which is installed as the module `example`."""
 
     def prepare(self):
         self.project = self.folder / "project"
@@ -113,12 +114,12 @@ class Runtime(TwoHosts):
             PYTHONPATH=str(self.project),
             PYTHONUNBUFFERED="1",
             AWS_ENDPOINT=self.link_to_minio(self.link.carry),
-            # Nothing listens there, so a runtime that reports its usage or looks for a cloud reaches nobody.
+            # Nothing listens on this port, so a runtime can't send telemetry or probe for a cloud.
             http_proxy="http://127.0.0.1:9",
             https_proxy="http://127.0.0.1:9",
             no_proxy="127.0.0.1,localhost",
         )
-        # The page recommends this for a deployment.
+        # The page recommends running this when deploying.
         self.first.run("leaselock", "doctor")
 
     def serve(self, server):
@@ -131,12 +132,12 @@ class Runtime(TwoHosts):
         return lines(self.folder / "runs")
 
     def show(self, name):
-        """The record of a lock, read without the delay of the link."""
+        """Returns a lock's record, bypassing the link and its delay."""
         return json.loads(self.second.run("leaselock", "show", "--json", name, AWS_ENDPOINT=ENDPOINT))
 
 
 class RuntimeApi(JsonHandler):
-    """The part of Lambda's Runtime API with which a runtime client fetches calls and returns their results."""
+    """The subset of the Lambda Runtime API that a runtime client uses to fetch invocations and post their results."""
 
     def do_GET(self):
         event, time_limit = self.server.calls.get()
@@ -151,16 +152,16 @@ class RuntimeApi(JsonHandler):
 
     def do_POST(self):
         result = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        # We freeze at the earliest moment, so that nothing can finish in the background.
+        # Freeze the process as early as possible, so that no background work can finish.
         self.server.process.send_signal(signal.SIGSTOP)
         self.reply(202, {"status": "OK"})
-        # The path ends with "response" or "error", and only that tells the service whether to try again.
+        # The path ends in "response" or "error". That's all the service uses to decide whether to retry.
         kind = self.path.rsplit("/", 1)[1]
         self.server.results.put((kind, result["errorType"] if kind == "error" else result))
 
 
 class Function:
-    """One instance of the example's handler in AWS's runtime client. It is frozen between its calls."""
+    """One instance of the example's handler, running in AWS's runtime client. It's frozen between invocations."""
 
     def __init__(self, test, host, **variables):
         self.api = test.serve(ThreadingHTTPServer(("127.0.0.1", 0), RuntimeApi))
@@ -174,7 +175,7 @@ class Function:
         self.process.send_signal(signal.SIGCONT)
 
     def result(self):
-        """Either ("response", what the handler has returned) or ("error", the class of its exception)."""
+        """Returns either ("response", the handler's return value) or ("error", its exception's class name)."""
         self.process.runs_until("the result of the call", lambda: not self.api.results.empty())
         return self.api.results.get()
 
@@ -201,7 +202,7 @@ class TestLambda(Runtime):
         expect(function.call("monday"), ("response", "loaded monday"), "the first result")
         self.link.requests.clear()
         expect(function.call("tuesday"), ("response", "loaded tuesday"), "the second result")
-        # The copy of a slow request is equal to it, so we cannot count the requests themselves.
+        # Compare sets rather than counting requests, because hedging can duplicate a slow request.
         record = f"/{self.bucket}/locks/{self.lock}.lock".encode()
         expect(set(self.link.requests) - {b"GET " + record}, {b"PUT " + record}, "the requests beside a read")
 
@@ -211,7 +212,7 @@ class TestLambda(Runtime):
 
         aged = re.sub(rb"^\d+", b"%d" % (time.time() - 100 * 86400), cache())
         cache("PUT", aged)
-        # This makes the check last for several calls.
+        # Slow the link down so that the store check spans several calls.
         self.link.delay = 0.05
         function = Function(self, self.first)
 
@@ -233,7 +234,7 @@ class TestLambda(Runtime):
         functions = [Function(self, host) for host in self.hosts]
         for number, function in enumerate(functions * 2):
             expect(function.call(f"day-{number}"), ("response", f"loaded day-{number}"), "the result")
-            # On a busy host, the signal takes effect only when the process is next scheduled.
+            # On a busy host, the signal doesn't take effect until the process is next scheduled.
             wait_for(
                 "the freeze", lambda pid=function.process.pid: psutil.Process(pid).status() == psutil.STATUS_STOPPED
             )
@@ -242,7 +243,7 @@ class TestLambda(Runtime):
     def queue_behind_a_holder(self, time_limit):
         holder = self.second.start("leaselock", "run", self.lock, "--", "sleep", 600)
         holder.runs_until("the lock", lambda: self.show(self.lock)["holders"])
-        # Over a quick link, a cleanup in the background would be over before we look.
+        # Slow the link down, or a background cleanup would finish before we could detect it.
         self.link.delay = 0.5
 
         function = Function(self, self.first)
@@ -278,15 +279,15 @@ class TestLambda(Runtime):
     def test_long_freeze_causes_no_warning(self):
         function = Function(self, self.first)
         expect(function.call("monday"), ("response", "loaded monday"), "the first result")
-        # This is longer than the TTL of the example.
+        # Sleep for longer than the example's TTL.
         time.sleep(12)
         expect(function.call("tuesday"), ("response", "loaded tuesday"), "the result after the freeze")
         expect(function.call("wednesday"), ("response", "loaded wednesday"), "the next result")
         expect(re.findall("the lease is .*", function.process.output()), [], "the warnings")
 
 
-#: Runs one execution. After each attempt of a step, it asks the test whether the engine should get the answer.
-#: The variables LATE_STEP and KILLED_STEP name a step whose first attempt has that fault.
+#: Runs one execution. After each attempt of a step, it asks the test whether to deliver the result to the engine. The
+#: environment variables LATE_STEP and KILLED_STEP name a step whose first attempt runs late or is killed.
 DURABLE_DRIVER = """
 import json, os, signal, sys, threading, time, urllib.request
 import leaselock
@@ -352,7 +353,7 @@ class DriverApi(JsonHandler):
 
 
 class Execution:
-    """One execution of the example's durable function. It pauses whenever the code of a step has returned."""
+    """One execution of the example's durable function. It pauses each time a step's code returns."""
 
     def __init__(self, test, host, **variables):
         self.api = test.serve(ThreadingHTTPServer(("127.0.0.1", 0), DriverApi))
@@ -385,7 +386,7 @@ class Execution:
         self.go_on()
 
 
-#: A first step without `once`, which clears away what earlier attempts have left.
+#: A version of the first step that doesn't use `once`, and instead releases any leases left by earlier attempts.
 ACQUIRE_ANEW = """
         for earlier in lock.inspect()["holders"]:
             lock.release_detached(earlier["id"])
@@ -421,7 +422,7 @@ class TestDurable(Runtime):
             execution.go_on()
         expect(self.runs(), ["migrate", "migrate", "deploy", "deploy"], "the runs")
 
-        # The rival gets the lock between the two attempts of the release, and has to keep it.
+        # The rival acquires the lock between the two release attempts, and must keep it.
         execution.expect_step("release")
         rival = Execution(self, self.second)
         rival.expect_step("acquire")
@@ -442,14 +443,14 @@ class TestDurable(Runtime):
         expect(self.runs(), ["migrate"], "the work of a rival that has taken the lease")
 
     def wake_a_late_attempt_beside_a_rival(self):
-        """The first attempt of `acquire` begins only during `migrate`. Returns the execution, and a rival that waits."""
+        """Delays the first attempt of `acquire` until `migrate` runs. Returns the execution and a waiting rival."""
         execution = Execution(self, self.first, LATE_STEP="acquire")
         execution.expect_step("acquire", attempt=2)
         (self.folder / "hold").touch()
         execution.go_on()
         execution.process.runs_until("the migration", self.runs)
 
-        # A fair rival gets the lock at its release, before the late attempt can take it again.
+        # With --fair, the rival gets the lock as soon as it's released, before the late attempt can reacquire it.
         rival = self.second.start("leaselock", "run", "--fair", self.lock, "--", "sh", "-c", "echo rival >>../runs")
         rival.runs_until("its wait", lambda: self.show(self.lock)["waiters"])
         (self.folder / "wake").touch()
@@ -502,7 +503,7 @@ class TestDurable(Runtime):
 
     def test_work_that_fails_once_keeps_the_lock(self):
         (self.folder / "broken-deploy").touch()
-        # The first attempt removes the cause of its failure.
+        # Make the first attempt remove the cause of its own failure.
         shop = self.project / "shop.py"
         shop.write_text(SHOP.replace("        raise", '        (SITE / "broken-deploy").unlink()\n        raise'))
 
@@ -552,7 +553,7 @@ class TestDurable(Runtime):
 
 
 class Batch(Runtime):
-    """A subclass has a `driver`: a program that loads `DAYS`, and passes the results to `report`."""
+    """A subclass defines `driver`, a program that loads `DAYS` and passes the results to `report`."""
 
     days = [f"day-{number}" for number in range(4) for _ in range(2)]
 
@@ -599,7 +600,7 @@ if __name__ == "__main__":
 """
 
     def run_and_count(self):
-        """Returns the fetches of credentials, and the most tasks that one connection has served."""
+        """Returns the number of credential fetches, and the largest number of tasks served by one connection."""
         agent = self.serve(ThreadingHTTPServer(("127.0.0.1", 0), CredentialAgent))
         agent.fetches = []
         del self.first.env["AWS_ACCESS_KEY_ID"], self.first.env["AWS_SECRET_ACCESS_KEY"]
@@ -615,14 +616,14 @@ if __name__ == "__main__":
         return fetches, most_tasks
 
     def test_tasks_share_credentials_and_connections(self):
-        # The number of connections says little, because each slow request on a busy host costs a new one.
-        # So we assert that one has served several tasks, which never happens in the control below.
+        # Counting connections would prove little, because every slow request on a busy host opens a new one. Instead,
+        # assert that some connection served several tasks, which never happens in the control below.
         fetches, most_tasks = self.run_and_count()
         assert 1 <= fetches <= 4, "the tasks of a process have not shared their credentials"
         assert most_tasks > 1, "each task has made its own connections"
 
     def test_control_with_other_options_in_each_task(self):
-        self.days = self.days[:20]  # It takes time to open so many stores.
+        self.days = self.days[:20]  # Opening a store for every task is slow.
         example = self.project / "example.py"
         own_store = f'return leaselock.open(f"s3://{self.bucket}/locks?user_agent={{day}}").once'
         example.write_text(example.read_text().replace("return store.once", own_store))
@@ -642,7 +643,7 @@ class TestDaskEach(Batch):
         job.runs_until("an item for each task", lambda: len(self.runs()) == 6)
         self.expect_loopback_only()
 
-        # Dask replaces the process, and starts its three tasks again.
+        # Kill one worker. Dask replaces the process and restarts its three tasks.
         item = self.second.run("leaselock", "ls", "--json", "load/8/").splitlines()[0]
         psutil.Process(json.loads(item)["holders"][0]["owner"]["pid"]).kill()
         (self.folder / "hold").unlink()
@@ -665,7 +666,7 @@ ray.shutdown()
 """
 
     def test_repeated_tasks_run_once(self):
-        # Despite its name, the first variable also keeps Ray on the loopback interface under Linux.
+        # Despite its name, the first variable keeps Ray on the loopback interface on Linux too.
         self.run_driver(RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0", RAY_USAGE_STATS_ENABLED="0")
 
 
@@ -688,7 +689,8 @@ with SparkSession.builder.master("local[2]").config(map=settings).getOrCreate() 
         self.run_driver(SPARK_LOCAL_IP="127.0.0.1", SPARK_LOCAL_DIRS=str(self.first.folder))
 
 
-#: The first run blocks on the named pipe `timeout`, as on a silent socket. Temporal would interrupt a loop in Python.
+#: The first run blocks on the named pipe `timeout`, as it would on an unresponsive socket. A Python loop wouldn't work,
+#: because Temporal would interrupt it.
 SHOP_THAT_HANGS_ONCE = f"""{SHOP}
 load_at_once = load_orders
 

@@ -1,6 +1,6 @@
-"""Compares the firings of Debian's cron and systemd with our periods, on the nights when the clocks change.
+"""Compares our periods with the times at which Debian's cron and systemd fire on daylight saving transitions.
 
-`./test schedulers` builds examples/periods.rs, and unpacks Debian's package of cron.
+`./test schedulers` builds examples/periods.rs and unpacks Debian's cron package.
 """
 
 import os
@@ -19,7 +19,7 @@ PERIODS = LEASELOCK.parent / "examples/periods"
 CRON = ROOT / "target/cron"
 HOUR = 3600
 
-#: Each expression, with the same for systemd, if we ask that too.
+#: Maps each cron expression to its systemd equivalent, or to None if we don't test it with systemd.
 EXPRESSIONS = {
     "0 0 * * *": "00:00",
     "30 0 * * *": "00:30",
@@ -42,20 +42,20 @@ EXPRESSIONS = {
     "45 0-23 * * *": "00..23:45",
     "0 12 */2 * 0": None,
 }
-#: More than any expression has in a night.
+#: More firings than any expression has in one night.
 FIRINGS = 25
 
 
 @dataclass(frozen=True)
 class Night:
-    """A change of the clocks, from the evening before it until after noon. Times are seconds since 1970."""
+    """The span from the evening before a clock change until after the following noon. Times are Unix timestamps."""
 
     zone: str
     change: int
 
     @property
     def start(self):
-        # No expression fires at this minute, so it does not matter whether a scheduler includes it.
+        # No expression fires at this minute, so it doesn't matter whether a scheduler treats the start as inclusive.
         return self.change - 4 * HOUR - 300
 
     @property
@@ -70,7 +70,7 @@ def seconds(text):
     return int(datetime.fromisoformat(text).timestamp())
 
 
-# These lie in the past, so every version of the database of zones agrees on them.
+# These dates are in the past, so every version of the time zone database agrees on them.
 BERLIN_FORWARD = Night("Europe/Berlin", seconds("2024-03-31T03:00+02:00"))
 BERLIN_BACK = Night("Europe/Berlin", seconds("2024-10-27T02:00+01:00"))
 NEW_YORK_FORWARD = Night("America/New_York", seconds("2024-03-10T03:00-04:00"))
@@ -93,7 +93,7 @@ def output(*command, **variables):
 
 
 def by_expression(text):
-    """Reads lines that have the index of an expression and a time."""
+    """Parses lines that each contain an expression's index and a time, and groups the times by expression."""
     pairs = [tuple(map(int, line.split())) for line in text.splitlines()]
     return {
         expression: sorted(time for at, time in pairs if at == index) for index, expression in enumerate(EXPRESSIONS)
@@ -105,7 +105,7 @@ def debian_version(packages, name):
 
 
 class Cron:
-    """The real daemon. It gets an /etc, a /run and a spool of its own, so it never sees the host's crontabs."""
+    """The real cron daemon. It gets a private /etc, /run and spool directory, so it never sees the host's crontabs."""
 
     name = "Debian's cron"
     IN_NAMESPACE = """
@@ -135,7 +135,7 @@ class Cron:
         }
         for name, text in files.items():
             (folder / "etc" / name).write_text(text)
-            # cron ignores a crontab that the group may write.
+            # cron ignores group-writable crontabs.
             (folder / "etc" / name).chmod(0o644)
 
     def firings(self, night):
@@ -165,14 +165,18 @@ class Systemd:
 
 
 def periods(night, expression):
-    """Our periods, as ranges of seconds."""
+    """Returns our periods for the night, as ranges of Unix timestamps."""
     limits = [datetime.fromtimestamp(time, UTC).isoformat() for time in (night.start, night.end)]
     lines = output(PERIODS, expression, night.zone, *limits).splitlines()
     return [range(*map(seconds, line.split(" to "))) for line in lines]
 
 
 def check_firings(name, night, expression, times, ours):
-    """Each firing starts a period. cron fires twice in one minute for a missing time and the next, which share theirs."""
+    """Checks that each firing falls in the first minute of a period.
+
+    Two firings can share a period: when the clocks skip a scheduled time, cron fires for it and for the next scheduled
+    time in the same minute.
+    """
     for time in times:
         (period,) = (period for period in ours if time in period)
         what = f"{name} fires {expression!r} at {night.local(time)}, in the period from {night.local(period.start)}"
@@ -185,7 +189,7 @@ def ours():
 
 
 def check_all_nights(scheduler, ours):
-    """Returns the firings of each night."""
+    """Checks the scheduler on every night, and returns each night's firings."""
     name = f"{scheduler.name} {scheduler.version}"
     firings = {night: scheduler.firings(night) for night in NIGHTS}
     for night in NIGHTS:
@@ -201,5 +205,6 @@ def test_systemd(ours):
 
 def test_cron(ours, tmp_path):
     firings = check_all_nights(Cron(CRON, tmp_path), ours)[NEW_YORK_FORWARD]
-    # schedules.md says that cron requires both day fields if one is a step. 10 March is a Sunday, but not an odd day.
+    # schedules.md says that cron requires both day fields to match if one is a step. 10 March is a Sunday, but not an
+    # odd-numbered day.
     assert firings["0 12 * * 0"] and not firings["0 12 */2 * 0"], firings

@@ -1,8 +1,10 @@
 """Tests the recipes for schedulers and shells.
 
-Runs the commands from the files unchanged, as cron, a CI system or a scheduler would run them. A directory replaces the
-bucket, and small scripts replace the work. Each recipe also gets a job that fails, and one that is stopped.
-tests/interop/test_programs.py tests the recipes that wrap other programs with those programs.
+The commands from the recipe files run unmodified, the way cron, a CI system or a scheduler would run them. A directory
+replaces the bucket, and small scripts replace the work. Each recipe is also tested with a job that fails and a job that
+is stopped.
+
+Recipes that wrap other programs are tested against those programs in tests/interop/test_programs.py.
 """
 
 import contextlib
@@ -33,7 +35,7 @@ USAGE, UNAVAILABLE, BUSY, DENIED, WRONG_SETTING, STOPPED, GAVE_UP = 64, 69, 75, 
 
 
 class HostWithStubs(Host):
-    """Stubs stand in for the work. Each stub appends a line to a ledger."""
+    """A host on which stubs replace the real work. Each stub appends a line to the `ledger` file."""
 
     def __init__(self, site):
         super().__init__(site)
@@ -77,13 +79,13 @@ class HostWithStubs(Host):
         return self.show(lock)["state"]
 
     def last_end(self, lock):
-        """How the last hold has ended. None while the lock is in use."""
+        """Returns how the last hold ended, or None while the lock is in use."""
         shown = self.show(lock)
         return shown["history"][-1]["ended"] if shown["history"] and not shown["holders"] else None
 
     @contextlib.contextmanager
     def held(self, *lock):
-        """A context in which another process holds the lock, which options may precede."""
+        """Holds a lock in another process for the duration of the block. Options may precede the lock's name."""
         holder = self.start(LEASELOCK, "run", *lock, "--", "sh", "-c", "echo held; exec sleep 600")
         holder.runs_until("the lock", holder.printed)
         try:
@@ -98,27 +100,28 @@ def text(name):
 
 
 def in_one_period(recipe):
-    """Replaces the schedule after --once-per by one of ten years, because a period must not end in the middle of a check."""
+    """Replaces the --once-per schedule with a ten-year period, so that the period doesn't end during a test."""
     schedule = "3650d" if "--timezone" in recipe else "3650d --timezone Europe/Berlin"
     return re.sub(r"""(--once-per,? )('[^']*'|"[^"]*"|\w+)""", rf"\g<1>{schedule}", recipe)
 
 
-# Like many programs, this job answers a request to stop with exit code 0. It gives up by itself after a minute.
+# Like many programs, this job exits with 0 when asked to stop. Otherwise it gives up after a minute.
 POLITE = """trap 'exit 0' TERM INT; touch started; for _ in $(seq 600); do sleep 0.1; done; exit 1"""
 
 
 def fails_and_stops(
     site, command, job, lock, *, is_once=False, is_retried=True, stops_group=False, new_host=HostWithStubs
 ):
-    """Runs `command` with a program `job` that fails, and then with one that is stopped.
+    """Runs `command` twice: once with a `job` program that fails, and once with one that is stopped.
 
-    A failure must reach the caller. The history of `lock` must tell of both, and the next call must do the work, unless
-    its attempts are used up, and then it must not report a success. The stop goes to the process of `command`, or to
-    its whole group.
+    A failure must reach the caller, and the history of `lock` must record both outcomes. The next call must redo the
+    work, unless the attempts are used up, in which case it must not report success.
+
+    The stop signal goes to the `command` process, or to its whole process group if `stops_group` is set.
     """
 
     def check_what_follows(host, ended):
-        # If the stop has ended a shell around leaselock, the release comes a moment later.
+        # If the signal killed a shell that wraps leaselock, the release comes slightly later.
         wait_for(f"the end of the hold of {lock}", lambda: host.last_end(lock) is not None)
         expect(host.last_end(lock), ended, f"the history of {lock}")
         host.script(job, "touch repeated")
@@ -136,19 +139,19 @@ def fails_and_stops(
     wait_for(f"{job} to start", (host.folder / "started").exists)
     (os.killpg if stops_group else os.kill)(running.pid, signal.SIGTERM)
     code = running.wait(60)
-    # The caller of work that runs once takes 0 for a promise that it is done.
+    # For run-once work, the caller takes exit code 0 as a promise that the work is done.
     expect(is_once and code == 0, False, f"whether {job} counts as done after it was stopped")
     check_what_follows(host, "interrupted")
 
 
 def is_repeated_after_a_kill_and_an_outage(site, command, job, new_host=HostWithStubs):
-    """For a recipe that promises a retry. Both faults must reach the caller, and its next call must do the work."""
+    """Tests a recipe that promises a retry. Both faults must reach the caller, and the next call must do the work."""
     host = new_host(site)
     host.script(job, "kill -KILL $$")
     expect(host.exit_code(command), 128 + signal.SIGKILL, f"the exit code after a kill of {job}")
 
     host.stub(job)
-    # The variable only shortens the wait for the store, at whose port nothing listens.
+    # Nothing listens on the store's port. LEASELOCK_WAIT only shortens the wait for it.
     absent = {"LEASELOCK_WAIT": "1s", "LEASELOCK_STORE": "s3://locks?aws_endpoint=http://127.0.0.1:9&allow_http=true"}
     keys = {"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REGION": "us-east-1"}
     expect(host.exit_code(command, **absent, **keys), UNAVAILABLE, f"the exit code of {job} in an outage")
@@ -156,12 +159,12 @@ def is_repeated_after_a_kill_and_an_outage(site, command, job, new_host=HostWith
 
 
 def recovers_from_a_hang(site, command, job):
-    """The first run of `job` never ends by itself. The next call must get its turn."""
+    """Makes the first run of `job` hang, and checks that the next call still gets to run."""
     host = HostWithStubs(site)
     command = [word.replace("8h", "10s") for word in command]
     host.script(job, "touch started; sleep 600")
     hung = host.start(*command).runs_until(job, (host.folder / "started").exists)
-    # The running shell keeps the old file.
+    # Unlink the script before replacing it, so that the running shell keeps the old file.
     (host.bin / job).unlink()
     host.stub(job)
     expect(host.exit_code(command, LEASELOCK_WAIT="90s"), 0, f"the call of {job} after one that hangs")
@@ -188,7 +191,7 @@ def test_cron(site):
             jobs.append(in_one_period(job))
     expect(variables["LEASELOCK_STORE"], BUCKET, "the store in crontab")
     expect(len(jobs), 3, "jobs in crontab")
-    # The first job finds the command where `cargo install` puts it, and the others where the installer, pipx and uv do.
+    # The first job finds the CLI where `cargo install` puts it. The others find it where the installer, pipx and uv do.
     for folder in (".cargo/bin", ".local/bin"):
         (host.folder / folder).mkdir(parents=True)
     installed = (host.bin / "leaselock").rename(host.folder / ".cargo/bin/leaselock")
@@ -197,7 +200,7 @@ def test_cron(site):
     )
 
     def run(job):
-        # As cron does: only the variables of the crontab, and % only with a backslash.
+        # Mimic cron: pass only the crontab's variables, and require % to be escaped with a backslash.
         expect(re.search(r"(?<!\\)%", job), None, "an unescaped % in crontab")
         variables["LEASELOCK_STORE"] = host.store
         bare = [f"{name}={value}" for name, value in variables.items()]
@@ -221,7 +224,7 @@ def test_cron(site):
     expect(run(sync), 0, "sync-orders")
     expect(host.lines(), ["sync-orders  held=sync/orders"], "runs of sync-orders")
 
-    # Here it is leaselock that searches PATH for the inner call, and not the shell.
+    # For the inner call, leaselock searches PATH itself, rather than the shell.
     host.stub("dump")
     nested = COMMON_LOCK.replace("leaselock", "leaselock -q")
     expect(run(in_one_period(nested.replace("@daily", "1d"))), 0, "a job under a common lock")
@@ -234,12 +237,12 @@ def test_cron(site):
 
 
 def line_of(page):
-    """The one block of a page that is tested here."""
+    """Returns the page's only code block that is marked as tested by this file."""
     [block] = blocks_tested_by(__file__, page)
     return block.code.strip()
 
 
-#: The beginning of a scheduled job's line. Its period does not end during a check.
+#: The start of a scheduled job's command line, with a period that won't end during a test.
 SCHEDULED = "leaselock run --once-per 3650d --timezone UTC"
 
 
@@ -263,7 +266,7 @@ def test_report_is_made_from_the_data_of_its_period(site):
     two_calls = f"{call} load -- ./load && {call} report -- ./report"
     for line, is_consistent in [(TWO_PROGRAMS, True), (two_calls, False)]:
         host = HostWithStubs(site)
-        # The load lasts into the next period.
+        # The load runs on into the next period.
         host.script(
             "load",
             """until [ "$(date +%s)" -gt "$(date -d "$LEASELOCK_PERIOD_END" +%s)" ]; do sleep 0.1; done
@@ -382,7 +385,7 @@ def test_replacement_for_flock_waits_for_background_work_and_keeps_a_failure(sit
         (f"trap 'code=$?; wait; exit $code' EXIT\n{work}", (3, ["finished"])),
         (f"trap 'wait; exit $?' EXIT\n{work}", (0, ["finished"])),
         (f"{work}\nwait", (0, ["finished"])),
-        # This work is longer, so that it can't finish while a busy host stalls leaselock.
+        # Sleep longer here, so that the work can't finish while leaselock is stalled on a busy host.
         (changed(work, "sleep 3", "sleep 600"), (3, [])),
     ]:
         host = HostWithStubs(site)
@@ -477,7 +480,10 @@ def test_days_keep_their_order_behind_one_that_hangs(site):
 
 
 def test_one_token_breaks_a_quorum_lock_and_spares_its_successor(site):
-    """The runbook of tools/quorums.md. The holder stops, and another takes over, before the operator reaches the last store."""
+    """Tests the runbook in tools/quorums.md.
+
+    The holder stops and a successor takes over before the operator reaches the last store.
+    """
     host = HostWithStubs(site)
     stores = [f"--store={host.store}/{name}" for name in "abc"]
     for store in stores:
@@ -504,19 +510,19 @@ def test_one_token_breaks_a_quorum_lock_and_spares_its_successor(site):
 
 
 def exec_start(service):
-    """The command of a service. As for systemd, a backslash continues a line."""
+    """Returns a service's ExecStart command. As in systemd, a backslash continues the line."""
     return re.search(r"^ExecStart=(.*)$", service.replace("\\\n", " "), re.M).group(1)
 
 
 def command_of_unit(unit):
-    """The command of a service, with its programs taken from PATH."""
+    """Returns a service's command, rewritten to find its programs on PATH."""
     command = exec_start(text(unit))
     return shlex.split(in_one_period(re.sub(r"/usr(/local)?/bin/", "", command)))
 
 
 def verify_units(host, *units):
     code = host.exit_code(["systemd-analyze", "verify", "--man=no", *(str(host.folder / unit) for unit in units)])
-    # Warnings about other units of this host do not count.
+    # Ignore warnings about the host's other units.
     relevant = [line for line in host.last_output().splitlines() if pathlib.Path(units[0]).stem in line]
     expect((code, relevant), (0, []), "systemd-analyze verify")
 
@@ -545,7 +551,7 @@ def test_systemd_timer(site):
 
 @contextlib.contextmanager
 def access_denied(host):
-    """A context in which the store refuses each request of a leaselock that starts on this host."""
+    """Within the block, the store denies every request from a leaselock process started on this host."""
 
     class Refusal(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
@@ -553,7 +559,7 @@ def access_denied(host):
 
         do_PUT = do_HEAD = do_GET
 
-    # Unlike a variable, this file can change while a loop is running.
+    # Use a config file because, unlike an environment variable, it can change while a loop is running.
     settings = host.folder / "leaselock.toml"
     del host.env["LEASELOCK_STORE"]
     host.env |= {"LEASELOCK_CONFIG": str(settings), "AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret"}
@@ -563,7 +569,7 @@ def access_denied(host):
         pool.submit(server.serve_forever)
         try:
             yield
-            # In one step, because a leaselock may be starting.
+            # Replace the file atomically, because a leaselock process may be starting.
             repaired = settings.with_suffix(".new")
             repaired.write_text(f'store = "{host.store}"')
             repaired.replace(settings)
@@ -578,7 +584,7 @@ def test_systemd_service(site):
     unit = unit.replace("/usr/local/bin/scheduler", str(host.bin / "scheduler"))
     (host.folder / "scheduler.service").write_text(unit)
     settings = dict(re.findall(r"^(\w+)=(.*)$", unit, re.M))
-    # A standby has not started its program, so systemd must not wait for a message from that.
+    # A standby hasn't started its program, so systemd must not wait for a notification from the program.
     expect(
         (settings["Type"], settings.get("WatchdogSec")), ("simple", None), "the type and the watchdog of the service"
     )
@@ -623,20 +629,20 @@ def test_elect_loop_stops(site):
 
 
 class Project(HostWithStubs):
-    """A repository with the branch `main`, and the store and the ledger that all of its jobs in CI share."""
+    """A Git repository with a `main` branch, plus the store and ledger shared by all its CI jobs."""
 
     def __init__(self, site):
         super().__init__(site)
         self.git("init", "--initial-branch=main")
 
     def commit(self, *names):
-        """Adds a commit for each name, with that name as its message and its tag."""
+        """Adds one commit per name, using the name as both its message and its tag."""
         for name in names:
             self.git("commit", "--allow-empty", "--message", name)
             self.git("tag", name)
 
     def runner(self, commit):
-        """A host with a shallow checkout of this commit, whose work writes the commit's name into the ledger."""
+        """Returns a host with a shallow checkout of `commit`. Its `deploy` script logs the commit to the ledger."""
         runner = Runner(self)
         runner.git("init")
         runner.git("remote", "add", "origin", f"file://{self.folder}")
@@ -647,7 +653,7 @@ class Project(HostWithStubs):
 
 
 class Runner(HostWithStubs):
-    """A host that runs a job of a project."""
+    """A host that runs one of a project's CI jobs."""
 
     def __init__(self, project):
         super().__init__(project.site)
@@ -661,21 +667,21 @@ class Runner(HostWithStubs):
 
 
 def new_runner(site):
-    """A runner for the only commit of a new project."""
+    """Creates a project with a single commit, and returns a runner for that commit."""
     project = Project(site)
     project.commit("first")
     return project.runner("first")
 
 
 def github_step(host):
-    """The command of the workflow's only script. The actions before it stand for what a Runner has from the start."""
+    """Returns the command for the workflow's only script. The preceding actions set up what a `Runner` already has."""
     job = yaml.safe_load(text("github-actions.yml"))["jobs"]["deploy"]
     *actions, step = job["steps"]
     used = [action["uses"].partition("@")[0] for action in actions]
     expect(used, ["actions/checkout", "OWNER/leaselock"], "the first steps of the workflow")
     expect(job["env"]["LEASELOCK_STORE"], BUCKET, "the store of the workflow")
     expect("${{" in step["run"], False, "an expression in the script")
-    # The runner writes the script to a file too. With -c, bash would replace itself by the last command.
+    # Write the script to a file, as GitHub's runner does. With -c, bash would exec the last command.
     script = host.folder / "step.sh"
     script.write_text(step["run"])
     return ["bash", "--noprofile", "--norc", "-eo", "pipefail", str(script)]
@@ -697,13 +703,13 @@ def test_github_actions(site):
 
 def test_cancelled_run_ends_the_children_of_its_script(site):
     host = new_runner(site)
-    # An ordinary script with several steps, and without an `exec` that would pass the signals on.
+    # An ordinary multi-step script, with no `exec` to pass signals on.
     host.script("deploy", "./migrate\necho deploy >>ledger")
     host.script("migrate", "echo $$ >pid.new; mv pid.new pid; exec sleep 600")
     pid = host.folder / "pid"
     running = host.start(*github_step(host)).runs_until("the migration", pid.exists)
 
-    # The runner signals only the first process of the step.
+    # GitHub's runner signals only the step's top-level process.
     running.send_signal(signal.SIGINT)
     with contextlib.suppress(subprocess.TimeoutExpired):
         running.wait(7.5)
@@ -721,7 +727,7 @@ def test_gitlab_ci(site):
     script = gitlab_script(host)
     host.run(*script)
     expect(host.lines(), ["deploy production held=deploy/production"], "deployments")
-    # The runner cancels a job by a signal to its process group.
+    # GitLab's runner cancels a job by signalling its process group.
     fails_and_stops(site, script, "deploy", "deploy/production", stops_group=True, new_host=new_runner)
     impatient = [word.replace("--wait 30m", "") for word in script]
     is_repeated_after_a_kill_and_an_outage(site, impatient, "deploy", new_host=new_runner)
@@ -730,7 +736,7 @@ def test_gitlab_ci(site):
 
 
 class Deployment:
-    """The job of one recipe for CI. `command` returns what a given runner executes."""
+    """The job from one CI recipe. `command` returns the command to execute on a given runner."""
 
     def __init__(self, service, command):
         self.service, self.command = service, command
@@ -739,7 +745,7 @@ class Deployment:
         return runner.exit_code(self.command(runner)) == 0
 
     def expect(self, runner, outcome, what):
-        """Runs the job. It must be `deployed`, or else do no work and be `skipped` or have `failed`."""
+        """Runs the job and checks its `outcome`: `deployed`, or else `skipped` or `failed` without doing any work."""
         runner.clear()
         has_succeeded = self.succeeds(runner)
         expected = (outcome != "failed", 1 if outcome == "deployed" else 0)
@@ -750,7 +756,7 @@ DEPLOYMENTS = [Deployment("GitHub", github_step), Deployment("GitLab", gitlab_sc
 
 
 def test_commits_in_every_order(site):
-    # All three are pushed before the first arrives, so this also shows that a commit without a job holds nobody back.
+    # All three are pushed before the first job runs, so this also shows that a commit without a job blocks no others.
     commits = ["v1", "v2", "v3"]
     for deployment, order in itertools.product(DEPLOYMENTS, itertools.permutations(commits)):
         project = Project(site)
@@ -769,7 +775,8 @@ def test_commits_that_wait_for_the_lock(site):
         waiters = [project.runner("v1"), project.runner("v2")]
         newest = project.runner("v3")
         with ThreadPoolExecutor() as pool:
-            # The newest commit begins only when the others wait, so a job that asked before it had the lock would deploy.
+            # Start the newest commit only once the others are waiting. A job that checked for newer commits before
+            # acquiring the lock would then wrongly deploy.
             with project.held("deploy/production"):
                 jobs = [pool.submit(deployment.succeeds, waiter) for waiter in waiters]
                 for waiter in waiters:
@@ -838,7 +845,7 @@ def test_force_pushes_and_merges(site):
     project.commit("feature-1")
     deployment.expect(project.runner("feature-1"), "failed", "a commit of another branch")
 
-    # A shallow checkout of v2 does not know that v1 came before it, and would find v1 among what the merge has added.
+    # A shallow checkout of v2 doesn't know that v1 is its ancestor, and would think that the merge added v1.
     project = Project(site)
     project.commit("v1")
     deployment.expect(project.runner("v1"), "deployed", "the first commit")
@@ -880,7 +887,7 @@ def test_kubernetes(site):
     expect(host.exit_code(container["command"]), 0, "the same command in another cluster, a little later")
     expect(host.lines(), ["nightly  held=etl/nightly"], "nightly runs")
 
-    # As Kubernetes does: it starts pods until one succeeds, and then calls the Job complete.
+    # Mimic Kubernetes, which starts pods until one succeeds and then marks the Job complete.
     host = HostWithStubs(site)
     host.stub("nightly", code=3)
     is_complete = any(host.exit_code(container["command"]) == 0 for _ in range(1 + job["backoffLimit"]))
@@ -891,7 +898,7 @@ def test_kubernetes(site):
 
 
 def test_container_that_is_started_without_the_store(site):
-    """Each container has its own default store, so two of them would both get the lock."""
+    """Each container has its own default store, so two containers would both acquire the lock."""
     [entrypoint] = re.findall("(?m)^ENTRYPOINT (.*)", (ROOT / "docs/start/installation.md").read_text())
     command = [*json.loads(entrypoint), "nightly"]
     host = HostWithStubs(site)

@@ -1,8 +1,8 @@
-"""Runs the recipe of docs/tasks/table-maintenance.md in five real table formats.
+"""Tests the recipe in docs/tasks/table-maintenance.md with five real table formats.
 
-Each format has a job that can be paused just before its commit, and another job that runs during the
-pause. One of them is a writer, and the other is maintenance or a rollback. Every job is a process of its
-own, so that the paused one can be frozen. The tables and the locks are local files.
+For each format, one job pauses just before its commit, and a second job runs during the pause. One of the two is a
+writer, and the other performs maintenance or a rollback. Each job has its own process, so that the paused job can be
+frozen. The tables and locks are local files.
 """
 
 import os
@@ -22,14 +22,14 @@ from checks import PATIENCE, ROOT, wait_for
 from maintenance_jobs import FORMATS, IcechunkRollback
 
 PAGE = ROOT / "docs/tasks/table-maintenance.md"
-#: The formats in which the other job rewrites the table.
+#: Formats in which the second job rewrites the table.
 REWRITES = [name for name, kind in FORMATS.items() if isinstance(kind, IcechunkRollback)]
-#: Those in which it cleans up, and the paused job is a writer.
+#: Formats in which the second job cleans up, and the paused job is a writer.
 CLEANUPS = [name for name, kind in FORMATS.items() if name not in REWRITES and kind.paused_job == "write"]
 
 
 class Scene:
-    """A new table in `folder`, whose paused job has reached its pause."""
+    """Creates a table in `folder`, and runs the format's `paused_job` up to its pause."""
 
     def __init__(self, name, locking, folder):
         self.name, self.locking, self.folder = name, locking, folder
@@ -124,7 +124,7 @@ def test_beside_a_frozen_job_without_the_history(name, tmp_path):
 def test_beside_a_frozen_writer(name, tmp_path):
     with Scene(name, "recipe", tmp_path) as scene:
         scene.paused.send_signal(signal.SIGSTOP)
-        # The second attempt is the one that `guard.previous` would let through.
+        # Try twice, because a check of `guard.previous` alone would let the second attempt through.
         scene.expect(scene.start_other(), "not cleaning up")
         scene.expect(scene.start_other(), "not cleaning up")
         scene.resume("lost")
@@ -136,7 +136,7 @@ def test_beside_a_frozen_writer(name, tmp_path):
     [("freeze", "freeze", "damaged"), ("job", "freeze", "whole"), ("freeze", "job", "whole")],
 )
 def test_beside_a_writer_that_goes_on_long_after_its_freeze(limit, minimum_age, table, tmp_path, monkeypatch):
-    """Each of the two limits exceeds either the whole job, or only its freeze."""
+    """`LONGEST_JOB` and the vacuum's minimum age each cover either the whole job or only its freeze."""
     with Scene("Delta", "recipe", tmp_path) as scene:
         monkeypatch.setenv("LEASELOCK_STORE", scene.store_url)
         orders = {}
@@ -144,7 +144,7 @@ def test_beside_a_writer_that_goes_on_long_after_its_freeze(limit, minimum_age, 
         above = {"freeze": timedelta(hours=1), "job": orders["LONGEST_JOB"]}
         orders["LONGEST_JOB"] = above[limit]
 
-        # The writer has uploaded its file, lost the lock in a short freeze, and worked on for three hours.
+        # Simulate a writer that uploaded its file, lost the lock in a short freeze, then worked three more hours.
         orders["store"].write_lock("orders").break_lease(force=True, now=True)
         since = timedelta(hours=3)
         orders["datetime"] = clock_ahead_by(since)

@@ -1,10 +1,11 @@
-"""Runs the recipes for tables, and the one for Airflow, in the real tools.
+"""Tests the table recipes and the Airflow recipe with the real tools.
 
-They use an S3 emulator, and those that also take a path run again in a directory. Only the names of their bucket and
-directory are replaced. A recipe is named by the first word of its heading. Their packages do not fit into one
-environment, so `python/check.sh RECIPE` installs one, and runs `test_recipe[RECIPE]` in it.
+The recipes run against an S3 emulator, and those that also accept a path run again in a directory. We change only their
+bucket and directory names. Three jobs first run each recipe concurrently, in arbitrary order. The scenes in
+table_scenes.py then force the harmful interleavings.
 
-Three jobs run each recipe at once, in whatever order. The scenes of table_scenes.py then force the harmful orders.
+A recipe is identified by the first word of its heading. The recipes' packages can't all be installed in one
+environment, so `python/check.sh RECIPE` creates an environment for one recipe and runs `test_recipe[RECIPE]` in it.
 """
 
 import contextlib
@@ -27,14 +28,14 @@ from markdown_blocks import blocks_tested_by
 from table_scenes import Relay, Scenes
 
 BLOCKS = blocks_tested_by(__file__, "tasks/tables.md", "tasks/job-runners.md")
-#: The blocks below each heading.
+#: The code blocks under each heading.
 RECIPES = {}
 for block in BLOCKS:
     RECIPES.setdefault(block.heading.split()[0], []).append(block.code)
 [BEGINNING] = RECIPES.pop("Recipes")
-# The pages of `once` and `each` each have one example in Delta Lake.
+# The pages for `once` and `each` both have one Delta Lake example.
 RECIPES["Delta"] += [block.code for block in blocks_tested_by(__file__, "tools/once.md", "tools/each.md")]
-#: The scenes of a recipe, each with the indexes of the blocks that it runs.
+#: Each recipe's scenes, with the indexes of the code blocks that each scene runs.
 SCENES = {
     "Delta": [
         (Scenes.delta_late_write, 0),
@@ -66,12 +67,12 @@ SCENES = {
     "Zarr": [(Scenes.zarr_chunks_of_one_shard, 0), (Scenes.zarr_remembered_listing, 0)],
     "polars": [(Scenes.polars_killed_write, 0)],
 }
-#: The recipes that work with a path in place of their URL.
+#: Recipes that also work with a path instead of a URL.
 IN_A_DIRECTORY = ["Delta", "Lance", "Zarr"]
 
 WRITERS, ROUNDS = 3, 2
 ALL = [*range(WRITERS * ROUNDS)]
-#: All writers write this id too.
+#: An id that every writer writes in addition to its own.
 COMMON = 100
 
 
@@ -83,14 +84,14 @@ def frame(*ids):
 
 
 def work(code, writer):
-    """Runs a recipe in a process of its own, as a job does."""
+    """Runs a recipe as one writer. Like a real job, each writer has its own process."""
     for number in range(writer, len(ALL), WRITERS):
         orders = frame(number, COMMON) if "polars" in code else None
         exec(compile(code, "recipe", "exec"), {"orders": orders, "day": number, "count": number})
 
 
 def refused(late):
-    """Checks that Delta refuses a write through a handle from before the recipe."""
+    """Checks that Delta rejects a write through a table handle opened before the recipe ran."""
     from deltalake.exceptions import CommitFailedError
 
     try:
@@ -102,7 +103,7 @@ def refused(late):
 
 @contextlib.contextmanager
 def written(lake, share, title):
-    """Creates a table. After the recipe, checks that it has all rows."""
+    """Creates a table, and checks that it contains all the rows once the recipe has run."""
     if title == "Delta":
         import polars
         from deltalake import DeltaTable, write_deltalake
@@ -233,7 +234,7 @@ def test_recipe(title, subtests):
             PYICEBERG_CATALOG__DEFAULT__URI=f"sqlite:///{share}/catalog",
             PYICEBERG_CATALOG__DEFAULT__WAREHOUSE=f"s3://{bucket}/warehouse",
             PYICEBERG_CATALOG__DEFAULT__S3__ENDPOINT=endpoint,
-            # Otherwise PyIceberg would ask Amazon for the region of the bucket.
+            # Otherwise PyIceberg would ask AWS for the bucket's region.
             PYICEBERG_CATALOG__DEFAULT__S3__REGION=settings["aws_region"],
             PYICEBERG_CATALOG__GLUE__TYPE="glue",
             PYICEBERG_CATALOG__GLUE__WAREHOUSE=f"s3://{bucket}/glue",

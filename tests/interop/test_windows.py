@@ -1,4 +1,4 @@
-"""Tests the command for Windows under Wine, beside that for Linux.
+"""Tests the Windows CLI under Wine, alongside the Linux CLI.
 
 `./test windows` builds both, and starts Wine and the emulators.
 """
@@ -23,12 +23,12 @@ WINDOWS = ["wine", Path(os.environ["LEASELOCK_WINDOWS_COMMAND"]).resolve()]
 
 
 def windows_path(path):
-    """Wine shows the whole file system as the drive Z."""
+    """Converts a path for Wine, which exposes the whole file system as drive Z."""
     return "Z:" + str(path).replace("/", "\\")
 
 
 class Hold:
-    """A running `leaselock hold`."""
+    """A running `leaselock hold` process."""
 
     def __init__(self, process):
         self.process = process
@@ -38,7 +38,7 @@ class Hold:
         self.process.stdin.flush()
 
     def expect(self, name):
-        """Returns the next event, which must have this name. A busy host can cause the skipped ones at any time."""
+        """Returns the next event, which must be `name`. Skips events that a busy host can cause at any time."""
         for line in self.process.stdout:
             event = json.loads(line)
             if event["event"] == name:
@@ -75,7 +75,7 @@ class Sandbox:
         self.enterContext(process)
         self.addCleanup(process.kill)
 
-        # The end of its output then fails a test that would wait forever.
+        # Killing the process closes its output, so a test that would otherwise wait forever fails.
         limit = threading.Timer(PATIENCE, process.kill)
         limit.start()
         self.addCleanup(limit.cancel)
@@ -124,7 +124,7 @@ class Contention(Sandbox):
                 token = hold.expect("held")["token"]
                 self.assertTrue(inside.acquire(blocking=False), "two processes hold the lock")
                 tokens.append(token)
-                # This takes a request, during which another holder would be noticed.
+                # Confirming takes a request, which gives us time to detect a second holder.
                 hold.write("confirm")
                 hold.expect("confirmed")
                 inside.release()
@@ -185,7 +185,7 @@ class Command(Sandbox, unittest.TestCase):
         waiter = self.hold(WINDOWS, "--fair a")
         self.await_waiter("a")
 
-        # Wine turns this signal into a Ctrl-C.
+        # Wine delivers this signal as Ctrl-C.
         waiter.process.send_signal(signal.SIGINT)
 
         self.assertEqual(waiter.process.wait(), 130)

@@ -1,4 +1,4 @@
-"""Two hosts that share a bucket on MinIO, and a database for them."""
+"""Test helpers: two hosts that share a MinIO bucket, and a Postgres server for them."""
 
 import os
 import re
@@ -19,7 +19,7 @@ ENDPOINT = MINIO["aws_endpoint"]
 
 
 class TwoHosts:
-    """The base of a class of tests. Its method `prepare` runs before each test."""
+    """Base class for tests that use two hosts. The subclass's `prepare` method runs before each test."""
 
     @pytest.fixture(autouse=True)
     def create_hosts(self, site):
@@ -35,19 +35,20 @@ class TwoHosts:
             host.env.update(variables)
 
     def request(self, method, key, body=b""):
-        """Sends a request for an object of the bucket, and returns the body of the answer."""
+        """Sends a request for an object in the bucket, and returns the response body."""
         return S3(self.bucket, MINIO).request(method, f"/{self.bucket}/{key}", body=body)[1]
 
     def link_to_minio(self, hold_up):
-        """Returns the URL of a `slow_link`, which lasts until the end of the test."""
+        """Returns the URL of a `slow_link` to MinIO, which stays open until the test ends."""
         return self.site.enter_context(slow_link(ENDPOINT, hold_up))
 
 
 class Postgres:
-    """A server that the two hosts of `test` reach through their variables.
+    """A Postgres server that both of `test`'s hosts connect to using their environment variables.
 
-    A statement that uses the table `gate` waits while the gate is closed.
-    Postgres refuses root. For root it runs as `nobody`, who must be able to read the checkout.
+    Tests can stall a statement with the `gate` table: any statement that uses it blocks while the gate is closed.
+
+    Postgres refuses to run as root. Under root, we run it as `nobody`, who must be able to read the checkout.
     """
 
     def __init__(self, test):
@@ -62,7 +63,7 @@ class Postgres:
         self.host.run(*user, "initdb", "--no-sync", "--username=shop", "--encoding=UTF8")
         settings = ["--listen_addresses=", "--log_lock_waits=on", "--max_prepared_transactions=1"]
         self.server = self.host.start(*user, "postgres", "-k", self.folder, *settings)
-        # A server that is killed would leave its shared memory behind.
+        # Shut down cleanly, because a killed server would leak its shared memory.
         test.site.callback(self.stop)
         self.server.runs_until("its start", lambda: "ready to accept connections" in self.server.output())
         self.sql("create table gate ()")
@@ -77,11 +78,11 @@ class Postgres:
         self.sql("commit prepared 'closed'")
 
     def clients_at_the_gate(self):
-        """How many connections have had to wait so far."""
+        """Returns how many connections have had to wait so far."""
         return len(set(re.findall(r"process (\d+) still waiting", self.server.output())))
 
     def is_busy(self):
-        """Whether a client's connection is still there, apart from the one that asks."""
+        """Returns whether any client is still connected, other than the one running this query."""
         return self.sql("select count(*) from pg_stat_activity where backend_type = 'client backend'") != ["1"]
 
     def stop(self):

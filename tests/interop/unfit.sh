@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Tests that leaselock refuses S3 servers that let several writers win: tests/interop/unfit.sh LEASELOCK [RUNS]
+# Tests that leaselock refuses S3 servers that let several writers win a race: tests/interop/unfit.sh LEASELOCK [RUNS]
 #
-# A race can miss a fault by luck. With RUNS, the script tries that many first locks on each server, and also builds
-# s3s-fs, which takes some minutes.
+# A race test can miss a fault by chance. If RUNS is given, the script tries that many first-time locks on each server.
+# It then also builds and tests s3s-fs, which takes a few minutes.
 #
-# Installs the servers in target/, and runs them on the loopback interface.
+# The servers are installed in target/, and listen on the loopback interface.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
@@ -18,7 +18,7 @@ work=$(mktemp -d)
 servers=()
 end() {
     for server in "${servers[@]}"; do kill "$server" || true; done
-    # A server that still writes would make the removal fail.
+    # Wait for the servers to exit, because `rm` would fail if one were still writing.
     wait
     rm -rf "$work"
 }
@@ -47,11 +47,11 @@ refused() { # server, port
 }
 
 start_minio() { # port, pools...
-    # MINIO_CI_CD allows drives on the system's disk.
+    # MINIO_CI_CD allows drives on the system disk.
     HOME=$work MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY MINIO_CI_CD=1 \
         MINIO_BROWSER=off MINIO_UPDATE=off minio server --address "127.0.0.1:$1" "${@:2}" >"$work/log" 2>&1 &
     servers+=($!)
-    # It accepts connections before its drives are ready.
+    # MinIO accepts connections before its drives are ready.
     curl -sf --retry 60 --retry-delay 1 --retry-connrefused "http://127.0.0.1:$1/minio/health/cluster" ||
         { echo "MinIO has not started"; cat "$work/log"; exit 1; }
 }
@@ -73,7 +73,7 @@ moto_server -p "$port" >"$work/log" 2>&1 &
 servers+=($!)
 refused moto "$port"
 
-# MinIO chooses the pool for a new object before it locks the name, and tests the condition only in that pool.
+# MinIO picks the pool for a new object before locking its name, and evaluates the precondition only in that pool.
 port=$(free_port)
 checked="s3://locks/checked?aws_endpoint=http://127.0.0.1:$port&aws_allow_http=true"
 start_minio "$port" "$work/old/{1...2}"
@@ -83,7 +83,7 @@ curl -fsS -X PUT --aws-sigv4 "aws:amz:$AWS_REGION:s3" -u "$AWS_ACCESS_KEY_ID:$AW
 stop_last_server
 start_minio "$port" "$work/old/{1...2}" "$work/new/{1...2}"
 refused "MinIO with a second pool" "$port"
-# A prefix that has passed with one pool keeps its saved result, so docs/operate/minio.md asks for `doctor`.
+# A prefix that passed the store check with one pool keeps that result, so docs/operate/minio.md says to run `doctor`.
 "$leaselock" -q --store "$checked" run x -- true
 expect_unfit "MinIO after its expansion" --store "$checked" doctor
 expect_unfit "MinIO after its expansion and doctor" --store "$checked" run x -- true

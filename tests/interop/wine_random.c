@@ -1,5 +1,5 @@
-// bcryptprimitives.dll for Wine 8, which lacks it. Rust's standard library and the crate getrandom get their
-// random numbers from its function ProcessPrng, and no program that imports it would start.
+// A replacement for bcryptprimitives.dll, which Wine 8 lacks. Rust's standard library and the getrandom crate get
+// random numbers from the DLL's ProcessPrng function, and a program that imports it won't start without the DLL.
 
 #include <windows.h>
 

@@ -1,4 +1,4 @@
-// Does in Node.js what worker.sh does with the command.
+// The Node.js equivalent of worker.sh.
 import { appendFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import { LostError, open } from "leaselock";

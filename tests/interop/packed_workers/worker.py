@@ -1,4 +1,4 @@
-"""Does in Python what worker.sh does with the command."""
+"""The Python equivalent of worker.sh."""
 
 import os
 import sys

@@ -1,9 +1,10 @@
 #!/bin/sh
-# What ../packed_on_platform.py asks of the command, which $LEASELOCK starts. The other workers in this folder do the same.
+# The CLI worker for ../packed_on_platform.py. $LEASELOCK is the command that starts the CLI. The other workers in this
+# directory implement the same subcommands:
 #
-#   hold NAME               prints the token, and "lost" once somebody has broken the lock
-#   once NAME               prints "working" if the key has no success yet
-#   count NAME FILE ROUNDS  in each round, takes the lock and appends its token twice
+#   hold NAME               prints the token, then "lost" once the lock is broken
+#   once NAME               prints "working" unless the key has already succeeded
+#   count NAME FILE ROUNDS  in each round, acquires the lock and appends its token to FILE twice
 # shellcheck disable=SC2016 # The inner shells expand their variables.
 set -eu
 
