@@ -1,6 +1,8 @@
-//! Checks that reading a guard's state allocates nothing. Programs do that in their innermost loops.
-//! Also checks the memory of a held lease, of which a process may have hundreds of thousands, and what a
-//! store keeps of the names that it no longer uses.
+//! Checks the library's allocations and memory use:
+//!
+//! - Reading a guard's state must not allocate, because programs do it in their innermost loops.
+//! - A held lease must be small, because a process may have hundreds of thousands.
+//! - A store must retain little memory for names that it no longer uses.
 #![allow(unsafe_code, reason = "an allocator that counts")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -20,19 +22,19 @@ thread_local! {
 
 struct CountingAllocator;
 
-// SAFETY: every call is forwarded unchanged to the system's allocator. Besides, thread-local cells are
-// changed. Access to them does not allocate, and fails only while the thread ends.
+// SAFETY: every call is forwarded unchanged to the system allocator. The only other effect is to
+// update thread-local cells. Accessing those doesn't allocate, and fails only during thread exit.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
         let _ = LIVE_BYTES.try_with(|bytes| bytes.set(bytes.get() + layout.size() as isize));
-        // SAFETY: the caller guarantees what the system's allocator requires.
+        // SAFETY: the caller upholds the system allocator's requirements.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         let _ = LIVE_BYTES.try_with(|bytes| bytes.set(bytes.get() - layout.size() as isize));
-        // SAFETY: the system's allocator allocated this memory, with this layout.
+        // SAFETY: this memory came from the system allocator, with the same layout.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -69,7 +71,7 @@ async fn reading_a_guards_state_allocates_nothing() {
 async fn held_lease_takes_at_most_3300_bytes() {
     const LEASES: usize = 1250;
     let objects = Arc::new(InMemory::new());
-    // All tasks then run on this thread, whose allocations we count.
+    // Run all tasks on this thread, because allocations are counted per thread.
     let builder = Store::from_object_store(objects.clone()).runtime(TaskRuntime::Current);
     let store = builder.check_preconditions(false).open().await.expect("opens");
     let before = LIVE_BYTES.get();
@@ -78,7 +80,7 @@ async fn held_lease_takes_at_most_3300_bytes() {
     for number in 0..LEASES {
         let lock = store.lock(format!("payments/{number}")).ttl(Duration::from_secs(3600));
         guards.push(lock.acquire().await.expect("acquires"));
-        // The record would be in a bucket, and not in this process.
+        // Don't count the record. With a real bucket, it wouldn't be in this process's memory.
         objects.delete(&format!("payments/{number}.lock").into()).await.expect("deletes");
     }
 
@@ -87,7 +89,7 @@ async fn held_lease_takes_at_most_3300_bytes() {
     assert!((1000..=3300).contains(&each), "{each} bytes");
 }
 
-/// The bytes that a store keeps after it has used each of 1,000 names once.
+/// Returns how many bytes a store retains after using each of 1,000 names once.
 async fn bytes_kept_after(use_name: impl AsyncFn(&Store, &str)) -> isize {
     let objects = Arc::new(InMemory::new());
     let builder = Store::from_object_store(objects.clone()).runtime(TaskRuntime::Current);

@@ -1,7 +1,8 @@
-//! The tools combine as a user combines them: nested, in spawned tasks, and with work that borrows.
+//! Checks that the tools compose in the ways users need: nested, in spawned tasks, and with work
+//! that borrows.
 //!
-//! This is a program of its own, so that it has the compiler's default `recursion_limit`. It uses only
-//! leaselock, tokio and tracing, because `./test oldest-versions` builds it too.
+//! This is a separate test binary so that it gets the compiler's default `recursion_limit`. It uses
+//! only leaselock, tokio and tracing, because `./test oldest-versions` builds it too.
 
 use std::hint::black_box;
 use std::io;
@@ -10,10 +11,10 @@ use leaselock::each::Report;
 use leaselock::inspect::EndReason;
 use leaselock::{ErrorKind, LockGuard, Store};
 
-/// The bytes that the innermost work keeps in its future.
+/// The size of the buffer that the innermost work holds in its future.
 const WORK_BYTES: usize = 10_000;
 
-/// The innermost work: a fenced write, after which it may fail.
+/// The innermost work. Does a fenced write, then returns an error if `fails` is set.
 async fn write(store: &Store, guard: &LockGuard, fails: bool) -> io::Result<()> {
     let buffer = [0_u8; WORK_BYTES];
     guard.fence(&store.objects()).put_new("receipt", "paid").await?;
@@ -21,12 +22,12 @@ async fn write(store: &Store, guard: &LockGuard, fails: bool) -> io::Result<()> 
     if fails { Err(io::Error::other("a secret")) } else { Ok(()) }
 }
 
-/// The name that a tool uses, which differs at each level because it lists the tools inside.
+/// Builds a tool's lock name from the tools nested inside it, so that each level gets its own name.
 macro_rules! name {
     ($($inner:ident)*) => { concat!("around", $("-", stringify!($inner)),*) };
 }
 
-/// Runs [`write`] inside these tools, with one `?` at each level.
+/// Runs [`write`] nested inside the given tools, with one `?` per level.
 macro_rules! nest {
     ($store:ident, $fails:ident, $guard:expr;) => { write(&$store, $guard, $fails).await };
     ($store:ident, $fails:ident, $_guard:expr; with $($inner:ident)*) => {
@@ -48,7 +49,8 @@ macro_rules! nest {
     }};
 }
 
-/// Asserts that the work under each of the `tools` has ended once, and as a failure if it `fails`.
+/// Asserts that each of the `tools` recorded exactly one hold, which ended as a failure if and only
+/// if `fails` is set.
 async fn assert_recorded(store: &Store, tools: &[&str], fails: bool) {
     for (level, tool) in tools.iter().enumerate() {
         let mut name = [&["around"], &tools[level + 1..]].concat().join("-");
@@ -199,10 +201,12 @@ async fn waits_of_a_leadership_and_its_guard_outlive_them_in_another_task() {
     waiting.await.expect("ends with the leadership");
 }
 
-/// A service has layers with a span on each, and every one uses up some of the compiler's limit on recursion.
+/// Calls each tool from deep in a call stack, as a service would. A service has several layers,
+/// each with a tracing span, and each layer uses up part of the compiler's recursion limit.
 #[allow(dead_code, reason = "it only has to compile")]
 mod below_six_traced_functions {
-    /// Each name is a function that calls the next, and the last one makes the call.
+    /// Defines a chain of functions with the given names. Each calls the next, and the last awaits
+    /// `$call`.
     macro_rules! layers {
         ($store:ident, $call:expr; $last:ident) => {
             #[tracing::instrument(skip_all)]
@@ -264,7 +268,7 @@ mod below_six_traced_functions {
     }
 }
 
-/// Each call takes work that borrows, in each place where programs await.
+/// Passes borrowing work to each call, in each context where programs await.
 #[allow(dead_code, reason = "it only has to compile")]
 mod work_that_borrows {
     use std::pin::Pin;
@@ -314,7 +318,7 @@ mod work_that_borrows {
             all_calls!(self)
         }
 
-        /// What `#[async_trait]` makes of a method.
+        /// The form that `#[async_trait]` expands a method to.
         fn boxed_method(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>> {
             Box::pin(async move { all_calls!(self) })
         }
@@ -324,7 +328,7 @@ mod work_that_borrows {
         all_calls!(app)
     }
 
-    /// It has the bounds of a route of axum.
+    /// Has the same trait bounds as an axum route.
     fn route<F: Future + Send + 'static>(_: impl FnOnce(Arc<App>) -> F + Clone + Send + 'static) {}
 
     fn contexts(app: impl Fn() -> Arc<App>, local: Rc<App>) {

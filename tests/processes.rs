@@ -1,7 +1,9 @@
-//! Processes that share a lock, some of which are killed, frozen or use other options.
+//! Tests a lock shared by real processes, some of which are killed, frozen or use different
+//! options.
 //!
-//! Each process runs this test binary again, with its role in an environment variable. A file is the checker:
-//! each holder writes its token there, and finds it again while its guard is valid.
+//! Each child process reruns this test binary, with its role in an environment variable. Mutual
+//! exclusion is checked through a shared file: each holder writes its token there, and must read
+//! the same token back as long as its guard is valid.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test")]
 
@@ -25,7 +27,8 @@ fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// A process that contends until its time is over, and prints how often it held the lock.
+/// A child process that contends for the lock until its time is up, then prints how many times it
+/// held the lock.
 struct Contender(Child);
 
 impl Contender {
@@ -40,7 +43,7 @@ impl Contender {
         kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
 
-    /// How often it held the lock.
+    /// Waits for the process to exit, and returns how many times it held the lock.
     fn acquisitions(mut self) -> u64 {
         let mut text = String::new();
         std::io::Read::read_to_string(self.0.stdout.as_mut().unwrap(), &mut text).unwrap();
@@ -57,7 +60,7 @@ impl Drop for Contender {
     }
 }
 
-/// The work of a [`Contender`].
+/// The entry point of a [`Contender`] process.
 #[test]
 #[ignore = "is a child process of other tests"]
 fn contend() {
@@ -90,7 +93,8 @@ fn contend() {
             }
             let after = last();
             assert!(after == token || !guard.is_held(), "token {after} while {token} holds");
-            // The test freezes processes for longer than their TTL, also while they hold the lock.
+            // The lease may be lost, because the test freezes processes for longer than their TTL,
+            // even while they hold the lock.
             if let Err(error) = guard.release().await {
                 assert_eq!(error.kind(), ErrorKind::Lost, "{error:?}");
                 continue;
@@ -109,7 +113,7 @@ fn folder() -> tempfile::TempDir {
     folder
 }
 
-/// Processes are killed and frozen. One has other options.
+/// Kills and freezes processes at random. One of the processes uses different options.
 #[test]
 fn holders_exclude_each_other_despite_faults() {
     let folder = folder();

@@ -1,8 +1,9 @@
-//! The wall between the recipes and the core: a recipe uses only what the command and the packages can.
+//! Enforces the wall between the recipes and the core: a recipe may use only what the CLI and the
+//! language packages can use.
 //!
-//! This program compiles the recipes again, outside the library, where the compiler refuses every
-//! private item. It would still accept the crate `proto`, the items that this hides, and the module
-//! `internals`, so a test looks for those in the text.
+//! This test binary compiles the recipes a second time, outside the library, so the compiler
+//! rejects any use of a private item. The compiler would still accept the `proto` crate, its
+//! `#[doc(hidden)]` items and the `internals` module, so a test searches the source text for those.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,8 +12,8 @@ use std::path::{Path, PathBuf};
 #[path = "../src/recipes/mod.rs"]
 mod recipes;
 
-/// Calls of public methods that have the name of a hidden one. The text does not show the type of a
-/// receiver, so add a call here once you have checked that.
+/// Allowed calls to public methods that share a name with a hidden method. A text search can't see
+/// the receiver's type, so check the type yourself before adding a call here.
 const NAMESAKES: [&str; 6] = [
     "guard.check()",      // `LockGuard::check`
     "batch.next()",       // `Batch::next`
@@ -22,7 +23,7 @@ const NAMESAKES: [&str; 6] = [
     "now.plus(",          // `BootTime::plus`
 ];
 
-/// What `proto` hides from users, but has for the command, the packages and the recipes.
+/// Items that `proto` hides from users, but provides for the CLI, the packages and the recipes.
 const SHARED: [&str; 7] = [
     "bounds",
     "counts_for",
@@ -33,10 +34,10 @@ const SHARED: [&str; 7] = [
     "without_hint",
 ];
 
-/// Ways around the wall. The library and this program differ in `cfg(test)`, for example.
+/// Ways to bypass the wall. For example, `cfg(test)` differs between the library and this binary.
 const DETOURS: [&str; 5] = ["internals", "proto::", "proto as ", "not(test)", "cfg!(test)"];
 
-/// The Rust files below `folder`, without their comments.
+/// Returns the path and code of each Rust file under `folder`, with comment lines removed.
 fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)];
@@ -64,8 +65,9 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter| !is_in_word(letter)).filter(|word| !word.is_empty())
 }
 
-/// How other code would spell each item that `code` hides: `Type::name`, and also `.name` for a method
-/// or a field. Any other item is spelled by its name alone.
+/// Returns the ways that other code would refer to each `#[doc(hidden)]` item in `code`. A member
+/// of a type gives `Type::name`, plus `.name` if it's a method or field. Any other item gives just
+/// its name.
 fn hidden_spellings(code: &str) -> Vec<String> {
     let keywords = ["pub", "const", "async", "fn", "mod", "struct", "enum", "trait", "type"];
     let mut spellings = Vec::new();
@@ -100,7 +102,7 @@ fn hidden_spellings(code: &str) -> Vec<String> {
     spellings
 }
 
-/// Whether `code` has `spelling`, and not only a longer word that begins with it.
+/// Whether `code` contains `spelling`, other than as the start of a longer word.
 fn mentions(code: &str, spelling: &str) -> bool {
     code.split(spelling).skip(1).any(|rest| !rest.starts_with(is_in_word))
 }

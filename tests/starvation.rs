@@ -1,8 +1,9 @@
-//! A program that blocks all threads of its runtime keeps its lease (hazard H21).
+//! Checks that a program keeps its lease even if it blocks all of its runtime's threads (hazard
+//! H21).
 //!
-//! This test has its own process, because it would starve other tests.
+//! This test runs in its own process, because it would starve other tests.
 
-// Its store is a directory.
+// The test uses a directory store, which needs Unix.
 #![cfg(unix)]
 
 use leaselock::ReleaseOutcome;
@@ -27,12 +28,12 @@ fn lease_survives_a_runtime_that_is_blocked_for_three_ttls() {
     std::thread::sleep(SHORT_TTL * 3);
     assert!(guard.is_held());
     assert!(guard.watch().status().renewals >= 3);
-    // A second store acts like another process. It cannot acquire the lock.
+    // A second store stands in for another process, and must find the lock busy.
     let other = tokio::runtime::Runtime::new().expect("starts");
     let trying = async { leaselock::open(&url).await?.lock("x").try_acquire().await };
     assert!(other.block_on(trying).is_busy());
     assert_eq!(other.block_on(guard.release()).expect("releases"), ReleaseOutcome::Released);
-    // Dropping the runtime would wait for the sleeps that have not begun yet.
+    // Dropping the runtime would wait for the sleeps that haven't started yet.
     runtime.shutdown_background();
 }
 

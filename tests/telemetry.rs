@@ -1,4 +1,5 @@
-//! Checks that every metric is counted. This test has its own process, because a process has one recorder.
+//! Checks that every metric is recorded. This test runs in its own process, because a process can
+//! have only one metrics recorder.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
-/// The value of each counter and the number of samples of each histogram, by name and labels.
+/// Returns each counter's value and each histogram's sample count, keyed by name and labels.
 fn recorded(snapshotter: &Snapshotter) -> BTreeMap<String, u64> {
     let entries = snapshotter.snapshot().into_vec().into_iter();
     let value = |value| match value {

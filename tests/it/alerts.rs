@@ -9,7 +9,7 @@ fn text(file: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The names of the library's metrics in a text.
+/// Returns the leaselock metric names that appear in `text`.
 fn metrics(text: &str) -> BTreeSet<&str> {
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     let words = text.split(|letter| !is_part(letter));
@@ -27,7 +27,7 @@ fn every_alert_uses_metrics_that_exist() {
         let used = metrics(&file);
         assert!(used.len() > 6, "{used:?}");
         for name in used {
-            // Prometheus adds this suffix to the name of a histogram.
+            // Prometheus appends this suffix to a histogram's name.
             let histogram = name.strip_suffix("_bucket").unwrap_or(name);
             assert!(existing.contains(histogram), "{name} does not exist");
         }

@@ -1,25 +1,26 @@
-//! The layers of the sources and what each may use, read from the files themselves.
+//! Enforces the layering of the source tree, and what each layer may use, by scanning the source
+//! files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use leaselock_test_support::imports::Imports;
 
-/// The modules of `src/`, from the top. Each imports only modules further down.
+/// The modules of `src/`, top layer first. Each may only import modules that are listed after it.
 const LAYERS: &[&str] = &[
     "internals",
     "blocking",
     "recipe_methods",
     "recipes",    // elections, `each`, `status` and `history`
-    "testing",    // a fake store for the tests of users
+    "testing",    // a fake store for users' tests
     "store",      // the handle that users open
     "primitives", // lock, read-write lock, semaphore, election, …
     "admin",      // break, expire, forget, list and prune
-    "fencing",    // writes of objects that carry a token
+    "fencing",    // object writes that carry a fencing token
     "driver",     // runs the machines: tasks, timers, requests
     "lease",      // a lease that this process holds: renewal, loss, release
-    "inspect",    // what a record says, for readers
-    "storage",    // everything that is sent to a store; its `mod.rs` describes the layers
+    "inspect",    // read-only views of a record
+    "storage",    // all requests to a store; its `mod.rs` describes the layers below
     "storage/internals",
     "storage/open",
     "storage/probes",
@@ -44,10 +45,10 @@ const LAYERS: &[&str] = &[
     "storage/key",
     "schedule", // cron expressions, time zones and periods
     "runtime",  // clocks, random numbers, tasks, metrics
-    "platform", // what differs between Unix and Windows
+    "platform", // differences between Unix and Windows
 ];
 
-/// The same for `crates/proto/src/`, whose root says what each module has.
+/// Like [`LAYERS`], for `crates/proto/src/`. That crate's root describes each module.
 const PROTO_LAYERS: [&str; 7] =
     ["machine", "inspect", "lease", "storage", "protocol", "record", "types"];
 
@@ -59,7 +60,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).expect("is a file of the repository")
 }
 
-/// The files below `folder` with one of these extensions.
+/// Returns the path and text of every file under `folder` that has one of `extensions`.
 fn files(folder: &str, extensions: &[&str]) -> Vec<(PathBuf, String)> {
     let (mut found, mut folders) = (Vec::new(), vec![root().join(folder)]);
     while let Some(folder) = folders.pop() {
@@ -87,7 +88,7 @@ fn before_tests(text: &str) -> &str {
     text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()
 }
 
-/// The sources below `folder`, without comments and unit tests.
+/// Returns the Rust sources under `folder`, with comment lines and unit tests removed.
 pub(crate) fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     let code = |text: String| {
         let lines = before_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//"));
@@ -96,7 +97,8 @@ pub(crate) fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     files(folder, &[".rs"]).into_iter().map(|(path, text)| (path, code(text))).collect()
 }
 
-/// The files under `folder`, except those whose path contains one of `allowed`, that name a word.
+/// Reports each file under `folder` whose code contains one of `words`. Skips files whose path
+/// contains one of `allowed`.
 fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
     let mut offenders = Vec::new();
     for (path, code) in sources(folder) {
@@ -113,7 +115,7 @@ fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
     offenders
 }
 
-/// Those of `packages` on which the package in `folder` depends, also only for its tests.
+/// Returns which of `packages` the package in `folder` depends on, including dev-dependencies.
 fn dependencies_among<'a>(folder: &str, packages: &[&'a str]) -> Vec<&'a str> {
     let manifest = read(&format!("{folder}/Cargo.toml"));
     let is_named = |package: &&str| {
@@ -135,7 +137,8 @@ fn each_layer_of_the_python_binding_imports_only_lower_layers() {
     assert_eq!(Imports::read(&root().join("python/src")).upward(&layers), [""; 0]);
 }
 
-/// An exiting interpreter crashes if it ends a thread whose Python code was called from Rust.
+/// The interpreter crashes on exit if it terminates a thread that is running Python code called
+/// from Rust.
 #[test]
 fn python_binding_calls_no_python_code() {
     let calls =
@@ -144,7 +147,7 @@ fn python_binding_calls_no_python_code() {
     assert_ne!(offenders("python/src", &calls, &[]), [""; 0], "the search finds the exception");
 }
 
-/// The crate's root says what each layer is for. For the model, `locks/mod.rs` does.
+/// Each crate's root explains its layers. The model's are explained in `locks/mod.rs`.
 #[test]
 fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers() {
     let simulation = "shrink report svg sim workload process world checker checker/ledger \
@@ -176,7 +179,7 @@ fn the_protocol_is_pure() {
     let impure = ["tokio", "object_store", "getrandom", "rand", "tracing", "metrics"];
     assert_eq!(dependencies_among("crates/proto", &impure), [""; 0]);
 
-    // These need no further dependency, so the compiler would accept them.
+    // These need no extra dependency, so the compiler wouldn't catch them.
     let banned = ["Instant", "SystemTime::now", "new_v4", "async ", "std::fs", "std::net"];
     assert_eq!(offenders("crates/proto/src", &banned, &[]), [""; 0]);
     assert_eq!(offenders("crates/proto/src/machine", &["Mutex"], &[]), [""; 0]);
@@ -190,8 +193,8 @@ fn storage_does_not_decide_who_holds_a_lock() {
 
 #[test]
 fn only_records_know_their_json() {
-    // The claim to check a store is JSON of its own. The providers describe logins in theirs, and a
-    // diagnosis is a report.
+    // Other JSON is allowed in three places: the store check's claim, the cloud providers'
+    // credential formats, and the diagnosis report.
     let allowed = [
         "src/storage/check/claim.rs",
         "src/storage/check/diagnosis.rs",
@@ -218,7 +221,7 @@ fn only_machines_write_records() {
     assert_eq!(offenders("src", &[".compare_and_swap("], &allowed), [""; 0]);
 }
 
-/// A plain delete of a record could remove the entry of a holder (hazard H59).
+/// An unconditional delete of a record could remove a holder's entry (hazard H59).
 #[test]
 fn only_pruning_deletes_records_and_never_without_a_condition() {
     let allowed =
@@ -246,13 +249,14 @@ fn only_the_platform_and_what_windows_lacks_call_the_system() {
     let calls = ["rustix", "windows_sys", "std::os::", "net::unix"];
     let allowed = [
         "src/platform/",
-        // It opens directories.
+        // This module opens directories.
         "src/storage/open/mod.rs",
     ];
     assert_eq!(offenders("src", &calls, &allowed), [""; 0]);
 }
 
-/// A store may have variables of its own, and must then not fall back on those of the process.
+/// A store can be given its own environment variables, and must then not fall back on the
+/// process's.
 #[test]
 fn variables_and_http_clients_have_one_source() {
     let reads = ["env::var", "env::home_dir", "temp_dir", "from_env", "OsEnv", "Command::new"];
@@ -260,12 +264,13 @@ fn variables_and_http_clients_have_one_source() {
     assert_eq!(offenders("crates/proto/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/check/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
-    // Only the builder and the raw client of our tests may start from the variables of the process.
-    // All other code belongs to a store that is already open, and has to use that store's variables.
+    // Only the builder and our tests' raw client may read the process's environment. All other code
+    // runs on behalf of an open store, and must use that store's variables.
     let openers = ["src/store.rs", "src/internals.rs"];
     assert_eq!(offenders("src", &["Variables::of_process"], &openers), [""; 0]);
 
-    // These find a proxy and certificates by the variables of the process, unless they are told.
+    // Unless configured explicitly, these look up the proxy and certificates in the process's
+    // environment.
     let clients = ["ReqwestConnector", "reqwest::Client", "load_native_certs", "probe::probe"];
     let allowed = ["src/storage/cloud/http/clients.rs", "src/storage/cloud/http/options.rs"];
     assert_eq!(offenders("src", &clients, &allowed), [""; 0]);
@@ -304,7 +309,7 @@ fn each_error_kind_has_an_exception_in_python() {
     let kinds = kinds.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
     let kinds: Vec<_> = kinds.filter(|word| word.starts_with(char::is_uppercase)).collect();
     assert!(kinds.len() > 15, "only {kinds:?} were found");
-    // Python finds the class by the words of `ErrorKind::as_str`.
+    // Python looks up the exception class by the string that `ErrorKind::as_str` returns.
     for kind in &kinds {
         let words = kind.chars().map(|letter| match letter.is_uppercase() {
             true => format!("_{}", letter.to_ascii_lowercase()),
@@ -315,7 +320,8 @@ fn each_error_kind_has_an_exception_in_python() {
         assert_eq!(word(arm.trim().trim_start_matches("Self::")), *kind);
     }
     let missing = kinds.iter().filter(|kind| !raised.contains(&format!("class {kind}(")));
-    // A busy lock raises `Timeout`, as in filelock. What should never happen is no kind of its own.
+    // A busy lock raises `Timeout`, as in filelock. Internal errors should never happen, so they
+    // have no class of their own.
     assert_eq!(missing.collect::<Vec<_>>(), [&"Busy", &"Internal"]);
 }
 

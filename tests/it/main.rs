@@ -1,4 +1,5 @@
-//! The library, from outside. One program: each would link every cloud's client.
+//! The library's integration tests. They share one binary, because separate binaries would each
+//! link every cloud's client.
 
 #![cfg_attr(
     windows,

@@ -1,4 +1,4 @@
-//! One lock in a world whose clock only the test moves.
+//! Helpers for testing a single lock with a manual clock.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(crate) fn new_world() -> World<ManualClock> {
     World::manual().ignoring(".leaselock")
 }
 
-/// The lock in a new process. The store-clock rule is off here, and has its own tests.
+/// Returns the lock as seen from a new process. `store_clock` is off, because it has its own tests.
 pub(crate) async fn new_lock(world: &World<ManualClock>) -> Lock {
     world.process().await.lock("x").ttl(TTL).store_clock(false)
 }

@@ -1,5 +1,5 @@
-//! Connects each process to the bucket, lets the test choose the fate of its requests, and keeps
-//! track of what the bucket has applied.
+//! A simulated network between the processes and the bucket. It lets a test choose the fate of each
+//! request, and logs what the bucket applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,10 +22,10 @@ pub(crate) enum Object {
     Scratch,
 }
 
-/// Decides on a request of a process.
+/// Chooses a request's fate, given its process, verb and object.
 type Decide = Box<dyn FnMut(usize, Verb, Object) -> Fate + Send>;
 
-/// The connections of processes, which are numbered from 0 in the order of their start.
+/// The processes' connections. Processes are numbered from 0, in the order they start.
 pub(crate) struct Network {
     world: World,
     state: Arc<Mutex<State>>,
@@ -36,15 +36,15 @@ struct State {
     processes: usize,
     dead: BTreeSet<usize>,
     created_again: usize,
-    /// The writes that were applied, with their processes.
+    /// Every applied write, with the process that sent it.
     writes: Vec<(usize, Object, Bytes)>,
-    /// Every object that was ever written, and whether it exists now.
+    /// Every object that was ever written, and whether it still exists.
     objects: BTreeMap<Path, bool>,
     decide: Option<Decide>,
 }
 
 impl Network {
-    /// Also rounds the dates of the bucket to whole seconds, as HTTP does.
+    /// Creates the network, and rounds the bucket's dates to whole seconds, as HTTP does.
     pub(crate) fn new(world: &World) -> Self {
         world.bucket.configure(|profile| profile.dates = Some(Dates::WHOLE_SECONDS));
         Self { world: world.clone(), state: Arc::default() }
@@ -54,7 +54,7 @@ impl Network {
         self.builder().open().await.expect("opens")
     }
 
-    /// A process whose wall clock is this many `seconds` ahead.
+    /// Returns a process whose wall clock is `seconds` ahead.
     pub(crate) async fn process_ahead(&self, seconds: i64) -> Store {
         let clock = HookedClock::skewed(&self.world.clock, seconds);
         self.builder().clock(Arc::new(clock)).open().await.expect("opens")
@@ -76,7 +76,7 @@ impl Network {
         self.world.builder_on(&connection)
     }
 
-    /// Lets `fate` decide on each later request, by the number of its process and what it asks for.
+    /// Calls `fate` for every later request, with its process number, verb and object.
     pub(crate) fn on_request(
         &self,
         fate: impl FnMut(usize, Verb, Object) -> Fate + Send + 'static,
@@ -84,7 +84,7 @@ impl Network {
         self.state().decide = Some(Box::new(fate));
     }
 
-    /// From now on, no request of this process arrives.
+    /// Drops all further requests from `process`.
     pub(crate) fn kill(&self, process: usize) {
         self.state().dead.insert(process);
     }
@@ -93,7 +93,8 @@ impl Network {
         self.world.bucket.stamp_by(&HookedClock::skewed(&self.world.clock, seconds));
     }
 
-    /// The process of each write of such an object that was applied and contains `text`.
+    /// Returns the sending process of each applied write that went to this kind of `object` and
+    /// contained `text`.
     pub(crate) fn writers(&self, object: Object, text: &str) -> Vec<usize> {
         let mut writers = Vec::new();
         for (process, written, body) in &self.state().writes {
@@ -104,7 +105,7 @@ impl Network {
         writers
     }
 
-    /// How often a copy of a request has created a deleted object again.
+    /// Returns how many times a duplicated request has recreated a deleted object.
     pub(crate) fn created_again(&self) -> usize {
         self.state().created_again
     }

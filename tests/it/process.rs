@@ -1,4 +1,5 @@
-//! Processes whose requests a test counts and fails, both one by one and all together.
+//! Simulated processes whose requests a test can count and fail, either per process or all
+//! together.
 
 use std::time::Duration;
 
@@ -9,12 +10,12 @@ use leaselock_test_support::world::World;
 
 pub(crate) struct Process {
     pub(crate) store: Store,
-    /// The requests of this process alone.
+    /// Carries only this process's requests.
     pub(crate) connection: Bucket,
 }
 
 impl Process {
-    /// A process whose requests also pass through the world's shared connection.
+    /// Returns a process whose requests also pass through the world's shared connection.
     pub(crate) async fn new(world: &World) -> Self {
         Self::with(world, |builder| builder).await
     }
@@ -23,7 +24,8 @@ impl Process {
         world: &World,
         options: impl Fn(StoreBuilder) -> StoreBuilder,
     ) -> Self {
-        // Each process reads the store's time from an object. Real stores send it with each response.
+        // Ignore the object from which each process reads the store's time. Real stores send their
+        // time with every response.
         let connection = Bucket::new(world.bucket.as_store()).ignoring(".leaselock/time");
         let store = options(world.builder_on(&connection)).open().await.expect("opens");
         Self { store, connection }
@@ -33,14 +35,14 @@ impl Process {
         join_all((0..count).map(|_| Self::new(world))).await
     }
 
-    /// From now on, the store sees no change from this process.
+    /// Simulates a crash by failing all further writes and deletes from this process.
     pub(crate) fn crash(&self) {
         self.connection.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
         self.connection.deny_deletes();
     }
 }
 
-/// Releases the lock, which must succeed within a second.
+/// Releases the lock, and asserts that this succeeds within a second.
 pub(crate) async fn release(world: &World, guard: LockGuard) {
     let outcome = world.clock.within(Duration::from_secs(1), guard.release()).await;
     assert_eq!(outcome.expect("releases"), ReleaseOutcome::Released);

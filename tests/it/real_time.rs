@@ -1,4 +1,4 @@
-//! Stores on a bucket that fails on command, for tests that wait in real time.
+//! Helpers for tests that wait in real time, on a bucket that can inject faults.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use leaselock_test_support::clock::eventually_async;
 
 pub(crate) const LONG: Duration = Duration::from_secs(20);
 
-/// Uses the host's own clock, because a manual one hides tasks that never sleep.
+/// Returns a builder that uses the system clock, because a manual clock hides tasks that never
+/// sleep.
 pub(crate) fn on(objects: &Bucket) -> StoreBuilder {
     Store::from_object_store(objects.as_store()).check_preconditions(false)
 }

@@ -1,4 +1,5 @@
-//! Work that fails, with an error that tests can tell from those of the library.
+//! Helpers for work that fails, with an error type that tests can distinguish from the library's
+//! errors.
 
 use std::fmt::Debug;
 
@@ -16,12 +17,12 @@ impl From<Error> for CallError {
     }
 }
 
-/// What work returns that has failed with `text`.
+/// Returns the result of work that failed with `text`.
 pub(crate) fn failed<T>(text: &str) -> Result<T, CallError> {
     Err(CallError::Work(text.to_owned()))
 }
 
-/// The text with which the work of a call has failed. Any other end of the call fails the test.
+/// Returns the text that the call's work failed with. Panics if the call ended in any other way.
 #[track_caller]
 pub(crate) fn failure_of<T: Debug>(result: Result<T, CallError>) -> String {
     match result.expect_err("the work fails") {

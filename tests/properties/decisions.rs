@@ -1,7 +1,8 @@
-//! What the protocol decides, for any record and any evidence.
+//! Properties of the protocol's decisions that must hold for any record and any evidence.
 //!
-//! Each property draws a random record, makes one decision, and checks both what has changed and
-//! that nothing else has. The unit tests in `protocol/lock.rs` show the same rules by example.
+//! Each property generates a random record, makes one decision, and checks that the expected fields
+//! changed and nothing else did. The unit tests in `protocol/lock.rs` show the same rules by
+//! example.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,13 +51,13 @@ fn payload() -> impl Strategy<Value = Payload> {
         .prop_map(|value| Payload::from_json_str(&value.to_string()).expect("is small"))
 }
 
-/// A record, what a contender knows about it, and what it wants.
+/// Generates a record, a contender's knowledge of it, and the contender's acquire parameters.
 fn contended_record() -> impl Strategy<Value = (Record, Knowledge, AcquireParams)> {
     let current = prop_oneof![3 => held_record(), 1 => record()];
     current.prop_flat_map(|current| (Just(current.clone()), knowledge(&current), params()))
 }
 
-/// A holder's view of its entry, which is current or outdated.
+/// Generates a holder's view of its own entry, which may be out of date.
 fn own_entry(current: &Record) -> impl Strategy<Value = OwnEntry> + use<> {
     let truth = current.holders.first().map(|entry| (entry.id, entry.renewals));
     (any::<bool>(), holder_id(), 0..3_u64, any::<bool>()).prop_map(
@@ -144,12 +145,12 @@ proptest! {
         let AcquireDecision::BusyUntil(end) = decide(&knowledge) else { return Ok(()) };
         let left = end.since(knowledge.now.boot);
         prop_assert!(!left.is_zero(), "a wait of zero would poll without pause");
-        // From now on the contender has read the entry.
+        // The contender has now seen the entry, even if it hadn't before.
         let knowledge = Knowledge { seen: Some(knowledge.seen.unwrap_or_default()), ..knowledge };
         let nanosecond = Duration::from_nanos(1);
         let before = decide(&knowledge.after(left - nanosecond));
         let AcquireDecision::BusyUntil(until) = before else { panic!("too early") };
-        // The wall clock has microseconds only.
+        // The wall clock only has microsecond resolution.
         prop_assert!(until >= end && until.since(end) < Duration::from_micros(1));
         let then = decide(&knowledge.after(left));
         let takes_over = matches!(then, AcquireDecision::Write { takeover: Some(_), .. });
@@ -179,7 +180,7 @@ proptest! {
                 expected.holders[0].renews_at = next_in.map(|by| now.plus(by));
                 expected.holders[0].expires_at = now.plus(entry.ttl);
                 expected.holders[0].ticket = if leaves_ticket { None } else { entry.ticket.clone() };
-                // Now and then a renewal clears `wanted_since`, because the waiter may have died.
+                // Renewals periodically clear `wanted_since`, in case the waiter has died.
                 if renewed.renewals % 360 == 0 {
                     expected.wanted_since = None;
                 }
@@ -199,7 +200,7 @@ proptest! {
             Ok(written) => {
                 check_rest_unchanged(&current, &written)?;
                 check_history(&current, &written, &EndReason::Released, now)?;
-                // It can neither be renewed nor released again.
+                // A released entry can't be renewed or released again.
                 let lost = Err(EntryLost::Released);
                 prop_assert_eq!(&renew(&written, own, Renewal::default(), now), &lost);
                 prop_assert_eq!(&release(&written, own, None, now), &lost);
@@ -250,7 +251,7 @@ fn free() -> Record {
     Record::free(Kind::Lock, 1, FencingToken::new(1).expect("is in range"))
 }
 
-/// Checks that `written` has the contender as its holder.
+/// Checks that the contender is the holder in `written`.
 fn check_acquired(
     current: &Record,
     knowledge: &Knowledge,
@@ -265,7 +266,7 @@ fn check_acquired(
     let mut without_holder = written.clone();
     without_holder.holders.clear();
     check_history(current, &without_holder, &EndReason::Expired, knowledge.now.wall)?;
-    // Fields of newer versions stay.
+    // Fields added by newer versions must be preserved.
     let (before, after) = (to_json(current), to_json(written));
     for (key, value) in before.as_object().expect("is an object") {
         if key.starts_with('x') || key == "wanted_since" {
@@ -305,7 +306,7 @@ fn check_rest_unchanged(current: &Record, written: &Record) -> Result<(), TestCa
     Ok(())
 }
 
-/// Checks that the holder's entry has become the last hold in the history.
+/// Checks that the holder's entry has moved to the end of the history.
 fn check_history(
     current: &Record,
     written: &Record,
@@ -324,7 +325,8 @@ fn check_history(
         without_note.note = None;
         prop_assert_eq!(&*last.owner, &without_note);
         if before.len() == 16 {
-            // The oldest hold goes that is not the last one used, failure or success.
+            // A full history drops its oldest hold, but always keeps the latest hold that was
+            // actually used, the latest failure and the latest success.
             let ends: Vec<_> = before.iter().map(|hold| &hold.ended).chain([ended]).collect();
             let is_last = |place: usize, is_alike: &dyn Fn(&EndReason) -> bool| {
                 ends.iter().rposition(|ended| is_alike(ended)) == Some(place)
@@ -341,7 +343,7 @@ fn check_history(
     Ok(())
 }
 
-/// Checks that the written record can be read again.
+/// Checks that `written` survives an encode/decode round trip.
 fn check_readable(written: &Record) -> Result<(), TestCaseError> {
     let bytes = written.encode().expect("is small");
     prop_assert!(bytes.len() <= 1_048_576);
@@ -350,7 +352,8 @@ fn check_readable(written: &Record) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Checks that `lost` is true of the record: the entry has ended, or a clone has renewed it.
+/// Checks that the record supports the loss reason `lost`: either the entry has ended, or a clone
+/// of the holder has renewed it.
 fn check_reason(current: &Record, own: OwnEntry, lost: &EntryLost) -> Result<(), TestCaseError> {
     let entry = current.entry(own.id);
     match lost {
@@ -380,8 +383,8 @@ fn check_reason(current: &Record, own: OwnEntry, lost: &EntryLost) -> Result<(),
     Ok(())
 }
 
-/// No record can carry the successor of the last token, and the library does not write one. A
-/// contender that finds the last token fails. It never gets a token that was issued before.
+/// The last token's successor doesn't fit in a record, and the library refuses to write it. A
+/// contender that finds the last token therefore fails, and never gets a previously issued token.
 #[test]
 fn lock_with_the_last_token_cannot_be_acquired() {
     let token = FencingToken::LAST;
@@ -415,7 +418,7 @@ fn lock_with_the_last_token_cannot_be_acquired() {
     assert_eq!(error.path, "token");
 }
 
-/// The random cases above reach every kind of decision.
+/// Checks that the random cases above cover every kind of decision.
 #[test]
 #[ignore = "slow"]
 fn every_kind_of_decision_is_taken() {

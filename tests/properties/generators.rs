@@ -1,4 +1,4 @@
-//! Random records as a store may have them, and what contenders may know about them.
+//! Strategies that generate stored records, and what a contender might know about them.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use proto::record::Record;
 use proto::types::holder::Nonce;
 use serde_json::{Map, Value};
 
-/// The largest generated token. A record can still carry its successors and the tokens reserved
-/// after it.
+/// The largest token we generate. It leaves enough headroom for its successors and for the tokens
+/// reserved after it.
 pub(crate) const LARGEST_TOKEN: u64 = (1 << 52) - 200_001;
 pub(crate) const YEAR_10000: i64 = 253_402_300_800_000_000;
 
-/// Any JSON value that a future version may add. Names of unknown fields begin with `x`, which no
-/// known field does.
+/// Generates any JSON value that a future version might add. Our unknown fields have names starting
+/// with `x`, so they can't collide with a known field.
 pub(crate) fn json() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -43,7 +43,7 @@ fn unknown() -> impl Strategy<Value = Map<String, Value>> {
     btree_map("x\\PC{0,3}", json(), 0..2).prop_map(|map| map.into_iter().collect())
 }
 
-/// Microseconds since 1970, in the years that a record can express.
+/// Generates microseconds since 1970, within the range of years that a record can represent.
 pub(crate) fn micros() -> impl Strategy<Value = i64> {
     const YEAR_0: i64 = -62_167_219_200_000_000;
     prop_oneof![
@@ -62,7 +62,7 @@ fn time() -> impl Strategy<Value = Value> {
 }
 
 pub(crate) fn holder_id() -> impl Strategy<Value = HolderId> {
-    // Few ids, so that a contender is sometimes the holder.
+    // Favour a small set of ids, so that the contender is sometimes already the holder.
     prop_oneof![3 => 0..4_u128, 1 => any::<u128>()].prop_map(HolderId::from_random)
 }
 
@@ -113,7 +113,7 @@ fn insert_some(map: &mut Map<String, Value>, key: &str, value: Option<impl Into<
     }
 }
 
-/// A count below the maximum, because no lease is renewed 2^64 times.
+/// Generates a renewal count below the maximum, since no lease is ever renewed 2^64 times.
 fn renewals() -> impl Strategy<Value = u64> {
     prop_oneof![4 => 0..5_u64, 1 => 0..u64::MAX - 1]
 }
@@ -182,18 +182,19 @@ prop_compose! {
     }
 }
 
-/// The JSON of a valid record, as the library writes it. It is boxed, like its parts, because the
-/// whole strategy would fill a test's stack.
+/// Generates the JSON of a valid record, as the library would write it.
+///
+/// This strategy and its parts are boxed, because unboxed it would overflow the test's stack.
 pub(crate) fn document() -> BoxedStrategy<Value> {
     any_document().boxed()
 }
 
-/// A valid record.
+/// Generates a valid record.
 pub(crate) fn record() -> impl Strategy<Value = Record> {
     document().prop_map(|document| decode(&document))
 }
 
-/// A record with a holder.
+/// Generates a record that has a holder.
 pub(crate) fn held_record() -> impl Strategy<Value = Record> {
     record().prop_filter("is held", |record| !record.holders.is_empty())
 }
@@ -202,22 +203,22 @@ pub(crate) fn decode(document: &Value) -> Record {
     Record::decode(document.to_string().as_bytes()).expect("is valid")
 }
 
-/// The record's JSON.
+/// Encodes the record and parses the result as JSON.
 pub(crate) fn to_json(record: &Record) -> Value {
     serde_json::from_slice(&record.encode().expect("is small")).expect("is JSON")
 }
 
-/// What a contender knows besides the record.
+/// What a contender knows in addition to the record itself.
 #[derive(Clone, Debug)]
 pub(crate) struct Knowledge {
     pub now: ClockReading,
-    /// How long ago the contender first read the record in its current version.
+    /// How long ago the contender first read the record's current version.
     pub seen: Option<Duration>,
     pub store: Option<StoreTime>,
 }
 
 impl Knowledge {
-    /// The same knowledge after `passed` on both clocks.
+    /// Returns this knowledge with both clocks advanced by `passed`.
     pub(crate) fn after(&self, passed: Duration) -> Self {
         let now =
             ClockReading { boot: self.now.boot.plus(passed), wall: self.now.wall.plus(passed) };
@@ -241,7 +242,8 @@ impl Knowledge {
     }
 }
 
-/// Durations around the time that a contender watches a lease with this TTL.
+/// Generates durations around the time that a contender must watch a lease with this TTL before a
+/// takeover.
 fn around(ttl: Duration) -> impl Strategy<Value = Duration> {
     let wait = (ttl * 102 / 100 + Duration::from_millis(50)).as_nanos() as i64;
     prop_oneof![
@@ -267,7 +269,7 @@ prop_compose! {
     }
 }
 
-/// What a contender may know about this record.
+/// Generates what a contender might know about `record`.
 pub(crate) fn knowledge(record: &Record) -> impl Strategy<Value = Knowledge> + use<> {
     let entry = record.holders.first();
     let ttl = entry.map_or(Duration::from_secs(30), |entry| entry.ttl);
@@ -278,7 +280,7 @@ pub(crate) fn knowledge(record: &Record) -> impl Strategy<Value = Knowledge> + u
     })
 }
 
-/// The current time, often close to the end of the lease in the record.
+/// Generates the current time, often close to `end`, the expiry time of the record's lease.
 fn now(end: Option<WallTime>) -> impl Strategy<Value = ClockReading> {
     let end = end.map_or(0, WallTime::micros);
     let wall = prop_oneof![
@@ -292,7 +294,7 @@ fn now(end: Option<WallTime>) -> impl Strategy<Value = ClockReading> {
     })
 }
 
-/// An owner without a host and a process id.
+/// Returns an owner that has no host or process id.
 pub(crate) fn owner_with(label: String, note: Option<String>) -> Owner {
     let mut owner = Owner::default();
     owner.label = label;

@@ -1,6 +1,7 @@
-//! Properties that must hold for every record, all evidence and every pair of clocks.
+//! Properties that must hold for any record, any evidence and any pair of clocks.
 //!
-//! proptest stores failing cases in `*.regressions` beside the property's file, and tries them first.
+//! proptest saves failing cases in a `*.regressions` file next to the property's source file, and
+//! replays them first.
 
 #[allow(dead_code, unreachable_pub, reason = "the fuzz targets' own library")]
 #[path = "../../verify/fuzz/src/lib.rs"]
@@ -15,7 +16,7 @@ mod timing;
 
 use proptest::test_runner::{Config, FileFailurePersistence};
 
-/// Runs `cases` random cases, which are new in each run.
+/// Returns a config that runs `cases` random cases, freshly generated on each run.
 fn cases(cases: u32) -> Config {
     let beside = FileFailurePersistence::WithSource("regressions");
     Config { cases, failure_persistence: Some(Box::new(beside)), ..Config::default() }

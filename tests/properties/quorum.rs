@@ -1,10 +1,11 @@
-//! Thousands of random runs of contenders over several stores, with the library's own decisions.
-//! The runs have pre-votes at some members, proposals of equal tokens, votes that are late or
-//! missing, minorities that are undone, crashes, takeovers, and members that join an acquisition
-//! later.
+//! Simulates thousands of random runs of a quorum lock, in which contenders compete across several
+//! stores (the *members*) using the library's real decision functions.
 //!
-//! There is no time: living contenders renew everywhere, and only the entries of crashed ones
-//! expire.
+//! The runs cover pre-votes at only some members, equal token proposals, late or missing votes,
+//! undoing a minority of votes, crashes, takeovers, and members that join an acquisition late.
+//!
+//! Time isn't modelled. Live contenders are assumed to renew at every member, and only the entries
+//! of crashed contenders expire.
 
 use std::time::Duration;
 
@@ -19,36 +20,36 @@ use proto::record::{EndReason, Kind, Record};
 
 const TTL: Duration = Duration::from_secs(30);
 
-/// The part of the protocol that a run omits, to show that the check notices it.
+/// The part of the protocol that a run leaves out, to show that the check catches the omission.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Without {
     Nothing,
-    /// A member votes for a token that it has issued before.
+    /// Lets a member vote for a token that it has already issued.
     NewTokens,
-    /// A minority is enough.
+    /// Lets a minority grant the lock.
     Majority,
-    /// A contender proposes without a pre-vote.
+    /// Lets a contender propose a token without a pre-vote.
     PreVotes,
 }
 
-/// How often each event happened.
+/// How many times each event occurred.
 #[derive(Clone, Debug, Default)]
 struct Events {
     acquired: u64,
-    /// Proposals that another contender had made as well.
+    /// Proposals of a token that another contender had also proposed.
     same_token: u64,
     undone: u64,
     joined: u64,
     joined_ahead: u64,
     taken_over: u64,
     refused: u64,
-    /// Acquisitions that kept their majority with other members than those that had voted.
+    /// Acquisitions that kept their majority only thanks to members that hadn't voted for them.
     moved: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Contender {
-    /// The entry that the contender has, or tries to have, at each member.
+    /// For each member, the entry that the contender has there or is trying to add.
     entries: Vec<Option<HolderId>>,
     floors: Vec<Option<FencingToken>>,
     proposed: Option<FencingToken>,
@@ -97,8 +98,10 @@ impl Model {
         }
     }
 
+    /// Takes one random step.
+    ///
     /// # Errors
-    /// The violated property.
+    /// Returns a description of the violated property.
     fn step(&mut self) -> Result<(), String> {
         let who = self.random.usize(0..self.contenders.len());
         let member = self.random.usize(0..self.members.len());
@@ -184,7 +187,7 @@ impl Model {
         self.write(who, member, *record, id);
     }
 
-    /// Undoes an attempt, or releases what was acquired.
+    /// Undoes the contender's attempt, or releases the lock if the attempt succeeded.
     fn abandon(&mut self, who: usize) {
         for member in 0..self.members.len() {
             let (Some(id), Some(record)) =
@@ -206,12 +209,13 @@ impl Model {
         self.contenders[who] = Contender::new(self.members.len());
     }
 
-    /// An operator breaks one entry.
+    /// Breaks one of the contender's entries, as an operator would.
     fn break_entry(&mut self, who: usize) {
         let acquired = self.contenders[who].acquired.is_some();
         let with_entry: Vec<_> =
             (0..self.members.len()).filter(|member| self.has_entry(who, *member)).collect();
-        // A break while a contender still counts its votes is outside the protocol's guarantees.
+        // The protocol's guarantees don't cover a break while the contender is still counting
+        // votes.
         if !acquired || with_entry.is_empty() {
             return;
         }
@@ -223,7 +227,7 @@ impl Model {
         }
     }
 
-    /// The contender is gone, and its entries expire.
+    /// Crashes the contender, which makes its entries expire.
     fn crash(&mut self, who: usize) {
         let crashed =
             std::mem::replace(&mut self.contenders[who], Contender::new(self.members.len()));
@@ -302,7 +306,8 @@ impl Model {
     }
 }
 
-/// The counter of a new record. Any start is right here, because no record is deleted.
+/// Returns the initial token counter of a new record. Any value works here, because records are
+/// never deleted.
 fn start() -> FencingToken {
     FencingToken::new(100).expect("is small")
 }
@@ -314,7 +319,7 @@ fn now() -> ClockReading {
     }
 }
 
-/// The first violation in `runs` runs, and how often each event happened.
+/// Simulates up to `runs` runs. Returns the first violation, if any, and the total event counts.
 fn explore(runs: u64, without: Without) -> (Option<String>, Events) {
     let mut total = Events::default();
     for seed in 0..runs {
@@ -363,7 +368,8 @@ fn protocol_without_one_of_its_parts_fails() {
     }
 }
 
-/// A pre-vote only gives a proposal a chance. Each member checks the token itself.
+/// A pre-vote only improves a proposal's chances. Safety comes from each member checking the token
+/// itself.
 #[test]
 #[ignore = "slow"]
 fn pre_votes_are_not_needed_for_safety() {

@@ -1,4 +1,4 @@
-//! Records survive a rewrite, and decoding refuses implausible ones.
+//! Checks that records survive being rewritten, and that decoding rejects implausible records.
 
 use proptest::prelude::*;
 use proto::record::{HistoryEntry, Kind, Record, RecordError};
@@ -16,7 +16,7 @@ proptest! {
         let text = document.to_string();
         let record = Record::decode(text.as_bytes()).expect("is valid");
         assert_plausible(&record);
-        // The document also has unknown fields, which must keep their last digit.
+        // The document includes unknown fields, which must be preserved down to the last digit.
         prop_assert_eq!(to_json(&record), document);
         let bytes = record.encode().expect("is small");
         let again = Record::decode(&bytes).expect("reads what it has written");
@@ -85,7 +85,8 @@ proptest! {
             }
             Err(other) => prop_assert!(false, "{}", other),
             Ok(mut record) => {
-                // Every history entry grows, so that the oldest have to go, and only these.
+                // Grow every history entry, so that encoding has to drop the oldest ones. It must
+                // drop no more than necessary.
                 for past in &mut record.history {
                     let mut hold = (**past).clone();
                     hold.reason = Some("z".repeat(1024));
@@ -112,7 +113,7 @@ proptest! {
     }
 }
 
-/// An upper bound of what a history entry adds to its record.
+/// Returns an upper bound on the bytes that a history entry adds to its record.
 fn history_entry_size(hold: &HistoryEntry) -> usize {
     let token = leaselock::FencingToken::LAST;
     let mut record = Record::free(Kind::Lock, 1, token);
@@ -121,7 +122,7 @@ fn history_entry_size(hold: &HistoryEntry) -> usize {
     record.encode().expect("is small").len() - without + 1
 }
 
-/// Corruption of bytes in transfer.
+/// A way to corrupt bytes in transit.
 #[derive(Clone, Debug)]
 enum Corruption {
     Cut(prop::sample::Index),
@@ -169,7 +170,7 @@ impl Corruption {
     }
 }
 
-/// Values at and beyond the limits of fields.
+/// Generates values at and beyond the fields' limits.
 fn extremes() -> impl Strategy<Value = Value> {
     let numbers = prop::sample::select(vec![
         0_u64,

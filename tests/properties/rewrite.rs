@@ -1,5 +1,7 @@
-//! A readable record can be acquired, renewed, released and broken, and the result can be read
-//! again. The test replaces every value of every golden file by extreme ones, one at a time.
+//! Checks that any readable record can be acquired, renewed, released and broken, and that the
+//! result is still readable.
+//!
+//! The inputs are the golden files, with each value in turn replaced by extreme values.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,7 +39,7 @@ const NOW: ClockReading = ClockReading {
     boot: BootTime::new(Duration::from_secs(90)),
     wall: WallTime::from_micros(i64::MAX),
 };
-/// Tokens that a process reserves for hand-offs.
+/// The number of tokens that a process reserves for hand-offs.
 const RESERVE: u64 = 1 << 16;
 
 #[test]
@@ -84,8 +86,8 @@ fn decoded(bytes: &[u8]) -> Option<Record> {
     [Kind::Lock, Kind::Ticket].into_iter().find_map(|kind| Record::decode_of(kind, bytes).ok())
 }
 
-/// Checks that the written record can be read again. Only a newcomer may be refused, if no token is
-/// left for it.
+/// Checks that `written` can be encoded and decoded again. Encoding may fail only when adding a new
+/// holder for which no token is left.
 fn check(current: &Record, written: &Record, what: &str, pointer: &str) {
     match written.encode() {
         Ok(bytes) => {
@@ -108,7 +110,7 @@ fn check(current: &Record, written: &Record, what: &str, pointer: &str) {
     }
 }
 
-/// Extreme values of the same type.
+/// Returns extreme values of the same type as `value`.
 fn extremes(value: &Value) -> Vec<Value> {
     match value {
         Value::Number(_) => {
@@ -151,7 +153,7 @@ fn extremes(value: &Value) -> Vec<Value> {
     }
 }
 
-/// Every record that an operation may write over this one.
+/// Returns every record that an operation might write over `current`, with the operation's name.
 fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
     let wall = NOW.wall;
     let mut written = vec![("remove", remove(current, new_id(), EndReason::Abandoned, wall))];
@@ -196,7 +198,8 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
     written
 }
 
-/// The record after its holders have gone, and waiters with extreme tickets have been admitted.
+/// Returns the record after removing its holders and admitting waiters whose tickets have extreme
+/// values.
 fn result_of_admission(current: &Record) -> Record {
     let owner = owner_with("\u{1}".repeat(128), Some("n".repeat(1024)));
     let ttl = Duration::from_secs(24 * 60 * 60);
@@ -229,8 +232,8 @@ fn payload() -> Payload {
     Payload::from_json_str("[42]").expect("is small")
 }
 
-/// The results for a contender that finds all others alive, and for one that finds them all
-/// expired.
+/// Returns the records written by a contender that finds all other holders alive, and by one that
+/// finds them all expired.
 fn results_of_acquire(current: &Record) -> Vec<(&'static str, Record)> {
     let has_no_queue = matches!(current.kind, Kind::Once | Kind::Ticket);
     let shares = current.kind == Kind::Semaphore;

@@ -1,8 +1,9 @@
-//! No contender takes over while a holder trusts its lease, if the rates of all clocks differ by at
-//! most 13 %. What they show, delays of requests and lost responses do not matter.
+//! Checks that no contender takes over while a holder still trusts its lease, provided that all
+//! clock rates are within 13 % of each other. This must hold regardless of the times that the
+//! clocks show, request delays and lost responses.
 //!
-//! Real time is in nanoseconds, and no process can read it. The holder, the contender and the store
-//! have a clock each.
+//! The holder, the contender and the store each have their own clock. Real time is measured in
+//! nanoseconds, and none of them can read it.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -22,10 +23,10 @@ use super::generators::ttl;
 
 /// The rate of the slowest clock, in millionths of real time.
 const SLOWEST: u64 = 1_000_000;
-/// How much faster the fastest clock may run.
+/// How much faster than `SLOWEST` the fastest clock may run.
 const MARGIN: u64 = 130_000;
 
-/// A clock with a constant rate, in millionths of real time.
+/// A clock that runs at a constant `rate`, given in millionths of real time.
 #[derive(Clone, Copy, Debug)]
 struct LinearClock {
     rate: u64,
@@ -38,23 +39,23 @@ impl LinearClock {
         Duration::from_nanos(self.at_start + passed as u64)
     }
 
-    /// The real time at which the clock first shows `timestamp`.
+    /// Returns the real time at which this clock first shows `timestamp`.
     fn time_of(self, timestamp: Duration) -> u64 {
         let passed = timestamp.as_nanos().saturating_sub(u128::from(self.at_start));
         (passed * 1_000_000).div_ceil(u128::from(self.rate)) as u64
     }
 }
 
-/// A write of the holder; the first one acquires.
+/// One of the holder's writes. The first write acquires the lock.
 #[derive(Clone, Copy, Debug)]
 struct Write {
     sent: u64,
     applied: u64,
-    /// When the holder gets the answer, if at all.
+    /// When the holder receives the response, if it ever does.
     answered: Option<u64>,
 }
 
-/// A read of the contender.
+/// One of the contender's reads.
 #[derive(Clone, Copy, Debug)]
 struct Read {
     /// When the store read the record.
@@ -62,14 +63,14 @@ struct Read {
     received: u64,
 }
 
-/// The clocks by which a store dates its objects and its answers.
+/// The clocks that a store uses to timestamp its objects and its responses.
 #[derive(Clone, Copy, Debug)]
 struct StoreClocks {
     clock: LinearClock,
-    /// How far the clock of the answers is ahead of the clock of the objects.
+    /// How far the response clock is ahead of the object clock.
     offset: i64,
     resolution: u64,
-    /// The margin that the contender adds for the resolution and the offset.
+    /// The margin that the contender adds to cover `resolution` and `offset`.
     margin: Duration,
 }
 
@@ -85,7 +86,7 @@ impl StoreClocks {
 struct Scenario {
     ttl: Duration,
     holder: LinearClock,
-    /// When the holder's wall clock is set, and by how many seconds.
+    /// When the holder's wall clock jumps, and by how many seconds.
     jump: (u64, i64),
     contender: LinearClock,
     store: Option<StoreClocks>,
@@ -103,7 +104,8 @@ impl Scenario {
         }
     }
 
-    /// How long the holder still trusts its lease at `real`. Zero if the lease has expired before.
+    /// Returns how much longer the holder trusts its lease at time `real`, or zero if the lease has
+    /// already expired.
     fn trusted_for(&self, real: u64) -> Duration {
         let left = |sent, now| remaining(self.ttl, self.holder_at(sent), self.holder_at(now));
         let mut sent = self.writes[0].sent;
@@ -119,15 +121,16 @@ impl Scenario {
         left(sent, real)
     }
 
-    /// The number of the write that is in the record at `real`.
+    /// Returns the index of the last write that was applied by time `real`.
     fn last_applied(&self, real: u64) -> Option<usize> {
         self.writes.iter().rposition(|write| write.applied <= real)
     }
 
-    /// Runs the scenario, and returns the rule by which the contender took over, if it did.
+    /// Runs the scenario. If the contender took over, returns the expiry rule that it used.
     ///
     /// # Errors
-    /// The contender took over while the holder still trusted its lease for this time.
+    /// Fails if the contender took over while the holder still trusted its lease. The error is the
+    /// time that the holder had left.
     fn run(&self, record: &Record) -> Result<Option<ExpiryRule>, Duration> {
         let mut record = record.clone();
         let mut observations = Observations::default();
@@ -139,14 +142,14 @@ impl Scenario {
             let store = self.store.map(|clocks| StoreTime {
                 at_least: clocks.date(read.at_store, clocks.offset),
                 at: received,
-                // The worst case: this clock agrees with any age.
+                // Assume the worst case, in which the contender's wall clock confirms any age.
                 wall: WallTime::from_micros(i64::MAX),
                 last_modified: clocks.date(self.writes[number].applied, 0),
                 margin: clocks.margin,
             });
             let mut real = read.received;
-            // The contender writes as soon as it may, without another read. The store refuses that
-            // write if a write of the holder was applied meanwhile.
+            // The contender writes as early as it's allowed to, without reading again. The store
+            // rejects that write if it has applied one of the holder's writes in the meantime.
             let rule = loop {
                 let boot = BootTime::new(self.contender.timestamp_at(real));
                 let now = ClockReading { boot, wall: WallTime::from_micros(0) };
@@ -178,7 +181,7 @@ fn linear_clock() -> impl Strategy<Value = LinearClock> {
     (rate, at_start).prop_map(|(rate, at_start)| LinearClock { rate, at_start })
 }
 
-/// A store with separate clocks for answers and objects, or with one clock for both.
+/// Generates a store with either separate clocks for responses and objects, or one clock for both.
 fn store_clocks() -> impl Strategy<Value = StoreClocks> {
     let second = 1_000_000_000_i64;
     let http = (linear_clock(), -3 * second..=3 * second).prop_map(|(clock, offset)| StoreClocks {
@@ -193,7 +196,7 @@ fn store_clocks() -> impl Strategy<Value = StoreClocks> {
     prop_oneof![http, own]
 }
 
-/// A delay that is often zero, and rarely longer than the lease.
+/// Generates a delay that is often zero, and occasionally longer than the lease.
 fn delay(ttl: u64) -> impl Strategy<Value = u64> {
     prop_oneof![3 => Just(0), 2 => 0..ttl / 10, 1 => 0..ttl * 3 / 2]
 }
@@ -207,8 +210,8 @@ fn writes(ttl: u64) -> impl Strategy<Value = Vec<Write>> {
             .map(|(pause, there, back, is_answered)| {
                 let sent = real + pause;
                 let applied = sent + there;
-                // The holder sends one write at a time. The next one comes after the answer or the
-                // failure.
+                // The holder has one write in flight at a time, so the next write waits for this
+                // one to succeed or fail.
                 real = applied + back;
                 Write { sent, applied, answered: is_answered.then_some(real) }
             })
@@ -249,7 +252,7 @@ fn scenario() -> impl Strategy<Value = Scenario> {
     })
 }
 
-/// A record with a holder of this TTL.
+/// Returns a record whose holder has the given TTL.
 fn record(ttl: Duration) -> Record {
     let held = include_str!("../it/format/golden/held.json");
     let mut record = Record::decode(held.as_bytes()).expect("is a record");
@@ -284,8 +287,8 @@ fn takeover_comes_after_the_holder_stops_trusting_its_lease() {
     );
 }
 
-/// The worst case: the holder has the slowest clock, all others have the fastest, and requests take
-/// no time.
+/// Runs the worst case: the holder has the slowest clock, all other clocks are the fastest, and
+/// requests take no time.
 fn worst_case(faster: u64, store: Option<StoreClocks>) -> Result<Option<ExpiryRule>, Duration> {
     let at_start = 1_000_000_000_000_000;
     let fast = LinearClock { rate: SLOWEST + faster, at_start };
@@ -315,7 +318,7 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
         let trusted_for = worst_case(140_000, store).expect_err("14 % are not");
         assert!(trusted_for < holder_validity(Duration::from_secs(3600)) / 50, "{trusted_for:?}");
     }
-    // This is what the margin of four seconds is for.
+    // The next case is the reason for the four-second margin.
     let second = 1_000_000_000;
     let shifted = StoreClocks { offset: 3 * second, resolution: 1_000_000_000, ..clocks };
     let sloppy = StoreClocks { margin: Duration::ZERO, ..shifted };
@@ -353,7 +356,7 @@ fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
     assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");
     assert!(now.at_most >= stamp.plus(passed.mul_f64(1.02 / 0.9)), "{now:?}");
     assert_eq!(probe.extrapolate_to(at.plus(kept)), None);
-    // Another thread may have read the clock before the probe. The bounds do not hold for that
-    // timestamp.
+    // Another thread may have read the clock before the probe did. The bounds aren't valid for that
+    // earlier timestamp, so they must stay unchanged.
     assert_eq!(now.extrapolate_to(at), Some(now));
 }

@@ -1,4 +1,4 @@
-//! How soon a waiter learns that its turn has come, and what it pays for that.
+//! Measures how quickly a waiter notices that it's its turn, and what the polling costs.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::{cloud, mean};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// docs/internals/performance.md reports a mean of 0.34 s. The longest gap is one pause between two
-/// polls, and the requests of the hand-off.
+/// docs/internals/performance.md reports a mean gap of 0.34 s. The longest gap is one poll interval
+/// plus the requests of the hand-off.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn waiter_on_another_host_has_the_lock_soon_after_a_long_hold() {
@@ -32,8 +32,8 @@ async fn waiter_on_another_host_has_the_lock_soon_after_a_long_hold() {
     assert!(gaps.iter().all(|gap| *gap <= ms(750)), "{gaps:?}");
 }
 
-/// The write of the result and a read take 85 ms, and the bound leaves half as much again for the
-/// pause between two polls.
+/// Writing the result and reading it take 85 ms together. The bound adds half as much again for the
+/// poll interval.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn duplicate_of_once_has_the_result_soon_after_the_work() {
@@ -66,9 +66,9 @@ async fn duplicate_of_once_has_the_result_soon_after_the_work() {
     assert!(mean(&delays) <= ms(130), "{delays:?}");
 }
 
-/// Holders in a crowd release by deleting their tickets, which only a listing shows. On S3 Standard,
-/// a thousand reads cost $0.0004, and as many writes or listings $0.005. docs/operate/cost.md
-/// promises this price.
+/// Holders in a crowd release by deleting their tickets, so the waiter has to list the queue to
+/// notice. On S3 Standard, a thousand reads cost $0.0004, and a thousand writes or listings cost
+/// $0.005. The bound is about twice the first waiter's price in docs/operate/cost.md.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn first_waiter_behind_16_permits_costs_under_10_dollars_for_1000_hours() {
@@ -82,9 +82,9 @@ async fn first_waiter_behind_16_permits_costs_under_10_dollars_for_1000_hours() 
     let acquiring = try_join_all(holders.iter().map(ask));
     let mut guards = world.clock.within(5 * SECOND, acquiring).await.expect("no panic");
 
-    // A cloud tells its time in every response, so the probes for it are not counted.
+    // Don't count time probes, because a real cloud includes its time in every response.
     let connection = Bucket::new(world.bucket.as_store()).ignoring(".leaselock/time");
-    // Its pauses are shorter at first.
+    // The waiter polls more often at first, so skip that phase before measuring.
     let waiter = world.process_on(&connection).await;
     let mut waiting = ask(&waiter);
     world.clock.pass(120 * SECOND).await;
@@ -100,7 +100,7 @@ async fn first_waiter_behind_16_permits_costs_under_10_dollars_for_1000_hours() 
     assert!(price <= 10.0, "${price:.2}: {counts:?}");
     assert!(counts.lists >= 150 && counts.updates >= 50, "it lists and renews: {counts:?}");
 
-    // Each release comes after a long standstill, and at another moment between two polls.
+    // Release each time after a long idle period, and at a different point in the poll interval.
     let mut gaps = Vec::new();
     for round in 0..12 {
         let leaving = guards.iter().position(|guard| guard.watch().is_under_ticket());

@@ -1,4 +1,5 @@
-//! A store that has grown, because every payment and item leaves a key.
+//! Measures operations on a store that has grown large, as every payment and item leaves a key
+//! behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::cloud;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A page of 1,000 names takes 100 ms.
+/// Returns a world in which listing a page of 1,000 names takes 100 ms.
 fn new_world() -> World {
     let world = cloud().ignoring(".leaselock/time");
     world.bucket.configure(|profile| profile.page_size = Some(1000));
@@ -26,7 +27,7 @@ fn new_world() -> World {
     world
 }
 
-/// Makes one payment, and writes copies of its record to `objects` until there are `count`.
+/// Makes one payment, then copies its record into `objects` until there are `count` records.
 async fn add_payments(world: &World, objects: &dyn ObjectStore, count: u32) {
     let once = world.process().await.once("pay/0").retention(DAY);
     drop(once.run(async |_| Ok::<_, Error>(1)).await.expect("pays"));
@@ -47,7 +48,7 @@ async fn requests_and_time_of_status(world: &World, store: &Store) -> (u64, Dura
     (world.bucket.counts().total(), took)
 }
 
-/// To list all keys would take 1,000 requests and 100 s.
+/// Listing all the keys would take 1,000 requests and 100 s.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn status_costs_the_same_beside_a_million_keys() {
@@ -67,7 +68,8 @@ async fn status_costs_the_same_beside_a_million_keys() {
     assert!(requests == in_small_store && requests <= 34 && took < ms(1000));
 }
 
-/// A key takes a read and a delete. With 16 at a time, a million would take 89 minutes.
+/// Each key needs a read and a delete. At a concurrency of 16, a million keys would take 89
+/// minutes.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn prune_deletes_a_million_keys_within_half_an_hour() {
@@ -76,7 +78,7 @@ async fn prune_deletes_a_million_keys_within_half_an_hour() {
     add_payments(&world, &world.bucket, KEYS).await;
     world.clock.pass(40 * DAY).await;
     let builder = world.builder().conditional_delete(Arc::new(world.bucket.clone()));
-    // This is the default on most hosts.
+    // 128 is the default on most hosts.
     let store = builder.max_requests(128).open().await.expect("opens");
 
     let (report, took) = world.clock.timed(store.prune("pay/", &PruneOptions::new())).await;

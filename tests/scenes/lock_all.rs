@@ -1,4 +1,4 @@
-//! How long it takes to acquire many names at once.
+//! Measures how long it takes to acquire many names at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,13 +17,14 @@ fn names(numbers: impl IntoIterator<Item = u64>) -> Vec<String> {
     numbers.into_iter().map(|number| format!("accounts/{number:03}")).collect()
 }
 
-/// One name takes 85 ms. The bound allows seven such rounds, where one name after the other would
-/// need a hundred.
+/// Acquiring one name takes 85 ms. The bound allows seven such rounds, whereas acquiring the names
+/// sequentially would need a hundred.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn lock_all_takes_a_hundred_free_names_in_a_few_round_trips() {
     let world = cloud();
-    // This store's responses have no dates, so the first token of a new name would cost extra requests.
+    // Use each name once first. This store's responses have no dates, so choosing a new name's
+    // first token would cost extra requests.
     let other = world.process().await.lock_all(names(0..100));
     let used = other.acquire().await.expect("acquires");
     used.release().await.expect("releases");
@@ -38,7 +39,8 @@ async fn lock_all_takes_a_hundred_free_names_in_a_few_round_trips() {
     assert_eq!((guard.guards().len(), world.bucket.counts().total()), (100, 200));
 }
 
-/// Lets one process for each of these `sets` lock it ten times for 0.1 s. Returns their waits.
+/// Starts one process per set in `sets`, which locks its set ten times for 0.1 s each. Returns all
+/// the wait times.
 async fn keep_locking(sets: Vec<Vec<String>>) -> Vec<Duration> {
     let world = cloud();
     let checkers: BTreeMap<_, _> =
@@ -70,7 +72,7 @@ async fn keep_locking(sets: Vec<Vec<String>>) -> Vec<Duration> {
     waits
 }
 
-/// The mean wait was 2.0 s when this was written, and the bound is a quarter more.
+/// The mean wait was 2.0 s when this test was written. The bound is a quarter higher.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn four_processes_that_keep_locking_the_same_twenty_names_wait_briefly() {
@@ -80,7 +82,8 @@ async fn four_processes_that_keep_locking_the_same_twenty_names_wait_briefly() {
     assert!(mean(&waits) <= ms(2500), "{waits:?}");
 }
 
-/// Each begins with a name of its own, so they meet in the middle of their windows.
+/// Each process starts with a name that no other uses, so the processes collide in the middle of a
+/// window (a group of names that `lock_all` tries concurrently).
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn processes_that_keep_locking_overlapping_names_do_not_deadlock() {

@@ -1,11 +1,15 @@
-//! Large scenes in virtual time, each of which prints a figure of speed or cost and asserts its bound.
-//! `./test long` runs them, and `cargo test --test scenes -- --include-ignored --nocapture` shows
-//! the figures.
+//! Large scenarios ("scenes") in virtual time. Each measures speed or cost, prints the figure, and
+//! asserts a bound on it.
 //!
-//! A bound follows from what the store allows, from a figure in the documents, or from what the
-//! library achieved when the scene was written. Each scene says which. `benches/` measures similar
-//! scenes at a larger scale, but bounds none of them. The large batches of `each` and the crowd
-//! that checks a store share much with small tests, so they are in `tests/it`, marked `slow`.
+//! `./test long` runs them. To see the figures, run
+//! `cargo test --test scenes -- --include-ignored --nocapture`.
+//!
+//! Each scene says where its bound comes from: what the store allows, a figure in the
+//! documentation, or what the library achieved when the scene was written.
+//!
+//! `benches/` measures similar scenes at a larger scale, but asserts no bounds. The tests for large
+//! `each` batches and for many processes running the store check share a lot of code with small
+//! tests, so they are in `tests/it`, marked `slow`.
 
 mod hand_offs;
 mod large_store;
@@ -18,7 +22,7 @@ use std::time::Duration;
 use leaselock_test_support::clock::VirtualClock;
 use leaselock_test_support::world::{World, one_way_to_a_cloud};
 
-/// A world whose reads take 25 ms, and all other requests 60 ms.
+/// Returns a world in which reads take 25 ms and all other requests take 60 ms.
 fn cloud() -> World {
     let world = World::with_clock(VirtualClock::precise());
     world.bucket.delay_each_way(&world.clock, one_way_to_a_cloud);

@@ -1,4 +1,4 @@
-//! Many calls of `once`, each with a new key.
+//! Measures many calls to `once`, each with a new key.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -13,12 +13,13 @@ use leaselock_test_support::world::World;
 
 use crate::cloud;
 
-/// A cloud tells its time in every response, so the probes for it are free here.
+/// Returns a world in which time probes are free, because a real cloud includes its time in every
+/// response.
 fn new_world() -> World {
     cloud().ignoring(".leaselock/time")
 }
 
-/// Lets one request in a hundred arrive 1 to 5 s late, or go unanswered.
+/// Stalls one request in a hundred: it either arrives 1 to 5 s late or gets no response.
 fn stall_at_random(connection: &Bucket, seed: u64) {
     let seen = AtomicU64::new(0);
     connection.on_request(move |_| {
@@ -31,7 +32,7 @@ fn stall_at_random(connection: &Bucket, seed: u64) {
     });
 }
 
-/// Pays under a new key, and returns how long that took.
+/// Makes a payment under a new key, and returns how long it took.
 async fn pay(world: &World, store: &Store, key: usize) -> Duration {
     let once = store.once(key.to_string());
     let (paid, took) = world.clock.timed(once.run(async |_| Ok::<_, Error>(1))).await;
@@ -39,9 +40,8 @@ async fn pay(world: &World, store: &Store, key: usize) -> Duration {
     took
 }
 
-/// docs/internals/performance.md reports 0.31 s for the 99th percentile. A new process does not know
-/// yet how long its requests usually take, and so sends its copies later. A payment needs three
-/// requests.
+/// docs/internals/performance.md reports a 99th percentile of 0.31 s. A new process hasn't learned
+/// its usual request latency yet, so it hedges later. Each payment needs three requests.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn stalls_hardly_slow_payments_down() {
@@ -68,7 +68,7 @@ async fn stalls_hardly_slow_payments_down() {
     }
 }
 
-/// The ideal is a factor of 2, of which the last, partly filled round may cost a tenth.
+/// The ideal speedup is 2, but the last round is only partly full, which can cost a tenth of that.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn twice_the_requests_in_flight_allow_twice_the_payments() {

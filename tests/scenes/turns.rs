@@ -1,4 +1,4 @@
-//! The rate of a lock that its users always want, and the requests that a turn costs.
+//! Measures the throughput of a constantly contended lock, and the number of requests per turn.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,14 +17,15 @@ fn world_at(round_trip: Duration) -> World {
     world
 }
 
-/// A store that is half a second away, and accepts one write a second for each object.
+/// Returns a world whose store has a half-second round trip, and accepts one write per second to
+/// each object.
 fn like_google() -> World {
     let world = world_at(ms(500));
     world.bucket.limit_writes(&world.clock, seconds(1));
     world
 }
 
-/// Starts one process for each of these `holds`.
+/// Starts one contending process for each hold time in `holds`.
 async fn contend(world: &World, holds: &[Duration]) -> Users {
     let users = Users::new(&world.clock);
     for (user, hold) in holds.iter().enumerate() {
@@ -35,15 +36,15 @@ async fn contend(world: &World, holds: &[Duration]) -> Users {
 
 #[derive(Debug)]
 struct Figures {
-    /// How often each user got the lock.
+    /// How many times each user got the lock.
     turns: Vec<usize>,
     mean_turn: Duration,
     requests_each: f64,
-    /// The longest time in which one user had no turn.
+    /// The longest that any user went without a turn.
     longest_wait: Duration,
 }
 
-/// Measures the turns of `count` users until `period` ends, and prints the figures.
+/// Measures the turns of `count` users until `period` completes, and prints the figures.
 async fn measure(
     world: &World,
     users: &Users,
@@ -65,7 +66,7 @@ async fn measure(
         waits.push(turn.at - last_turns[turn.user]);
         last_turns[turn.user] = turn.at;
     }
-    // Calls that still wait count too.
+    // Include the waits that are still in progress.
     waits.extend(last_turns.iter().map(|last| ended - *last));
 
     let figures = Figures {
@@ -78,7 +79,7 @@ async fn measure(
     figures
 }
 
-/// Lets time pass until there have been `count` more turns.
+/// Advances time until `count` more turns have happened.
 async fn pass_turns(world: &World, users: &Users, count: usize) {
     let passing = async {
         let mut turns = 0;
@@ -89,8 +90,8 @@ async fn pass_turns(world: &World, users: &Users, count: usize) {
     world.clock.within(seconds(3600), passing).await;
 }
 
-/// A turn needs one write, so the store allows 100 in this time. For such a store,
-/// docs/internals/performance.md reports 15 to 16 requests for a turn.
+/// Each turn needs one write, so the store allows 100 turns in the measured 100 s.
+/// docs/internals/performance.md reports 15 to 16 requests per turn for such a store.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn turns_follow_each_other_as_fast_as_the_store_takes_writes() {
@@ -106,14 +107,16 @@ async fn turns_follow_each_other_as_fast_as_the_store_takes_writes() {
     assert!(figures.requests_each <= 16.0);
 }
 
-/// A turn of the baton in docs/internals/performance.md, which shows what a store 60 ms away allows.
-/// It needs half a round trip each for its write, until the next read, and for the answer.
+/// The length of a turn of the *baton*, the baseline in docs/internals/performance.md, on a store
+/// with a 60 ms round trip. The baton shows what the store allows. A turn takes three half round
+/// trips: one for the write, one until the next read, and one for that read's response.
 const TURN_OF_THE_BATON: Duration = ms(90);
 
-/// That page reports longest waits of 0.8 s on such a store, and 10.7 requests for a turn.
+/// docs/internals/performance.md reports a longest wait of 0.8 s on such a store, and 10.7 requests
+/// per turn.
 const LONGEST_WAIT_UNDER_A_LIMIT: Duration = seconds(2);
 
-/// The store takes 15 writes a second, including those whose condition fails.
+/// The store accepts 15 writes per second, counting those whose precondition fails.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn turns_keep_their_rate_if_refused_writes_count_against_the_limit() {
@@ -130,8 +133,8 @@ async fn turns_keep_their_rate_if_refused_writes_count_against_the_limit() {
     assert!(figures.longest_wait <= LONGEST_WAIT_UNDER_A_LIMIT);
 }
 
-/// Here even a write that gets 503 counts. Requests take 58 to 62 ms, so a listing may arrive after
-/// the poll that was sent with it.
+/// Here even writes that get a 503 count towards the limit. Requests take 58 to 62 ms, so a listing
+/// may arrive later than the poll that was sent with it.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn hosts_keep_their_rate_under_a_write_limit() {
@@ -164,18 +167,21 @@ async fn many_contenders_take_turns_as_fast_as_few() {
     let figures = measure(&world, &users, 128, world.clock.pass(seconds(20))).await;
 
     assert!(!figures.turns.contains(&0));
-    // Each wait lasts longer than with few contenders, so it has more polls and renews its ticket.
+    // Waits are longer than with few contenders, so each one includes more polls and ticket
+    // renewals.
     assert!(figures.requests_each <= 25.0);
     let turns = figures.turns.iter().sum::<usize>() as u64;
     assert_queue_keeps_pace(turns, writes.load(Relaxed), 400);
 }
 
-/// A waiter that notices its turn late makes the hold longer. Others plan by that, so they could poll
-/// ever later. The bounds are measured figures with a margin.
+/// A waiter that notices its turn late makes its hold look longer. Other waiters schedule their
+/// polls from hold lengths, so a feedback loop could make them poll later and later. The bounds are
+/// measured figures plus a margin.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn queue_keeps_moving_with_few_polls() {
-    // The shortest and the longest hold in milliseconds, and the percentage of possible turns that must happen.
+    // Each case is (shortest hold in ms, longest hold in ms, required percentage of the possible
+    // turns).
     let equal = [(0, 0, 30), (5, 5, 60), (20, 20, 75), (100, 100, 70), (500, 500, 50)];
     let unequal = [(0, 20, 70), (0, 200, 80), (0, 1000, 80)];
     for (shortest, longest, least) in equal.into_iter().chain(unequal) {
@@ -192,15 +198,16 @@ async fn queue_keeps_moving_with_few_polls() {
 
             let possible = ms((shortest + longest) / 2 + 2);
             assert!(figures.mean_turn * least <= possible * 100);
-            // If the holds differ, waiters cannot aim their polls at the time of their turn. The next
-            // one then polls about twenty times in each hold, so that the lock is hardly ever idle.
+            // With unequal holds, waiters can't predict when their turn will come. The next waiter
+            // then polls about twenty times per hold, to keep the lock from sitting idle.
             assert!(figures.requests_each <= if shortest == longest { 17.0 } else { 50.0 });
         }
     }
 }
 
-/// Requests of equal length could show a free lock at each read. A waiter that lost each race would
-/// wait through all 100 turns, which take at least twice the bound.
+/// When all requests take equally long, a waiter could see a free lock on every read and still lose
+/// every race. It would then wait through all 100 turns, which take at least twice as long as the
+/// bound.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn waiter_does_not_lose_each_race() {
@@ -213,7 +220,7 @@ async fn waiter_does_not_lose_each_race() {
     assert!(figures.longest_wait < ms(100));
 }
 
-/// The bound is relative to the same scene with right clocks.
+/// The bound is relative to the same scene with correct clocks.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn one_wrong_wall_clock_does_not_slow_the_queue() {
@@ -238,7 +245,8 @@ async fn one_wrong_wall_clock_does_not_slow_the_queue() {
 
 const TASKS: usize = 8;
 
-/// Starts a process with many tasks, and another process, whose only task is the last user.
+/// Starts one process with many tasks, and a second process with a single task, which is the last
+/// user.
 async fn many_tasks_and_one(world: &World) -> Users {
     let users = Users::new(&world.clock);
     let busy = world.process().await;
@@ -249,8 +257,8 @@ async fn many_tasks_and_one(world: &World) -> Users {
     users
 }
 
-/// Batches of hand-offs last longer where a request takes long. The bounds are measured figures with
-/// a margin. Without hand-offs, the store would allow only 100 turns in all.
+/// Hand-off batches last longer when requests are slow. The bounds are measured figures plus a
+/// margin. Without hand-offs, the store would allow only 100 turns in total.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn process_with_many_tasks_lets_others_in_on_a_high_latency_store() {
@@ -264,7 +272,8 @@ async fn process_with_many_tasks_lets_others_in_on_a_high_latency_store() {
     assert!(figures.turns[..TASKS].iter().all(|turns| *turns >= 500));
 }
 
-/// Without a queue the waiter has no right to a turn, so the bound only shows that it does not starve.
+/// Without a queue, the waiter isn't guaranteed a turn, so the bound only shows that it doesn't
+/// starve.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn waiter_gets_the_lock_between_two_batches_where_nobody_may_list() {
@@ -279,7 +288,8 @@ async fn waiter_gets_the_lock_between_two_batches_where_nobody_may_list() {
     }
 }
 
-/// The writes of one busy process that are accepted in 30 s. `is_refused` gets the time of each write.
+/// Returns how many of one busy process's writes are accepted in 30 s. `is_refused` is called with
+/// the time of each write, and decides whether it gets a 503.
 async fn writes_beside_503(is_refused: impl FnMut(Duration) -> bool + Send + 'static) -> usize {
     let world = world_at(ms(50));
     let clock = world.clock.clone();
@@ -298,7 +308,8 @@ async fn writes_beside_503(is_refused: impl FnMut(Duration) -> bool + Send + 'st
     writes
 }
 
-/// A refusal costs its round trip, a read and a pause: 4 writes take 325 ms, and 30 s have room for 370.
+/// A refused write costs its round trip, a read and a backoff. 4 writes therefore take 325 ms, so
+/// 370 fit in 30 s.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn scattered_503_do_not_keep_lowering_the_rate() {
@@ -310,7 +321,8 @@ async fn scattered_503_do_not_keep_lowering_the_rate() {
     assert!(writes_beside_503(is_fifth).await >= 370 * 3 / 5);
 }
 
-/// The limit is 15 writes a second, 450 in all: one in any 67 ms, or 15 in any second.
+/// The limit is 15 writes per second, or 450 in total. It's enforced either as one write in any
+/// 67 ms, or as 15 in any second.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn rate_nears_a_limit_that_counts_refused_writes() {

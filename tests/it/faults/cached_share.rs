@@ -1,4 +1,5 @@
-//! A directory, as the cache of a network file system shows it. Directories wait in real time.
+//! Tests a directory store as seen through a network file system's cache. Directory stores wait in
+//! real time.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ fn entry(folder: &Path, part: &str) -> PathBuf {
     entries.find(|entry| entry.file_name().to_string_lossy().contains(part)).expect(part).path()
 }
 
-/// The listing of a ticket still names a version that is gone.
+/// The cached listing of a ticket still names a version that no longer exists.
 #[tokio::test]
 async fn cached_view_of_a_share_is_no_corruption() {
     let folder = tempfile::tempdir().expect("is made");

@@ -1,4 +1,4 @@
-//! Clocks that stop, jump or are wrong, and how often a waiter asks for the store's time.
+//! Tests clocks that stop, jump or are wrong, and how often a waiter asks for the store's time.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -27,7 +27,7 @@ async fn process_knows_after_a_freeze_that_its_lease_is_over() {
     let world = new_world();
     let guard = acquire(&world).await;
     assert!(guard.is_held());
-    // The process is frozen: time passes, and none of its tasks runs.
+    // Freeze the process: time passes, but none of its tasks run.
     world.clock.advance(TTL);
     assert!(!guard.is_held());
     assert_eq!(guard.remaining(), Duration::ZERO);
@@ -43,7 +43,8 @@ async fn wall_clock_ends_the_lease_if_the_monotonic_clock_froze() {
     assert!(!guard.is_held());
 }
 
-/// The driver task reads both clocks once a second, which alone is too late for a short lease.
+/// The driver task reads both clocks once a second, but that alone would be too late for a short
+/// lease.
 ///
 /// Hazard H7.
 #[tokio::test]
@@ -91,7 +92,8 @@ async fn contender_ignores_its_own_wall_clock() {
     assert!(guard.is_held());
 }
 
-/// Often reads one clock later than the other, as a thread does that is interrupted in between.
+/// Returns a clock that often reads the wall time later than the boot time, like a thread that is
+/// preempted between the two reads.
 fn interrupted_clock() -> HookedClock {
     let readings = AtomicU64::new(0);
     HookedClock::new(&SystemClock, move |reading| {
@@ -102,7 +104,8 @@ fn interrupted_clock() -> HookedClock {
     })
 }
 
-/// The library stops trusting the store's clock if front ends disagree. A pause is no disagreement.
+/// The library stops trusting the store's clock if front ends disagree. A local pause must not be
+/// mistaken for such a disagreement.
 ///
 /// Hazard H24.
 #[tokio::test]
@@ -117,7 +120,7 @@ async fn pause_between_two_clock_reads_keeps_the_store_clock_trusted() {
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
-/// The host sleeps while the first write of the lock is on its way.
+/// The host is suspended while the lock's first write is in flight.
 #[tokio::test]
 async fn lease_that_begins_too_late_is_reported_as_unavailable() {
     let slept = Arc::new(Mutex::new(Duration::ZERO));
@@ -131,7 +134,7 @@ async fn lease_that_begins_too_late_is_reported_as_unavailable() {
     let failing = objects.clone();
     objects.on_put(move |_, _, _| {
         *slept.lock().expect("no panic") = Duration::from_secs(3600);
-        // The cleanup of that write comes later than the next read.
+        // Fail later writes, so that the next read happens before this write is cleaned up.
         failing.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     });
     let tried = tokio::time::timeout(LONG, store.semaphore("x", 1).permits(1).try_acquire()).await;

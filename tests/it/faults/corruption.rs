@@ -1,4 +1,5 @@
-//! Corrupt records on every store: the wait that they cause, and their repair by a forced release.
+//! Tests corrupt records on every store: how long they block a lock, and how a forced break repairs
+//! them.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -27,10 +28,10 @@ on_every_store!(
 
 /// Long enough for a slow host.
 const LONG: Duration = Duration::from_secs(60);
-/// A record in the format of a later version.
+/// A record in a future format version.
 const NEWER: &[u8] = b"{\"format\": 2, \"kind\": \"ticket\"}";
 
-/// The key of the only ticket in the queue of the lock `name`.
+/// Returns the key of the only ticket in `name`'s queue.
 async fn only_ticket(test_store: &TestStore, name: &str) -> String {
     let queue = format!(".leaselock/queue/{name}.lock");
     let folder = test_store.path(&queue);
@@ -63,7 +64,7 @@ async fn readers_under_a_corrupt_ticket_are_taken_over(test_store: TestStore) {
         assert!(next.token() > second.token());
         release(next).await;
     };
-    // The checks run at the same time, because each waits for a lease to expire.
+    // Run the checks concurrently, because each one waits for a lease to expire.
     tokio::join!(
         check("torn", b"{\"format\": 1, \"kind\": \"tick"),
         check("empty", b""),
@@ -71,7 +72,7 @@ async fn readers_under_a_corrupt_ticket_are_taken_over(test_store: TestStore) {
     );
 }
 
-/// Adds a ticket of a crashed process to the queue of "x", and returns its key.
+/// Adds a crashed process's ticket to the queue of "x", and returns its key.
 async fn add_abandoned_ticket(test_store: &TestStore, ttl: Duration) -> String {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let crashing = builder.worker_threads(1).enable_all().build().expect("starts");
@@ -81,7 +82,8 @@ async fn add_abandoned_ticket(test_store: &TestStore, ttl: Duration) -> String {
     let lock = test_store.open().await.lock("x");
     let waits = async || !lock.inspect().await.expect("reads").waiters.is_empty();
     eventually_async("it waits in the queue", waits).await;
-    // We wait for its thread, which could otherwise still see that it was admitted, and release.
+    // Wait for the runtime's thread to exit. Otherwise the waiter could still see that it was
+    // admitted, and release.
     tokio::task::spawn_blocking(move || drop(crashing)).await.expect("no panic");
     only_ticket(test_store, "x").await
 }
@@ -118,11 +120,11 @@ async fn ticket_of_a_newer_version_is_replaced_only_by_force(test_store: TestSto
 }
 
 async fn forced_release_replaces_the_unreadable_ticket_of_a_holder(test_store: TestStore) {
-    // Its release would admit nobody if it gave up on the listing of the queue.
+    // Disable timers: if the release gave up on listing the queue, it wouldn't admit any waiter.
     let holder =
         test_store.open_without_timers().await.lock("x").acquire().await.expect("acquires");
     test_store.put(&add_abandoned_ticket(&test_store, LONG).await, NEWER).await;
-    // The renewal shows the holder that somebody waits, so its release admits the ticket.
+    // The renewal tells the holder that there is a waiter, so its release admits the ticket.
     holder.renew().await.expect("renews");
     release(holder).await;
 
@@ -134,7 +136,7 @@ async fn forced_release_replaces_the_unreadable_ticket_of_a_holder(test_store: T
     release(next.expect("is free")).await;
 }
 
-/// An entry under a ticket is not renewed. The holder can therefore learn of the loss only through its
+/// An entry under a ticket is never renewed, so the holder can only learn of the loss through its
 /// ticket.
 async fn forced_release_of_a_corrupt_lock_ends_a_lease_under_a_ticket(test_store: TestStore) {
     let guard = under_ticket(test_store.open().await.rwlock("x").reader().ttl(SHORT_TTL)).await;
@@ -149,7 +151,7 @@ async fn forced_release_of_a_corrupt_lock_ends_a_lease_under_a_ticket(test_store
     release(next).await;
 }
 
-/// The record of a free lock with this token counter.
+/// Returns a free lock's record with the given token counter.
 fn free_record(token: u64) -> Vec<u8> {
     format!(
         "{{\"format\": 1, \"kind\": \"lock\", \"token\": {token}, \"nonce\": \"{token:032x}\", \
@@ -160,7 +162,8 @@ fn free_record(token: u64) -> Vec<u8> {
 
 async fn repaired_record_issues_no_smaller_tokens(test_store: TestStore) {
     let store = test_store.open().await;
-    // The counter belongs to the year 2049, later than any clock. The record ends where its holders begin.
+    // This counter corresponds to the year 2049, so it's ahead of any clock. The record is
+    // truncated where its holders begin.
     let counter = 2_500_000_000_000_000;
     test_store.put("x.lock", &free_record(counter)[..100]).await;
     let refused = store.lock("x").try_acquire().await.expect_err("is corrupt");

@@ -1,5 +1,5 @@
-//! `Date` headers. Only the library's HTTP client reads them, so these tests have a server on the loopback
-//! interface. It shares the manual clock.
+//! Tests `Date` headers. Only the library's HTTP client reads them, so these tests run a loopback
+//! server that shares the manual clock.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,7 +14,7 @@ use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::timing::seconds;
 
-/// The errors of `Last-Modified` and of `Date`, in seconds.
+/// Pairs of clock errors in seconds, for `Last-Modified` and `Date`.
 const ERRORS: [(i64, i64); 3] = [(0, 60), (-60, 0), (-86_400, 86_400)];
 
 #[tokio::test]
@@ -29,7 +29,7 @@ async fn date_ahead_of_last_modified_ends_no_lease() {
         assert!(second.is_none(), "two holders with the errors {errors:?}");
         let state = lock.inspect().await.expect("reads").state;
         assert!(state == LockState::Held, "a live lease is shown as {state:?}");
-        // This shows that the library reads these dates.
+        // Check that the library does use these dates.
         site.clock.advance(seconds(31));
         site.newcomer_enters().await;
     }
@@ -66,7 +66,7 @@ async fn errors_with_earlier_dates_delay_no_takeover() {
     site.clock.advance(seconds(3600));
 
     let store = site.process().await;
-    // A new lock begins with a 404, and goes on with a success.
+    // Acquiring a new lock gets a 404 first, and then a success.
     let _other = store.lock("new").auto_renew(false).acquire().await.expect("acquires");
     let attempt = store.lock("x").try_acquire().await;
     assert!(attempt.acquired().is_some(), "the lease of an hour ago still holds");
@@ -79,12 +79,12 @@ async fn first_token_is_not_below_the_stores_time_although_its_date_lags() {
     assert!(token > time as u64, "the token {token} at the time {time}");
 }
 
-/// As much of S3 as a lock without a queue needs.
+/// A minimal S3 server, with just enough for a lock without a queue.
 struct Site {
     clock: ManualClock,
     listener: TcpListener,
     errors: (i64, i64),
-    /// By how many seconds the `Date` of an error is behind that of a success.
+    /// How many seconds the `Date` of an error response lags behind that of a successful one.
     lag_of_errors: i64,
     headers: &'static str,
     objects: Mutex<HashMap<String, Stored>>,

@@ -1,4 +1,5 @@
-//! Tickets that outlive their owners or their turns, and breaks of many holders, in simulated time.
+//! Tests tickets that outlive their owners or their turns, and breaking many holders at once, in
+//! simulated time.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -23,14 +24,14 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 const ROUND_TRIP: Duration = Duration::from_millis(60);
-/// More processes than may have leases of their own in one record.
+/// More processes than can hold their own leases in one record.
 const CROWD: usize = 8;
 
 async fn hold(world: &World, lock: Lock) -> LockGuard {
     world.clock.within(5 * SECOND, lock.acquire()).await.expect("acquires")
 }
 
-/// Lets each of `locks` take a ticket.
+/// Starts acquiring each of `locks`, and waits until they all have tickets.
 async fn queue(
     world: &World,
     locks: impl IntoIterator<Item = Lock>,
@@ -43,7 +44,7 @@ async fn queue(
     waiting
 }
 
-/// A writer holds the lock, and `count` readers with a TTL of an hour have died in its queue.
+/// Returns a writer's guard. Queued behind it are `count` crashed readers with a one-hour TTL.
 async fn dead_readers_behind_writer(world: &World, count: usize) -> LockGuard {
     let writer = hold(world, Process::new(world).await.writer().ttl(HOUR)).await;
     let readers = Process::many(world, count).await;
@@ -52,7 +53,7 @@ async fn dead_readers_behind_writer(world: &World, count: usize) -> LockGuard {
     writer
 }
 
-/// Each of `readers` holds the lock, and most of them are under their tickets.
+/// Acquires the read lock in each of `readers`. Most of them end up under their tickets.
 async fn read_together(world: &World, readers: &[Process], ttl: Duration) -> Vec<LockGuard> {
     let read = async |reader: &Process| reader.reader().ttl(ttl).acquire().await;
     let guards = world.clock.within(5 * SECOND, try_join_all(readers.iter().map(read))).await;
@@ -64,7 +65,7 @@ async fn is_free_for_a_writer(world: &World) -> bool {
     world.clock.within(5 * SECOND, writer.try_acquire()).await.acquired().is_some()
 }
 
-/// The body of the ticket with this `name`.
+/// Reads the body of the ticket `name`.
 async fn read_ticket(world: &World, name: &str) -> Record {
     let key = format!(".leaselock/queue/x.lock/{name}.ticket");
     let body = world.raw.get(&key.into()).await.expect("is there").bytes().await.expect("reads");
@@ -131,7 +132,7 @@ async fn crowd_has_its_whole_ttl_without_writing_the_record() {
     let guards: Vec<_> = guards.into_iter().map(|guard| guard.expect("acquires")).collect();
     assert_eq!(world.record("x"), admitted);
 
-    // The readers are cut off for much longer than a waiting ticket lasts.
+    // Cut the readers off for much longer than a waiting ticket lasts.
     readers.iter().for_each(Process::crash);
     let next = Process::new(&world).await;
     let reads = Arc::new(AtomicU32::new(0));
@@ -145,7 +146,8 @@ async fn crowd_has_its_whole_ttl_without_writing_the_record() {
     assert!(guards.iter().all(LockGuard::is_held));
     assert!(guards.iter().all(|guard| guard.remaining() > HOUR / 2));
 
-    // It has told them from dead waiters by a read or two, and not by one at each poll.
+    // The writer needed only a read or two per ticket to tell the readers from dead waiters, rather
+    // than one per poll.
     let reads = reads.load(SeqCst) as usize;
     assert!((1..=CROWD * 3).contains(&reads), "{reads} reads");
 }
@@ -190,7 +192,8 @@ async fn dead_if_removes_dead_waiters_and_stops_at_a_living_one() {
         let _writer = dead_readers_behind_writer(&world, 2).await;
         let writer = Process::new(&world).await.writer();
 
-        // The holder has the default label, and is taken for dead too.
+        // This callback spares the waiters, but declares the holder dead because it has the default
+        // label.
         let cautious = writer.clone().dead_if(|it| async move { it.owner.label != "dead" });
         assert!(world.clock.within(20 * SECOND, cautious.acquire_timeout(limit)).await.is_busy());
         world.clock.pass(SECOND).await;
@@ -273,7 +276,7 @@ async fn forced_break_of_waiters_outlasts_failed_writes_and_spares_a_holder_that
         if is_taken_meanwhile {
             operator.connection.hold_puts();
         } else {
-            // These are more than the attempts of one write.
+            // Fail more puts than a single write will retry.
             operator.connection.fail_next_puts(7, FailKind::BeforeGeneric);
         }
         let breaking = tokio::spawn(async move { lock.break_lease(Break::force().now()).await });
@@ -302,7 +305,7 @@ async fn distant_operator_breaks_a_crowd_that_keeps_changing() {
     let reader = Process::new(&world).await.reader();
     let busy = tokio::spawn(async move {
         loop {
-            // The break may end one of these holds.
+            // Ignore the result, because the break may end one of these holds.
             let _ = reader.acquire().await.expect("acquires").release().await;
         }
     });
@@ -363,7 +366,7 @@ async fn remove_thirty_dead_holders(way: &str) {
     }
 
     assert_eq!(world.tickets().len(), 0, "{way}");
-    // Before it stands the release of the writer, which stays as the last success.
+    // `history[0]` is the writer's release, which is kept as the last success.
     assert_eq!(world.record("x").history[1].ended, EndReason::Broken);
     assert!(is_free_for_a_writer(&world).await, "{way}");
 }
@@ -508,7 +511,8 @@ async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
     let refused = Arc::new(AtomicBool::new(false));
     let has_refused = Arc::clone(&refused);
     world.bucket.on_request(move |request| {
-        // A real bucket tells its time, and needs no object for that which has to be deleted too.
+        // Throttle only ticket deletions. A real bucket reports its time in responses, so it has no
+        // time object that also needs deleting.
         if !is_for_ticket(request, Verb::Delete) {
             return Fate::Plain;
         }
@@ -538,7 +542,8 @@ async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
     assert!(has_refused.load(SeqCst));
     assert!(turns.iter().all(|turn| *turn < 4 * SECOND), "{turns:?}");
 
-    // At one a second, the owners give up before they are through, and leave the rest to a pruner.
+    // At one deletion per second, the owners give up before they finish, and leave the rest to
+    // `prune`.
     world.clock.pass(20 * SECOND).await;
     assert_eq!(world.tickets().is_empty(), deletions_a_second > 1);
 }

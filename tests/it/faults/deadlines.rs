@@ -1,4 +1,4 @@
-//! A lease lasts until its deadline and no longer, whatever happens to its requests.
+//! Tests that a lease lasts until its deadline and no longer, whatever happens to its requests.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ async fn answer_after_the_deadline_does_not_revive_the_lease() {
     world.bucket.hold_put_answers();
     let (renewed, ()) = tokio::join!(guard.renew(), async {
         world.bucket.wait_for_held(1).await;
-        // Only the wall clock moves, so that no request times out.
+        // Move only the wall clock, so that no request times out.
         world.clock.move_wall(i64::try_from(guard.remaining().as_micros()).expect("fits"));
         assert!(!guard.is_held());
         world.bucket.release_puts();
@@ -35,7 +35,7 @@ async fn lease_is_lost_at_its_deadline_while_a_renewal_hangs() {
     world.bucket.fail_gets(true);
     let lost = tokio::spawn(guard.lost());
     let mut warned = false;
-    // Renewals are applied, but their answers do not arrive. The old deadline counts.
+    // Renewals are applied, but their responses don't arrive, so the old deadline still applies.
     for _ in 0..53 {
         world.clock.pass(SECOND / 2).await;
         warned |= guard.watch().status().phase == LeasePhase::AtRisk;
@@ -46,7 +46,7 @@ async fn lease_is_lost_at_its_deadline_while_a_renewal_hangs() {
     assert!(!guard.is_held());
     let lost = lost.await.expect("no panic");
     assert!(matches!(lost, LossReason::Unreachable { .. }), "{lost}");
-    // The late answers do not revive the lease.
+    // Late responses don't revive the lease.
     world.bucket.release_puts();
     world.bucket.fail_gets(false);
     world.clock.pass(SECOND).await;
@@ -71,7 +71,7 @@ async fn a_lost_holder_never_writes_again() {
 async fn lease_survives_errors_that_end_before_its_deadline() {
     let world = new_world();
     let guard = acquire(&world).await;
-    // More failures than one renewal has attempts.
+    // Fail more puts than a single renewal will retry.
     world.bucket.fail_next_puts(5, FailKind::BeforeGeneric);
     world.clock.pass(Duration::from_secs(20)).await;
     assert!(guard.is_held());
@@ -123,7 +123,7 @@ async fn acquisition_that_outlasts_its_lease_is_renewed_before_its_guard() {
     world.bucket.hold_put_answers();
     let acquiring = tokio::spawn(async move { lock.acquire_timeout(TTL * 4).await });
     world.bucket.wait_for_held(1).await;
-    // The process is frozen for longer than the lease that it has just written.
+    // Freeze the process for longer than the lease that it just wrote.
     world.clock.advance(TTL + SECOND);
     world.bucket.release_puts();
     let guard = world.clock.passing(acquiring).await.expect("no panic").acquired();

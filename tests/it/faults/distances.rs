@@ -1,5 +1,6 @@
-//! Processes at unequal distances from a healthy store, in virtual time. Nobody's progress may depend on
-//! winning a race for the record, on one other waiter, or on a listing.
+//! Tests processes with different latencies to a healthy store, in virtual time. No process may
+//! depend for its progress on winning a race for the record, on any single other waiter, or on a
+//! listing.
 
 #![allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
 
@@ -23,10 +24,10 @@ const SECOND: Duration = Duration::from_secs(1);
 const NEAR: Duration = Duration::from_millis(10);
 const FAR: [Duration; 3] =
     [Duration::from_millis(60), Duration::from_millis(150), Duration::from_millis(400)];
-/// The neighbour's holds, which are shorter than any of the round trips in [`FAR`].
+/// How long the neighbour holds the lock. This is shorter than every round trip in [`FAR`].
 const SHORT_HOLD: Duration = Duration::from_millis(20);
 
-/// Makes a lock on the name `x`.
+/// Creates one kind of lock on the name `x`.
 type Kind = fn(&Store) -> Lock;
 const PLAIN: Kind = |store| store.lock("x");
 const FAIR: Kind = |store| store.lock("x").fair();
@@ -38,7 +39,7 @@ async fn process_at(world: &World, round_trip: Duration) -> (Store, Bucket) {
     process_behind(world, round_trip, Duration::ZERO).await
 }
 
-/// A process whose wall clock is `behind` that of the store.
+/// Returns a process whose wall clock lags the store's by `behind`.
 async fn process_behind(world: &World, round_trip: Duration, behind: Duration) -> (Store, Bucket) {
     let connection = world.bucket.connect();
     connection.answer_after(&world.clock, round_trip);
@@ -47,7 +48,8 @@ async fn process_behind(world: &World, round_trip: Duration, behind: Duration) -
     (builder.open().await.expect("opens"), connection)
 }
 
-/// One new process after another takes the lock near the store, as a shell loop does.
+/// Starts a neighbour that is close to the store and keeps taking the lock, each time from a new
+/// process, as a shell loop would.
 async fn start_neighbour(world: &World, kind: Kind) -> Neighbour {
     repeat(world, move |store| async move {
         let guard = kind(&store).acquire().await.expect("acquires");
@@ -57,7 +59,7 @@ async fn start_neighbour(world: &World, kind: Kind) -> Neighbour {
     .await
 }
 
-/// Runs `turn` again and again, each time in a new process near the store.
+/// Runs `turn` in a loop, each time in a new process close to the store.
 async fn repeat<F: Future<Output = ()> + Send>(
     world: &World,
     turn: impl Fn(Store) -> F + Send + 'static,
@@ -75,7 +77,7 @@ async fn repeat<F: Future<Output = ()> + Send>(
     Neighbour { turns, task }
 }
 
-/// A process that waits for the fair lock until it is killed by a cut of its line.
+/// Starts a process that waits for the fair lock. Cut the returned line to kill it.
 async fn waiter(world: &World) -> (Bucket, JoinHandle<Result<LockGuard>>) {
     let (store, line) = process_at(world, NEAR).await;
     let waiting = tokio::spawn(async move { FAIR(&store).acquire().await });
@@ -174,7 +176,7 @@ async fn distant_holder_keeps_its_lease_beside_waiters_that_come_and_go() {
     let world = World::new();
     let (store, _) = process_at(&world, FAR[2]).await;
     let guard = FAIR(&store).acquire().await.expect("is free");
-    // Each of them sets `wanted_since`, and clears it again.
+    // Each of these waiters sets `wanted_since` and then clears it.
     let neighbour = repeat(&world, |store| async move {
         assert!(FAIR(&store).acquire_timeout(SECOND / 10).await.is_busy());
         FAIR(&store).flush().await;
@@ -238,7 +240,8 @@ async fn very_distant_call_whose_wait_is_over_returns_after_a_few_round_trips() 
 async fn give_up_beside_a_neighbour(round_trip: Duration) {
     for limit in [Duration::ZERO, round_trip / 2, round_trip * 2] {
         let world = World::new();
-        // It leaves the lock free nearly all the time, so that each of our reads invites a write.
+        // The neighbour leaves the lock free most of the time, so that each of our reads prompts a
+        // write.
         let _neighbour = repeat(&world, |store| async move {
             let guard = PLAIN(&store).acquire().await.expect("acquires");
             guard.release().await.expect("releases");
@@ -281,7 +284,8 @@ async fn dead_holder_is_removed_although_newcomers_keep_going_first() {
         };
         line.set_line(Line::Down);
 
-        // Their clocks put them before the patient waiter, and none stays long enough to see an expiry.
+        // These waiters' clocks put them ahead of the patient waiter, but none of them stays long
+        // enough to see the lease expire.
         let mut patient = None;
         for _ in 0..5 {
             let (store, _) = process_behind(&world, NEAR, SECOND * 3600).await;

@@ -1,4 +1,4 @@
-//! Guards and futures that are dropped leave neither a lock nor a task behind.
+//! Tests that dropped guards and futures leak neither locks nor tasks.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -95,7 +95,7 @@ async fn renewal_task_of_a_lost_lease_ends_with_its_guard() {
     tokio::time::timeout(LONG, guard.lost()).await.expect("is lost");
     let watch = guard.watch();
     drop(guard);
-    // The driver task has a clone of the store, which the bucket's handles include.
+    // The driver task owns a clone of the store, which counts as one of the bucket's handles.
     drop((store, watch));
     eventually("the task is gone", || objects.handles() <= 1).await;
 }
@@ -113,7 +113,7 @@ async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
     wait_for_a_ticket(&other.lock("x")).await;
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     waiting.abort();
-    // This is longer than an unrenewed lease lasts.
+    // Wait for longer than an unrenewed lease lasts.
     tokio::time::sleep(ttl * 5 / 4).await;
     objects.fail_next_puts(0, FailKind::BeforeGeneric);
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -123,7 +123,8 @@ async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
     assert_eq!(next.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
-/// The store's tasks run in the caller's runtime, and the acquisition is dropped outside of it.
+/// The store's tasks run on the caller's runtime, but the acquisition is dropped outside that
+/// runtime.
 #[test]
 fn acquisition_of_several_locks_can_be_dropped_outside_a_runtime() {
     let runtime = tokio::runtime::Runtime::new().expect("starts");

@@ -1,4 +1,4 @@
-//! Late, doubled and lost requests for every kind of object, and old listings.
+//! Tests delayed, duplicated and lost requests for every kind of object, and out-of-date listings.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ async fn busy_processes(network: &Network, users: &Users, count: usize) {
     }
 }
 
-/// Each of the next windows of 3 s has turns.
+/// Asserts that the lock keeps changing hands in each of the next `windows` periods of 3 s.
 async fn keeps_moving(users: &Users, windows: usize) {
     let mut turns = Vec::new();
     for _ in 0..windows {
@@ -38,13 +38,14 @@ async fn late_duplicate_of_a_ticket_costs_at_most_its_ttl() {
         fault.take_if(|_| (verb, object) == (Verb::Put, Object::Ticket)).unwrap_or(Fate::Plain)
     });
     assert!(users.turns_in(seconds(5)).await.len() > 20, "the ticket has had its turn");
-    // Nobody can tell the copy from the ticket of a waiter that has just died.
+    // The duplicate is indistinguishable from the ticket of a waiter that has just died.
     world.clock.pass(seconds(38)).await;
     assert_eq!(network.created_again(), 1);
     keeps_moving(&users, 3).await;
 }
 
-/// A process tries a deletion before it creates its first ticket, to learn whether it has that right.
+/// Before a process creates its first ticket, it tries a delete to find out whether it has that
+/// permission.
 #[tokio::test(start_paused = true)]
 async fn late_duplicate_of_the_first_deletion_ends_no_ticket() {
     let world = World::new();
@@ -65,8 +66,8 @@ async fn late_duplicate_of_the_first_deletion_ends_no_ticket() {
     assert!(world.tickets().len() == 2, "{} tickets", world.tickets().len());
 }
 
-/// Tickets that are gone get turns, and each holds up the queue until a read shows that. But the
-/// listings then catch up, so no pause is much longer than their age.
+/// Deleted tickets are still admitted, and each blocks the queue until a read shows that it's gone.
+/// But the listings then catch up, so no stall is much longer than the listings' lag.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn old_listings_stop_the_queue_only_for_their_age() {
@@ -83,13 +84,15 @@ async fn old_listings_stop_the_queue_only_for_their_age() {
     assert!(world.bucket.listed_after_deletion() > 0);
 }
 
-/// The ticket had no turn, so no history shows it. Its process never reads the record again.
+/// The ticket was never admitted, so it isn't in the history, and its process never reads the
+/// record again.
 #[tokio::test(start_paused = true)]
 async fn ticket_of_a_cancelled_acquisition_expires() {
     abandoned_tickets(1).await;
 }
 
-/// The second one is first in the queue, but no call of it watches the holder.
+/// The second abandoned ticket ends up first in the queue, but has no call behind it to watch the
+/// holder.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn abandoned_tickets_in_a_row_expire() {
@@ -120,7 +123,7 @@ async fn abandoned_tickets(count: u32) {
     assert_eq!(network.writers(Object::Ticket, "expired").len(), count as usize, "were ended");
 }
 
-/// Hand-offs and the queue together.
+/// Exercises hand-offs and the queue together.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn default_options_survive_faults_of_every_request() {
@@ -146,10 +149,10 @@ async fn default_options_survive_one_run_of_random_faults() {
     assert!(!hit.lock().expect("no panic").is_empty(), "no request met a fault");
 }
 
-/// The kinds of requests that met a fault, with its number.
+/// The kinds of request that were hit by a fault, each with the fault's index.
 type Hit = Arc<Mutex<BTreeSet<(Verb, Object, usize)>>>;
 
-/// Returns whether all mechanisms were in use.
+/// Runs one randomised scenario. Returns whether it used both hand-offs and the queue.
 async fn random_run(seed: u64, hit: &Hit) -> bool {
     println!("seed {seed}");
     let world = World::new().seeded(seed);
@@ -160,7 +163,7 @@ async fn random_run(seed: u64, hit: &Hit) -> bool {
     world.bucket.configure(|profile| profile.listing_age = seconds([0, 0, 2, 10][rng.usize(..4)]));
     let (mut dice, percent, hit) = (rng.fork(), rng.u32(1..=10), Arc::clone(hit));
     network.on_request(move |_, verb, object| {
-        // Requests for other objects are rarer.
+        // Requests for objects other than the record are rarer, so they get a higher fault rate.
         if dice.u32(..100) >= if object == Object::Record { percent } else { 25 } {
             return Fate::Late(ms(dice.u64(..20)));
         }
@@ -182,7 +185,7 @@ async fn random_run(seed: u64, hit: &Hit) -> bool {
     network.set_store_clock_ahead([0, 60, -60][rng.usize(..3)]);
     world.clock.pass_until(seconds(40)).await;
     network.on_request(move |_, _, _| Fate::Late(ms(rng.u64(..20))));
-    // The last duplicates arrive.
+    // Wait for the last duplicates to arrive.
     world.clock.pass(seconds(12)).await;
     let mut waiting: BTreeSet<_> = (1..processes).collect();
     while !waiting.is_empty() {
@@ -190,7 +193,7 @@ async fn random_run(seed: u64, hit: &Hit) -> bool {
         waiting.retain(|process| !turns.contains(process));
         assert!(world.clock.elapsed() < seconds(240), "seed {seed}: no turn for {waiting:?}");
     }
-    // No write is that fast.
+    // No write is this fast, so such a short gap must be a hand-off.
     let is_handed_on = users.turns().windows(2).any(|two| two[1].at - two[0].at < ms(45));
     let wrote = |object, text| !network.writers(object, text).is_empty();
     is_handed_on && wrote(Object::Ticket, "") && wrote(Object::Record, r#""ticket":"#)

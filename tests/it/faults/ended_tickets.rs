@@ -1,4 +1,4 @@
-//! Whoever ends the ticket of a dead holder also deletes it.
+//! Tests that the process which ends a dead holder's ticket also deletes it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -25,16 +25,16 @@ async fn tickets_in(objects: &dyn ObjectStore, folder: &object_store::path::Path
     objects.list(Some(folder)).try_collect::<Vec<_>>().await.expect("lists").len()
 }
 
-/// A process that has held the lock "x" under a ticket, and has been silent for a minute.
+/// A process that acquired "x" under a ticket, and has since been silent for a minute.
 struct SilentHolder {
-    /// Its clock stands still, so it renews nothing.
+    /// The holder's clock. It is stopped, so the holder never renews.
     clock: ManualClock,
     guard: LockGuard,
-    /// The first write of the ticket's record, with its key.
+    /// The key and body of the write that created the ticket.
     creation: (object_store::path::Path, Vec<u8>),
 }
 
-/// The process has run for `lifetime` before.
+/// The holder runs for `lifetime` before it goes silent.
 async fn world_with_silent_holder(lifetime: Duration) -> (World<ManualClock>, SilentHolder) {
     let world = World::manual();
     let first_write = Arc::new(OnceLock::new());
@@ -62,7 +62,8 @@ async fn world_with_silent_holder(lifetime: Duration) -> (World<ManualClock>, Si
     (world, SilentHolder { clock: silent_clock, guard, creation })
 }
 
-/// A new process takes the lock over, releases it and exits. Returns how the hold before ended.
+/// Takes the lock over in a new process, which then releases it and exits. Returns how the previous
+/// hold ended.
 async fn take_over(world: &World<ManualClock>) -> EndReason {
     let store = world.process().await;
     let guard = store.rwlock("x").writer().try_acquire().await.expect("has expired");
@@ -137,7 +138,8 @@ async fn ended_ticket_stays_on_minio_where_a_late_renewal_would_create_it() {
 async fn ended_ticket_stays_if_the_update_that_tests_the_store_is_lost() {
     let test_store = TestStore::on(Backend::Minio);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
-    // The contender first writes the ticket that it ends. Its test has a name like it, with another id.
+    // The contender first writes the ticket that it is ending. Its test of the store then uses a
+    // similar name with a different id.
     let ended = OnceLock::new();
     proxy.plan(move |request| {
         let writes_ticket = request.is_put() && request.path.ends_with(".ticket");
@@ -151,10 +153,10 @@ async fn ended_ticket_stays_if_the_update_that_tests_the_store_is_lost() {
     assert_eq!(take_over_from_paused_owner(&test_store, other).await, 1);
 }
 
-/// Lets `other` take a lock from a reader who then tries to renew its ticket late. Returns how many
-/// tickets the takeover has left.
+/// Lets `other` take a lock over from a reader, which then tries a late renewal of its ticket.
+/// Returns how many tickets the takeover left behind.
 async fn take_over_from_paused_owner(test_store: &TestStore, other: Store) -> usize {
-    // The owner's clock stands still, so it renews nothing and no request of its own times out.
+    // The owner's clock is stopped, so it never renews and its requests never time out.
     let paused = ManualClock::new();
     let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");

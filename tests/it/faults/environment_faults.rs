@@ -1,4 +1,4 @@
-//! Leases in a faulty environment: code that panics, a file that hangs, a link that is slow.
+//! Tests leases in a faulty environment: panicking user code, a file that hangs, and a slow link.
 
 #![allow(clippy::disallowed_methods, reason = "some tests wait in real time, with generous bounds")]
 
@@ -18,7 +18,7 @@ const TTL: Duration = Duration::from_secs(30);
 
 // ----------------------------------------------------------------------------- panics in a renewal
 
-/// Counts calls, and panics at a chosen one.
+/// Counts calls, and panics on a chosen one.
 #[derive(Debug)]
 struct Tripwire(AtomicI64);
 
@@ -39,12 +39,12 @@ impl Tripwire {
         Arc::new(Self(AtomicI64::new(NEVER)))
     }
 
-    /// Panics after this many more calls.
+    /// Arms the tripwire to panic after `calls` more calls.
     fn set(&self, calls: i64) {
         self.0.store(calls, Ordering::SeqCst);
     }
 
-    /// Disables the panic, and returns whether it has happened.
+    /// Disarms the tripwire, and returns whether it fired.
     fn clear(&self) -> bool {
         self.0.swap(NEVER, Ordering::SeqCst) < 0
     }
@@ -81,7 +81,7 @@ async fn renewal_continues_after_a_panic_at_any_step() {
             let (world, tripwire) = (World::new(), Tripwire::new());
             let guard = acquire(&world, &tripwire, is_under_ticket).await;
             tripwire.set(step);
-            // One renewal is due in this time.
+            // Long enough for one renewal to fall due.
             world.clock.pass(TTL * 2 / 5).await;
             let panicked = tripwire.clear();
             world.clock.pass(TTL).await;
@@ -137,7 +137,8 @@ async fn slow_link_holds_locks_with_a_long_ttl() {
     }
 }
 
-/// `leaselock run` stops its command 5.5 s before the end of the lease.
+/// `leaselock run` stops the child 5.5 s before the lease ends, so more than that must always
+/// remain.
 #[tokio::test(start_paused = true)]
 async fn lease_survives_a_link_that_becomes_slow() {
     for case in [(36, 5_500), (60, 6_000), (60, 9_500), (66, 10_500), (120, 19_000), (600, 95_000)]

@@ -1,5 +1,5 @@
-//! A process that is frozen whenever it has nothing to do, as a serverless function is between its
-//! calls.
+//! Tests a process that is frozen whenever it's idle, like a serverless function between
+//! invocations.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
 const TTL: Duration = Duration::from_secs(30);
 
-/// A semaphore with one permit in a new process.
+/// Returns a one-permit semaphore in a new process.
 async fn semaphore(clock: &ManualClock, objects: &Bucket) -> Lock {
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     store.semaphore("api", 1).permits(1).ttl(TTL)
 }
 
-/// How often a lease has been counted as lost or at risk.
+/// Returns how many times the metrics have counted a lease as lost or at risk.
 fn alarms(snapshotter: &Snapshotter) -> u64 {
     let mut alarms = 0;
     for (key, _, _, value) in snapshotter.snapshot().into_vec() {
@@ -40,7 +40,8 @@ async fn freeze_after_a_release_raises_no_alarm() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
     let (api, other) = (semaphore(&clock, &objects).await, semaphore(&clock, &objects).await);
 
-    // The process waits in the queue, so it has a ticket that must not outlast its release.
+    // Make the process wait in the queue, so that it has a ticket. The ticket must not outlive the
+    // release.
     let held = other.acquire().await.expect("is free");
     let waiting = tokio::spawn(async move { api.acquire().await });
     run_ready_tasks().await;
@@ -109,15 +110,16 @@ async fn flush_waits_for_the_release_of_a_dropped_guard() {
     assert_eq!(api.inspect().await.expect("reads").state, LockState::Free);
 }
 
-/// By how much a wait for a busy lock outlasts its `limit` if the store never answers a deletion, and
-/// how many tickets are left then.
+/// Waits for a busy lock on a store that never responds to deletes. Returns by how much the wait
+/// overran `limit`, and how many tickets are left.
 async fn delay_by_hanging_deletions(limit: Duration, may_queue: bool) -> (Duration, usize) {
     let world = World::new();
     let _held = world.process().await.lock("x").acquire().await.expect("is free");
     let (store, connection) = world.process_with_connection().await;
     let lock = store.lock("x").queue(may_queue);
 
-    // The waiter tries a deletion before it takes a ticket, and that one has to succeed.
+    // Only hang deletes near the end, because the waiter's trial delete before it takes a ticket
+    // has to succeed.
     let hang_at_the_end = async {
         world.clock.pass(limit.mul_f64(0.9)).await;
         connection.hold_deletes(true);

@@ -1,6 +1,6 @@
-//! Single requests that stall, and the copies that are sent beside them (hazard H71).
+//! Tests hedging, which sends a copy of a request that has stalled (hazard H71).
 //!
-//! Time is virtual. Reads take 25 ms, and all other requests 60 ms.
+//! Time is virtual. Reads take 25 ms, and all other requests take 60 ms.
 
 #![allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
 
@@ -23,14 +23,15 @@ const MS: Duration = Duration::from_millis(1);
 const STALL: Duration = Duration::from_secs(3);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A cloud tells its time in every response, so the probes for it are free here.
+/// Connects to the bucket. Clock probes are free here, because a cloud store sends its time with
+/// every response.
 fn connect(world: &World) -> Bucket {
     let connection = world.bucket.connect().ignoring(".leaselock/time");
     connection.delay_each_way(&world.clock, one_way_to_a_cloud);
     connection
 }
 
-/// A process that has learned how long its requests usually take.
+/// Returns a process that has already learned its usual request latency.
 async fn warm_process(world: &World) -> (Store, Bucket) {
     let connection = connect(world);
     let store = world.process_on(&connection).await;
@@ -40,7 +41,7 @@ async fn warm_process(world: &World) -> (Store, Bucket) {
     (store, connection)
 }
 
-/// Gives the next requests with this `verb` these `fates`.
+/// Applies `fates`, in order, to the next requests with this `verb`.
 fn script<const N: usize>(connection: &Bucket, verb: Verb, fates: [Fate; N]) {
     let fates = Mutex::new(fates.into_iter());
     connection.on_request(move |request| {
@@ -55,7 +56,7 @@ async fn copy_overtakes_a_stalled_request_which_then_changes_nothing() {
     for (verb, fate) in [
         (Verb::Get, Fate::Late(STALL)),
         (Verb::Put, Fate::Late(STALL)),
-        // The copy then gets a 412, which must not pass for a lost race.
+        // The copy then gets a 412, which must not be mistaken for a lost race.
         (Verb::Put, Fate::Unanswered),
     ] {
         let world = World::new();
@@ -98,7 +99,7 @@ async fn write_has_only_failed_if_its_copy_has_too() {
         let world = World::new();
         let (store, connection) = warm_process(&world).await;
         script(&connection, Verb::Put, [refused, copy]);
-        // The original is refused after the copy has been sent.
+        // Delay the original, so that it's rejected after the copy has been sent.
         let extra = Mutex::new(Some(500 * MS));
         connection.delay_each_way(&world.clock, move |request| match request.verb {
             Verb::Put => {
@@ -209,7 +210,7 @@ async fn read_finds_a_ticket_whose_answer_has_stalled() {
 
     assert!(guard.expect("has room").watch().is_under_ticket());
     assert_eq!(connection.counts().writes(), 2, "the ticket and the record");
-    // A read of the record, the trial of a deletion, and the write of the record come on top.
+    // The extra terms are the record read, the trial delete and the record write.
     assert!(took < (250 + 25 + 60 + 60) * MS, "{took:?}");
 }
 
@@ -308,7 +309,7 @@ async fn at_most_a_tenth_of_the_requests_get_a_copy() {
 
 #[tokio::test(start_paused = true)]
 async fn no_copy_is_sent_while_the_slots_are_full() {
-    // Half of the slots are for reads.
+    // Reads may use half of the slots.
     for (reads, copies) in [(7, 1), (8, 0)] {
         let world = World::new();
         let connection = connect(&world);

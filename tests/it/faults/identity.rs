@@ -1,4 +1,5 @@
-//! A process recognises its own writes. The id of an acquisition enters the record at most once.
+//! Tests that a process recognises its own writes, and that an acquisition's id enters the record
+//! at most once.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::manual_time::{acquire, is_held, new_lock, new_world};
 const TTL: Duration = Duration::from_secs(10);
 const STEP: Duration = Duration::from_millis(500);
 
-/// One process, with a manual clock and a connection to the store that fails on command.
+/// A process with a manual clock, and a store connection that can inject faults.
 struct Process {
     objects: Bucket,
     clock: ManualClock,
@@ -63,8 +64,8 @@ async fn let_threads_run() {
     tokio::time::sleep(Duration::from_millis(2)).await;
 }
 
-/// Begins an acquisition of `one` whose write is applied without an answer, and that `other` reads
-/// and then breaks. Also returns the id that the acquisition had in the record.
+/// Starts an acquisition in `one` whose write is applied but never acknowledged. `other` then reads
+/// the entry and breaks it. Returns the acquisition's task, and the id that it had in the record.
 async fn break_before_its_answer(
     one: &Process,
     other: &Process,
@@ -77,7 +78,7 @@ async fn break_before_its_answer(
         }
         let record = Record::decode(&request.body).expect("is a record");
         first_id.lock().expect("no panic").get_or_insert(record.holders[0].id);
-        // `one` cannot read the outcome back.
+        // Stop `one` from reading back the outcome.
         objects.fail_gets(true);
     });
     one.objects.fail_next_puts(1, FailKind::AfterGeneric);
@@ -105,7 +106,8 @@ async fn acquisition_broken_before_its_answer_returns_with_a_new_id() {
 async fn reacquired_lease_is_observed_for_its_full_time() {
     let (inner, clock): (Arc<dyn ObjectStore>, _) = (Arc::new(InMemory::new()), ManualClock::new());
     let (one, other) = (Process::on(&inner, &clock).await, Process::on(&inner, &clock).await);
-    // `other` has read the entry, and reads again when that lease would have expired.
+    // `other` reads the entry now, and reads it again at the time when that lease would have
+    // expired.
     let (acquiring, _) = break_before_its_answer(&one, &other).await;
     for _ in 0..22 {
         clock.advance(STEP);
@@ -124,8 +126,8 @@ async fn own_earlier_write_that_refuses_a_later_one_is_adopted() {
     let one = Process::on(&inner, &clock).await;
     one.objects.hold_puts();
     let acquiring = one.acquiring();
-    // All attempts of the first write hang, with an unknown outcome. Then the contender decides again, and
-    // writes another body.
+    // Every attempt at the first write hangs, leaving its outcome unknown. The contender then
+    // decides afresh, and writes a different body.
     one.pass_until("a second write", || one.objects.abandoned() >= 3 && one.objects.held() == 1)
         .await;
     let results = one.objects.apply_abandoned().await;
@@ -189,7 +191,7 @@ async fn every_write_has_a_unique_body() {
     let bodies = Arc::new(std::sync::Mutex::new(Vec::new()));
     let seen = Arc::clone(&bodies);
     world.bucket.on_put(move |_, _, body| seen.lock().expect("no panic").push(body.to_vec()));
-    // The clock does not move, so that these writes differ only in their nonce.
+    // The clock is stopped, so only the nonce can distinguish these writes.
     let guard = acquire(&world).await;
     for _ in 0..5 {
         guard.renew().await.expect("renews");

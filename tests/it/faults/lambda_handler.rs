@@ -1,5 +1,6 @@
-//! The handler of `examples/lambda_handler.rs`, which keeps its store. The platform freezes it when it
-//! returns, so each test looks at the bucket at that very moment, before any time has passed.
+//! Tests the handler in `examples/lambda_handler.rs`, which reuses its store across invocations.
+//! The platform freezes the handler as soon as it returns, so each test inspects the bucket at that
+//! moment, before any time passes.
 
 #[allow(dead_code, reason = "the tests do not run its `main`")]
 #[path = "../../../examples/lambda_handler.rs"]
@@ -15,7 +16,7 @@ use leaselock_test_support::world::World;
 
 const TIME_LIMIT: Duration = Duration::from_secs(60);
 
-/// An instance of the function, whose requests take long enough to be caught by a freeze.
+/// Returns an instance of the function whose requests are slow enough to be caught by a freeze.
 async fn instance(world: &World) -> (Store, Bucket) {
     let (store, connection) = world.process_with_connection().await;
     connection.answer_after(&world.clock, Duration::from_millis(200));
@@ -66,7 +67,7 @@ async fn entry_that_an_outage_has_left_behind_costs_no_later_call() {
     let (store, connection) = instance(&world).await;
     handle(&store, "1", TIME_LIMIT).await.expect("succeeds");
 
-    // The outage begins with a write that is applied, and whose answer is lost.
+    // The outage starts with a write that is applied, but whose response is lost.
     let line = connection.clone();
     connection.on_request(|request| match request.verb {
         Verb::Put => Fate::Fails(FailKind::AfterGeneric),

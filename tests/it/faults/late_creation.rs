@@ -1,5 +1,6 @@
-//! The creation of a record is applied after another record of that name has been used and deleted
-//! (hazard H65). In each test, the slow process finds no record, and its write then hangs on the way.
+//! Tests a create that is applied only after another record of the same name has been used and
+//! deleted (hazard H65). In each test, the slow process finds no record, and its create then hangs
+//! in transit.
 
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ use object_store::ObjectStoreExt;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
-/// With this TTL the slow process still trusts its entry, and does not renew it before the guard.
+/// Long enough that the slow process still trusts its entry, and doesn't renew it before returning
+/// the guard.
 const LONG_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The host of the slow process.
 struct SlowHost {
     clock: ManualClock,
-    /// It holds back the writes of records.
+    /// Holds back writes to records.
     connection: Bucket,
 }
 
@@ -37,7 +39,7 @@ impl SlowHost {
     }
 }
 
-/// A new process acquires and releases the lock, and returns its token.
+/// Acquires and releases the lock in a new process, and returns the token.
 async fn hold_once(world: &World<ManualClock>) -> FencingToken {
     let guard = world.process().await.lock("x").try_acquire().await.expect("is free");
     let token = guard.token();
@@ -45,7 +47,7 @@ async fn hold_once(world: &World<ManualClock>) -> FencingToken {
     token
 }
 
-/// While the creation hangs, another process uses the lock, and its record is deleted an hour
+/// While the create hangs, uses the lock from another process, and deletes the record an hour
 /// later. Returns that holder's token.
 async fn use_and_delete(world: &World<ManualClock>, slow: &SlowHost) -> FencingToken {
     slow.connection.wait_for_held(1).await;
@@ -56,8 +58,8 @@ async fn use_and_delete(world: &World<ManualClock>, slow: &SlowHost) -> FencingT
     token
 }
 
-/// The creation arrives. The slow process was in a frozen virtual machine, so only its wall
-/// clock shows the pause, and none of its requests has timed out.
+/// Lets the create arrive. The slow process was in a frozen VM, so only its wall clock shows the
+/// pause, and none of its requests have timed out.
 fn thaw(world: &World<ManualClock>, slow: &SlowHost) {
     let pause = world.clock.now().wall.since(slow.clock.now().wall);
     slow.clock.move_wall(pause.as_micros() as i64);
@@ -101,7 +103,8 @@ async fn all_entries_of_a_late_creation_are_abandoned() {
 /// Hazard H65.
 #[tokio::test]
 async fn late_creation_of_a_dead_process_does_not_lower_the_counter() {
-    // A living process would clean up, so we only send the write that it has made in another bucket.
+    // A live process would clean up after itself. So capture its write in another bucket, and
+    // replay only that.
     let elsewhere = World::manual();
     let dead = elsewhere.builder().seed(99).open().await.expect("opens");
     let _guard = dead.lock("x").acquire().await.expect("is free");

@@ -1,4 +1,4 @@
-//! Renewals after the deadline, for a supervisor that has stopped the work.
+//! Tests renewals after the deadline, which are meant for a supervisor that has stopped the work.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ async fn process(objects: &Bucket, clock: &ManualClock) -> Store {
     clock.process(objects.as_store()).late_renewals(true).open().await.expect("opens")
 }
 
-/// A holder with a lease of its own, or a reader under a ticket.
+/// Returns a reader under a ticket, or a holder with its own lease.
 async fn holder_of(is_under_ticket: bool) -> (Bucket, ManualClock, LockGuard) {
     if !is_under_ticket {
         return holder(|lock| lock).await;
     }
     let (objects, clock) = (Bucket::in_memory(), ManualClock::new());
     let guard = under_ticket(process(&objects, &clock).await.rwlock("x").reader().ttl(TTL)).await;
-    // Only a ticket that has been renewed in time can be renewed late.
+    // A ticket can only be renewed late if it has first been renewed on time.
     clock.pass(TTL / 2).await;
     (objects, clock, guard)
 }
@@ -113,7 +113,7 @@ async fn wall_clock_that_is_set_back_does_not_make_an_overdue_lease_held() {
     }
 }
 
-/// The renewal was applied before the pause, so another holder may have come since.
+/// The renewal was applied before the pause, so another holder may have acquired the lock since.
 #[tokio::test]
 async fn answer_from_before_a_pause_does_not_count_after_the_wall_clock_was_set_back() {
     for is_under_ticket in [false, true] {

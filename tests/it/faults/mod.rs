@@ -1,4 +1,4 @@
-//! What happens when requests, clocks, processes or records fail.
+//! Tests what happens when requests, clocks, processes or records fail.
 
 mod ambiguity;
 #[cfg(unix)]

@@ -1,4 +1,5 @@
-//! Processes that have not watched the holder, and depend on the store's clock.
+//! Tests newcomers: processes that haven't been watching the holder, and so depend on the store's
+//! clock.
 
 use std::time::Duration;
 
@@ -12,15 +13,15 @@ use leaselock_test_support::world::World;
 
 use crate::network::{Network, Object};
 
-/// Process 0 acquires the lock and dies.
+/// Acquires the lock in process 0, and then kills that process.
 async fn dead_holder(network: &Network) -> LockGuard {
     let guard = network.process().await.lock("x").acquire().await.expect("acquires");
     network.kill(0);
     guard
 }
 
-/// Process 0 acquires the lock. To be `under_ticket`, it first waits for process 1, and its entry then
-/// stays under its ticket until its first renewal.
+/// Acquires the lock in process 0. If `under_ticket`, it first queues behind process 1, so that its
+/// entry stays under its ticket until the first renewal.
 async fn first_holder(world: &World, network: &Network, under_ticket: bool) -> LockGuard {
     let (lock, other) = (network.process().await.lock("x"), network.process().await.lock("x"));
     if !under_ticket {
@@ -36,7 +37,7 @@ async fn first_holder(world: &World, network: &Network, under_ticket: bool) -> L
     guard.expect("acquires")
 }
 
-/// The calls of a newcomer: `try_acquire`, with a limit, and without one.
+/// The ways a newcomer can call: `try_acquire`, with a timeout, and without one.
 const LIMITS: [Option<Duration>; 3] = [Some(Duration::ZERO), Some(seconds(5)), None];
 
 async fn enters_at_once(world: &World, network: &Network, limit: Option<Duration>) {
@@ -121,7 +122,7 @@ async fn newcomers_that_queue_and_give_up_keep_no_lease_young() {
             store.shutdown().await;
         }
         assert!(!dead.is_held() && network.writers(Object::Record, "wanted_since").len() > 1);
-        // The lease, the margin of the store's clock, and one poll.
+        // Allow for the lease, the store clock's margin and one poll.
         assert!(world.clock.elapsed() < seconds(40), "no holder for {:?}", world.clock.elapsed());
     }
 }
@@ -159,8 +160,8 @@ async fn break_keeps_no_lease_young() {
     }
 }
 
-/// The wall clocks of these newcomers agree with any age, so only the Last-Modified time protects
-/// the holder.
+/// These newcomers' wall clocks are so far ahead that any age looks plausible, so only the
+/// Last-Modified time protects the holder.
 #[tokio::test(start_paused = true)]
 async fn last_modified_in_an_entry_ends_no_renewed_lease() {
     let world = World::new();

@@ -1,4 +1,5 @@
-//! Work that has finished is recorded: after its lease, through outages, and beside waiters.
+//! Tests that finished work gets recorded, even after its lease has ended, during outages, and with
+//! waiters present.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ fn allow_writes(world: &World) {
     world.bucket.fail_next_puts(0, FailKind::BeforeGeneric);
 }
 
-/// Runs work that returns 1, and whose success the store refuses until the library gives up.
+/// Runs work that returns 1, while the store rejects the result until the library gives up.
 async fn fail_to_record(world: &World, once: &Once) {
     let run = start_run(once).await;
     fail_writes(world, FailKind::BeforeDenied);
@@ -41,12 +42,12 @@ async fn fail_to_record(world: &World, once: &Once) {
     allow_writes(world);
 }
 
-/// What a caller gets whose own work would return 2.
+/// Calls the key with work that would return 2, and returns the outcome.
 async fn call(once: &Once) -> Outcome<u32> {
     duplicate(once).await.expect("no panic")
 }
 
-/// A duplicate of the request, whose work would return 2.
+/// Spawns a duplicate request, whose work would return 2.
 fn duplicate(once: &Once) -> JoinHandle<Outcome<u32>> {
     let once = once.clone();
     tokio::spawn(async move {
@@ -114,7 +115,8 @@ async fn recording_goes_on_without_its_caller() {
     assert_not_repeated(&call(&new_once(&world).await).await);
 }
 
-/// The client's retry waits through the outage, and then races the recording for the expired entry.
+/// The client's retry waits out the outage, and then races the result's write for the expired
+/// entry.
 #[tokio::test(start_paused = true)]
 async fn duplicate_in_the_same_process_does_not_repeat_work_that_is_being_recorded() {
     let mut takeovers = 0;
@@ -160,7 +162,8 @@ async fn unrecorded_success_outlasts_the_failed_run_of_another_process() {
     assert_not_repeated(&call(&once).await);
 }
 
-/// The holder may be an operator, or a caller that takes the key over only to find it too early.
+/// The holder may be an operator, or a caller that took the key over only to find that it was too
+/// early to run.
 #[tokio::test(start_paused = true)]
 async fn success_without_its_entry_waits_for_a_holder_that_does_not_work() {
     for is_plain in [true, false] {

@@ -1,4 +1,4 @@
-//! Guards after a sleep or an outage.
+//! Tests guards after a suspend or an outage.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -23,7 +23,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 struct Holder {
     store: Store,
     connection: Bucket,
-    /// The holder's lock, as another process would take it for itself alone.
+    /// The same lock in another process, in exclusive mode.
     rival: Lock,
 }
 
@@ -37,7 +37,7 @@ async fn holding(is_under_ticket: bool) -> (World<ManualClock>, Holder, LockGuar
     } else {
         (store.lock("x").acquire().await.expect("acquires"), other.lock("x"))
     };
-    // A ticket could not continue after a pause before its first renewal.
+    // Wait for the first renewal, because a ticket can't survive a pause before that.
     world.clock.pass(MINUTE / 5).await;
     (world, Holder { store, connection, rival }, guard)
 }
@@ -91,7 +91,7 @@ async fn run_fails_as_soon_as_the_lease_is_overdue() {
     assert_eq!(several.watch().status().phase, LeasePhase::Overdue);
 }
 
-/// The ticket survives the outage, so it would keep the entries for ever.
+/// The ticket survives the outage, so it would otherwise keep the entries alive forever.
 #[tokio::test]
 async fn guards_that_end_while_overdue_free_their_locks_when_the_ticket_is_held_again() {
     let (world, holder, _guard) = holding(false).await;
@@ -113,8 +113,8 @@ async fn guards_that_end_while_overdue_free_their_locks_when_the_ticket_is_held_
     patient.confirm().await.expect("is still in the record");
 }
 
-/// Others may have ended and deleted the ticket, and a delayed copy of its creation may have brought
-/// it back. A late renewal could not tell.
+/// Another process may have ended and deleted the ticket, and a delayed duplicate of its create may
+/// have brought it back. A late renewal couldn't detect that.
 #[tokio::test]
 async fn reader_is_lost_in_a_sleep_before_the_first_renewal_of_its_ticket() {
     let (world, holder, _guard) = holding(false).await;
@@ -123,7 +123,7 @@ async fn reader_is_lost_in_a_sleep_before_the_first_renewal_of_its_ticket() {
     assert!(!world.clock.passing(is_held_after_pause(&reader)).await);
 }
 
-/// Work that never ends, and counts how often it is polled.
+/// Returns work that never finishes, and counts its polls in `steps`.
 fn counted(steps: &AtomicU32) -> impl Future<Output = ()> {
     std::future::poll_fn(|_| {
         steps.fetch_add(1, SeqCst);
@@ -131,7 +131,7 @@ fn counted(steps: &AtomicU32) -> impl Future<Output = ()> {
     })
 }
 
-/// After a suspend, the work may wake up to a second before the library's timer.
+/// After a suspend, the work may wake up as much as a second before the library's timer fires.
 #[tokio::test]
 async fn work_gets_no_step_after_a_suspend_that_no_timer_has_noticed() {
     let clock = ManualClock::new();
@@ -142,7 +142,8 @@ async fn work_gets_no_step_after_a_suspend_that_no_timer_has_noticed() {
     let several = store.lock_all(["a", "b"]).acquire().await.expect("acquires");
     let (lock, election) = (store.lock("with"), store.election("leader"));
     let steps: [AtomicU32; 6] = Default::default();
-    // The candidate is elected again after its loss, and may work in that term.
+    // Count only the first term: the candidate is re-elected after its loss, and is allowed to work
+    // in the new term.
     let work = Cell::new(Some(counted(&steps[4])));
     let first_term = async |_: &Leadership| {
         match work.take() {
@@ -170,7 +171,7 @@ async fn work_gets_no_step_after_a_suspend_that_no_timer_has_noticed() {
     }
     let before = counts();
 
-    // No task of the library runs from here on.
+    // None of the library's tasks run from here on.
     clock.advance(MINUTE);
     let have_ended = runs.each_mut().map(|run| run.now_or_never().is_some());
 

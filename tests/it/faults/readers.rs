@@ -1,4 +1,4 @@
-//! Calls that only read tolerate a short outage, and report a lasting one in time.
+//! Tests that read-only calls tolerate a short outage, and report a long one in time.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use object_store::ObjectStoreExt;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Fails `count` requests in a row, beginning with the one of this number.
+/// Fails `count` consecutive requests, starting with request number `first`.
 fn fail_from(connection: &Bucket, first: u64, count: u64, fate: Fate) {
     let sent = AtomicU64::new(0);
     connection.on_request(move |_| {
@@ -24,7 +24,8 @@ fn fail_from(connection: &Bucket, first: u64, count: u64, fate: Fate) {
     });
 }
 
-/// Checks the details too, since some of these calls would leave out what they cannot read.
+/// Makes every read-only call. Checks the details too, because some calls would omit what they
+/// can't read.
 async fn read_everything(store: &Store) -> Result<()> {
     assert_eq!(store.status().read().await?.jobs[0].output.as_deref(), Some("no space"));
     assert_eq!(store.lock("held").inspect().await?.waiters.len(), 1);
@@ -73,7 +74,7 @@ async fn outage_is_reported_after_half_a_minute_and_a_denial_at_once() {
         (Fate::DENIED, ErrorKind::PermissionDenied, 0..1),
     ] {
         connection.on_request(move |_| fate);
-        // The first begins with a listing, and the second with a read.
+        // The first query starts with a listing, and the second with a read.
         for status in [store.status(), store.status().of(["job"])] {
             let (outcome, took) = world.clock.timed(status.read()).await;
             assert_eq!(outcome.expect_err("cannot read").kind(), kind);
@@ -98,7 +99,7 @@ async fn long_listing_tolerates_an_outage_once_and_never_ends_early_in_silence()
         world.clock.within(35 * SECOND, store.listing("").records().collect()).await;
     assert_eq!(records.iter().filter(|record| record.is_err()).count(), 300);
 
-    // The stream of a caller's own store cannot be resumed.
+    // A listing stream from a user-supplied store can't be resumed.
     world.bucket.configure(|profile| profile.page_size = Some(100));
     fail_from(&connection, 1, 1, Fate::THROTTLED);
     store.listing("").names().try_collect::<Vec<_>>().await.expect_err("lacks two pages");

@@ -1,4 +1,4 @@
-//! Renewals, releases and first writes of a lease, with a manual clock and a store that fails on command.
+//! Tests a lease's first write, renewals and release, with a manual clock and injected faults.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -27,7 +27,6 @@ async fn acquire(world: &World<ManualClock>) -> LockGuard {
     guard
 }
 
-/// Acquires without automatic renewal.
 async fn acquire_without_renewal(world: &World<ManualClock>) -> LockGuard {
     let guard = new_lock(world).await.auto_renew(false).acquire().await.expect("acquires");
     world.bucket.reset();
@@ -38,18 +37,19 @@ async fn state(world: &World<ManualClock>) -> LockState {
     new_lock(world).await.inspect().await.expect("reads").state
 }
 
-/// Renews the holder's entry as a clone of the process would, which has the same id.
+/// Renews the holder's entry as a clone of the process would, using the same id.
 fn renew_as_a_clone(raw: &InMemory) {
     let mut record = record_in(raw, "x.lock").expect("is there");
     record.holders[0].renewals += 1;
-    // The clone's clock never shows the very same microsecond.
+    // A clone's clock would never show exactly the same microsecond.
     record.holders[0].renewed_at = record.holders[0].renewed_at.plus(Duration::from_micros(1));
     record.nonce = Nonce::from_random(0x0c10_0000 + u128::from(record.holders[0].renewals));
     let body = record.encode().expect("is small").into();
     raw.put(&"x.lock".into(), body).now_or_never().expect("at once").expect("is written");
 }
 
-/// Writes the record again with a new nonce, as a process does that changes nothing for the holder.
+/// Rewrites the record with a new nonce, like another process's write that doesn't affect the
+/// holder.
 fn rewrite(raw: &InMemory, nonce: u128) {
     let mut record = record_in(raw, "x.lock").expect("is there");
     record.nonce = Nonce::from_random(nonce);
@@ -93,7 +93,7 @@ async fn work_that_outlasts_its_lease_returns_an_error() {
     let guard = acquire_without_renewal(&world).await;
     let error = guard.run(async { world.clock.advance(TTL) }).await.expect_err("is lost");
     assert_eq!(error.kind(), ErrorKind::Lost);
-    // Once lost, work does not begin.
+    // Once the lease is lost, new work doesn't start.
     let begun = guard.run(async { unreachable!("is dropped") }).await;
     assert_eq!(begun.expect_err("is lost").kind(), ErrorKind::Lost);
 }
@@ -211,8 +211,9 @@ async fn renewals_are_a_third_of_the_ttl_apart() {
     assert!(apart.iter().all(|apart| range.contains(apart)), "{apart:?}");
 }
 
-/// Whether a lease with the default settings survives an `outage` in which requests fail at once. The
-/// outage is counted from the first failed renewal, because that is the worst moment for it to begin.
+/// Returns whether a lease with default settings survives an `outage` in which requests fail
+/// immediately. The outage is timed from the first failed renewal, because that is the worst moment
+/// for it to start.
 async fn lease_survives(outage: Duration, seed: u64) -> bool {
     let world = new_world();
     let store = world.builder().seed(seed).open().await.expect("opens");
@@ -233,17 +234,17 @@ async fn lease_survives(outage: Duration, seed: u64) -> bool {
     guard.is_held()
 }
 
-/// "How long the store may be down" in docs/concepts/guarantees.md promises 14 s, although the
-/// lease has 16 s left.
+/// "Outage tolerance" in `docs/concepts/guarantees.md` promises only 14 s, even though the lease
+/// has 16 s left.
 #[tokio::test]
 async fn backoff_shortens_the_outage_that_a_lease_survives() {
-    // The manual clock moves in steps, which make a renewal and its retry a little late.
+    // The manual clock advances in steps, which makes a renewal and its retry slightly late.
     let slack = SECOND / 2;
     for seed in 0..10 {
         assert!(lease_survives(SECOND * 14 - slack, seed).await, "seed {seed}");
     }
 
-    // The lease is still valid when this outage ends, but the next attempt may come too late.
+    // The lease is still held when this outage ends, but the next retry may come too late.
     for seed in 0..100 {
         if !lease_survives(SECOND * 16 - slack, seed).await {
             return;
@@ -252,7 +253,7 @@ async fn backoff_shortens_the_outage_that_a_lease_survives() {
     panic!("no lease was lost, so the documents could promise a longer outage");
 }
 
-/// A renewal is applied and its answer is lost. The next renewal finds the change in the record.
+/// A renewal is applied, but its response is lost. The next renewal finds it in the record.
 #[tokio::test]
 async fn renewal_with_a_lost_answer_is_recognised_by_the_next() {
     let world = new_world();
@@ -266,9 +267,9 @@ async fn renewal_with_a_lost_answer_is_recognised_by_the_next() {
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
-/// The write is applied, and another process rewrites the record. Only then the answer arrives, and
-/// reports a conflict, as after a request that was sent twice. The version is new, and the entry is
-/// still its own (hazard H27).
+/// The renewal is applied, and then another process rewrites the record. Only after that does the
+/// response arrive, reporting a conflict, as it would for a duplicated request. The record's
+/// version is new, but the entry is still the holder's own (hazard H27).
 #[tokio::test]
 async fn renewal_with_a_lost_answer_is_recognised_in_a_rewritten_record() {
     let world = new_world();
@@ -308,7 +309,8 @@ async fn renewal_of_a_clone_loses_the_lease() {
     assert_eq!(guard.lost().await, LossReason::Cloned);
 }
 
-/// Only one renewal is unconfirmed at a time. A second unknown one is a clone's (hazard H22).
+/// At most one of our renewals is unconfirmed at a time, so a second unknown renewal must come from
+/// a clone (hazard H22).
 #[tokio::test]
 async fn renewal_of_a_clone_after_an_unconfirmed_one_loses_the_lease() {
     let world = new_world();
@@ -318,8 +320,8 @@ async fn renewal_of_a_clone_after_an_unconfirmed_one_loses_the_lease() {
     world.bucket.on_put(move |_, _, _| {
         let mut writes = writes.lock().expect("no panic");
         *writes += 1;
-        // The store refuses the first write because of the unconfirmed renewal, and the second because of the
-        // clone's.
+        // The first write conflicts with the unconfirmed renewal, and the second with the clone's
+        // renewal.
         if *writes == 2 {
             renew_as_a_clone(&raw);
         }
@@ -351,11 +353,11 @@ async fn renewal_of_a_constantly_rewritten_record_gives_up() {
     assert!((8..400).contains(&releases), "with a pause after each eight: {releases}");
 }
 
-/// The record must not name an earlier end than the holder trusts.
+/// The expiry in the record must not be earlier than the deadline that the holder trusts.
 #[tokio::test]
 async fn holder_trusts_its_lease_no_longer_than_the_record_says() {
     let world = new_world();
-    // The clock advances by 10 ms at each reading, as if the process paused every time.
+    // Advance the clock by 10 ms on every reading, as if the process paused each time.
     let clock = world.clock.clone();
     let ticking = HookedClock::new(&world.clock, move |reading| {
         clock.advance(Duration::from_millis(10));
@@ -418,7 +420,7 @@ async fn refused_release_of_several_locks_is_unconfirmed() {
     assert_eq!(outcome, ReleaseOutcome::Unconfirmed);
 }
 
-/// Its caller has asked for nothing but the release, and can try again.
+/// The release is the only thing that this caller asked for, and it can be retried.
 #[tokio::test]
 async fn refused_release_of_a_detached_lease_is_an_error() {
     let world = new_world();
@@ -449,7 +451,7 @@ async fn release_continues_after_a_short_outage() {
 #[tokio::test]
 async fn shutdown_that_runs_out_of_time_counts_every_guard() {
     let world = new_world();
-    // The store ignores our failures for this name.
+    // Injected failures skip this name.
     let objects = Bucket::new(Arc::clone(&world.raw) as _).ignoring("reachable");
     let store = world.process_on(&objects).await;
     let mut guards = Vec::new();
@@ -486,7 +488,7 @@ async fn release_is_retried_until_the_lease_ends() {
     }
 }
 
-/// The pause between two attempts is short by itself, and long if the process freezes (hazard H7).
+/// The backoff between attempts is normally short, but a freeze can make it long (hazard H7).
 #[tokio::test]
 async fn process_frozen_between_two_attempts_does_not_send_the_second() {
     let world = new_world();
@@ -496,7 +498,7 @@ async fn process_frozen_between_two_attempts_does_not_send_the_second() {
     run_ready_tasks().await;
     let before = world.bucket.counts().writes();
     assert!(before >= 1);
-    // This is the exact end of the lease.
+    // Advance to the exact end of the lease.
     world.clock.advance(TTL / 10 * 9);
     let released = releasing.await.expect("no panic");
     assert_eq!(released.expect("gives up"), ReleaseOutcome::Unconfirmed);
@@ -511,7 +513,7 @@ async fn release_delayed_past_the_lease_writes_nothing() {
     world.bucket.reset();
     world.clock.advance(Duration::from_secs(24));
     world.bucket.hold_puts();
-    // The driver task executes the command even if its caller stops waiting.
+    // The driver task carries out the renewal even though its caller stops waiting.
     assert!(guard.renew().now_or_never().is_none());
     world.bucket.wait_for_held(1).await;
     let releasing = tokio::spawn(guard.release());
@@ -607,7 +609,7 @@ async fn first_write_is_recognised_if_it_arrives_after_the_waiter_has_taken_a_ti
     let network = world.bucket.connect();
     let (raw, first) = (Arc::clone(&world.raw), Mutex::new(None));
     world.bucket.on_put(move |path, _, body| {
-        // The first write is applied just before the second.
+        // Apply the first write just before the second.
         if let Some(first) = first.lock().expect("no panic").replace(body.to_vec()) {
             assert_eq!(tickets_in(&raw).len(), 1);
             network.put(path, first.into()).now_or_never().expect("at once").expect("is written");
@@ -629,11 +631,13 @@ async fn first_write_without_an_answer_is_repeated_under_the_same_id() {
     world.bucket.on_put(move |_, _, body| seen.lock().expect("no panic").push(body.to_vec()));
     world.bucket.fail_next_puts(1, FailKind::BeforeGeneric);
     let lock = new_lock(&world).await;
-    // A call that waits would join the queue, and take its id from its ticket.
+    // Use `try_acquire`, because a waiting call would join the queue and take its id from its
+    // ticket.
     let guard = world.clock.passing(lock.try_acquire()).await.expect("acquires");
     let bodies = bodies.lock().expect("no panic");
     assert_eq!(bodies.len(), 2);
-    // The first one might have been applied in place of the second.
+    // Both writes need the same id, because the first could have been applied instead of the
+    // second.
     assert!(
         bodies.iter().all(|body| String::from_utf8_lossy(body).contains(&guard.id().to_string()))
     );
@@ -729,7 +733,7 @@ async fn acquire_survives_a_failed_read_of_the_store_clock() {
 
 // ---------------------------------------------------- a store that refuses connections for a while
 
-/// A port that stays reserved for the whole test, also while no server listens on it.
+/// A port that stays reserved for the whole test, even while no server is listening on it.
 struct Port {
     _reserved: tokio::net::TcpSocket,
     address: std::net::SocketAddr,
@@ -751,7 +755,7 @@ impl Port {
         )
     }
 
-    /// Serves an empty store that accepts every write, until the result is dropped.
+    /// Serves an empty store that accepts every write, until the return value is dropped.
     fn serve(&self) -> tokio::task::JoinSet<()> {
         let socket = reusable();
         socket.bind(self.address).expect("binds");
@@ -771,7 +775,7 @@ fn reusable() -> tokio::net::TcpSocket {
     let socket = tokio::net::TcpSocket::new_v4().expect("is made");
     #[cfg(unix)]
     socket.set_reuseport(true).expect("is set");
-    // On Windows, this option also lets two sockets have one port.
+    // On Windows, `SO_REUSEADDR` also lets two sockets share a port.
     #[cfg(windows)]
     socket.set_reuseaddr(true).expect("is set");
     socket
@@ -816,7 +820,8 @@ async fn release_waits_until_the_store_is_back() {
     let guard = acquire_at(&port, TTL).await;
     let watch = guard.watch();
     stop(serving).await;
-    // The renewal cannot have been applied. The library does not retry it for its caller.
+    // This renewal can't have been applied, and the library doesn't retry it on the caller's
+    // behalf.
     let error = guard.renew().await.expect_err("no server listens");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.message().contains("no connection"), "{error}");

@@ -1,4 +1,4 @@
-//! A bucket that was restored from a backup, as `docs/operate/incidents.md` describes it.
+//! Tests a bucket that was restored from a backup, as described in `docs/operate/incidents.md`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A process shuts down while one of its writes is still on its way to the store.
+//! Tests shutting down while one of the process's writes is still in flight.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::real_time::{LONG, open};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// To make the creation fail, the process has to create the record itself. It needs the store's time
-/// for that, although a shutdown cancels all other queries (hazard H2).
+/// To make the delayed create fail, the process has to create the record itself. That requires the
+/// store's time, even though a shutdown cancels all other queries (hazard H2).
 #[tokio::test(start_paused = true)]
 async fn creation_that_arrives_after_a_shutdown_is_refused() {
     let world = World::new().ignoring(".leaselock");
@@ -46,7 +46,7 @@ async fn acquisition_that_arrives_late_is_refused() {
     drop(acquire(&world).await);
     let observer = new_lock(&world).await;
     eventually_free(&world, &observer).await;
-    // Every attempt of the write hangs on its way to the store until it times out.
+    // Every attempt at the write hangs in transit until it times out.
     world.bucket.hold_puts();
     let store = world.process().await;
     let lock = store.lock("x").ttl(TTL).store_clock(false);
@@ -59,7 +59,7 @@ async fn acquisition_that_arrives_late_is_refused() {
     let given_up = attempt.await.expect("no panic").expect_err("no answer");
     assert_eq!(given_up.kind(), ErrorKind::Unavailable);
     assert!(world.bucket.abandoned() >= 1, "a write is in flight");
-    // The network recovers and the library cleans up. Only then the old write arrives.
+    // The network recovers and the library cleans up. Only then does the old write arrive.
     world.bucket.release_puts();
     world.clock.passing(store.shutdown()).await;
     let results = world.bucket.apply_abandoned().await;

@@ -1,4 +1,5 @@
-//! Connections, transfers and listings that always take longer than a usual request may.
+//! Tests connections, transfers and listings that always take longer than the usual request
+//! timeout.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use object_store::throttle::{ThrottleConfig, ThrottledStore};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MEGABYTE: usize = 1_000_000;
-/// The link of the tests in virtual time carries 20 kB a second, so a megabyte takes 50 s.
+/// The tests in virtual time use a 20 kB/s link, so a megabyte takes 50 s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(50);
 
 on_every_http_store!(test_store => &test_store; large_object_crosses_a_slow_link_only_once);
@@ -32,7 +33,7 @@ fn data(megabytes: usize) -> Bytes {
     vec![b'x'; megabytes * MEGABYTE].into()
 }
 
-/// Puts a relay and a proxy before a store, and returns them with the URL that leads through both.
+/// Puts a relay and a proxy in front of a store. Returns both, and a URL that goes through them.
 async fn relayed(test_store: &TestStore) -> (Relay, FaultProxy, String) {
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     let relay = Relay::start(proxy.addr()).await;
@@ -72,7 +73,7 @@ async fn work_starts_and_is_recorded_although_each_handshake_outlasts_a_request(
 
 async fn large_object_crosses_a_slow_link_only_once(test_store: &TestStore) {
     let (relay, _proxy, url) = relayed(test_store).await;
-    // Each direction takes 6.7 s, where a usual request gets 5 s.
+    // Each direction takes 6.7 s, and the usual request timeout is 5 s.
     relay.limit_rate(150_000);
     let store = Store::builder(url).check_preconditions(false).open().await.expect("opens");
 
@@ -119,7 +120,7 @@ async fn first_write_to_a_checked_store_needs_no_trial() {
     assert_eq!(methods, ["GET", "PUT"]);
 }
 
-/// A process in virtual time, whose uploads and downloads take [`TIME_PER_BYTE`].
+/// A process in virtual time, whose uploads and downloads run at [`TIME_PER_BYTE`].
 struct SlowLink {
     world: World,
     downloads: Arc<ThrottledStore<ChunkedStore>>,
@@ -140,7 +141,7 @@ impl SlowLink {
         Self { world, downloads, connection, store }
     }
 
-    /// The same with an object `part`, whose download takes 150 s.
+    /// Like `new`, but with an object `part` that takes 150 s to download.
     async fn with_part() -> Self {
         let link = Self::new().await;
         link.world.process().await.objects().put_new("part", data(3)).await.expect("writes");
@@ -174,7 +175,7 @@ async fn transfers_may_take_minutes() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_write_is_repeated_after_a_time_that_fits_its_size() {
-    // The large one waits for 205 s, and then needs 100 s.
+    // The large write times out after 205 s, and its retry takes 100 s.
     for (content, seconds) in [(Bytes::from("small"), 5), (data(2), 305)] {
         let link = SlowLink::new().await;
         link.lose_next_write();
@@ -256,7 +257,7 @@ async fn shutdown_does_not_wait_for_the_end_of_a_cancelled_transfer() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_write_goes_on_only_if_it_has_its_slot() {
-    // Of 16 slots, large uploads get a third, and small ones three quarters.
+    // Of the 16 slots, large uploads may use a third, and small uploads three quarters.
     for (bytes, begun) in [(20_000, 5), (2_000, 12)] {
         let world = World::new().with_round_trip(4 * SECOND);
         let store = world.builder().max_requests(16).open().await.expect("opens");
@@ -294,7 +295,8 @@ async fn cancelled_update_does_not_send_the_write_that_waits_after_a_conflict() 
         attempts.fetch_add(1, SeqCst);
         Ok::<_, Error>(Some(format!("[{:?}]", "x".repeat(40_000))))
     });
-    // While its first write is in flight, a rival creates the object, and uploads take all slots.
+    // While the update's first write is in flight, a rival creates the object, and uploads fill all
+    // the slots.
     let others = async {
         clock.pass(SECOND / 2).await;
         link.world.process().await.objects().put_new("state", "[]").await.expect("writes");

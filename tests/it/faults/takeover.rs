@@ -1,4 +1,4 @@
-//! How soon a waiter acquires the lock of a crashed holder.
+//! Tests how soon a waiter acquires a crashed holder's lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::manual_time::{SECOND, TTL, is_held, new_lock, new_world};
 struct Pair {
     world: World,
     ttl: Duration,
-    /// By how many seconds the waiter's wall clock is wrong.
+    /// The error of the waiter's wall clock, in seconds.
     clock_error: i64,
     configure: fn(Lock) -> Lock,
 }
@@ -32,9 +32,11 @@ impl Pair {
         (self.configure)(store.lock("x").ttl(self.ttl))
     }
 
-    /// The time from the last renewal to the takeover, and the waiter's reads per minute before the crash.
+    /// Starts the waiter `until_wait` after the holder acquires, and crashes the holder
+    /// `until_crash` after it acquires.
     ///
-    /// The waiter comes `until_wait` after the acquisition, and the holder crashes `until_crash` after it.
+    /// Returns the time from the last renewal to the takeover, the waiter's reads per minute before
+    /// the crash, and whether the waiter ended up holding under a ticket.
     async fn time_to_takeover(
         &self,
         until_wait: Duration,
@@ -74,7 +76,8 @@ impl Pair {
 
     async fn assert_in_time(&self, until_wait: Duration, until_crash: Duration) {
         let (after, reads, is_under_ticket) = self.time_to_takeover(until_wait, until_crash).await;
-        // The waiter sees the last renewal with its next poll. It reads a ticket once for each renewal.
+        // The waiter only sees the last renewal on its next poll. It reads a ticket once per
+        // renewal.
         let poll = if is_under_ticket { self.ttl / 30 * 11 } else { self.ttl.min(seconds(5.0)) };
         let bound = self.ttl * 102 / 100 + Duration::from_millis(100) + poll;
         assert!(
@@ -94,7 +97,7 @@ fn unchanged(lock: Lock) -> Lock {
     lock
 }
 
-/// One case of each of the slow tests below.
+/// Runs one case from each of the slow tests below.
 #[tokio::test(start_paused = true)]
 async fn takeover_is_in_time() {
     Pair::new(30, 0, unchanged).assert_in_time(seconds(4.0), seconds(19.0)).await;
@@ -147,7 +150,8 @@ async fn short_leases_are_taken_over_within_a_second_lease() {
     }
 }
 
-/// The check of a store takes many round trips. They must not come on top of the wait for the lease.
+/// The store check takes many round trips, which must overlap with the wait for the lease rather
+/// than add to it.
 #[tokio::test(start_paused = true)]
 async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
     let world = World::new().with_stopped_store_clock();
@@ -158,7 +162,7 @@ async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
     let waiter = world.builder_on(&line).check_preconditions(true);
     let lock = waiter.open().await.expect("opens").lock("x");
 
-    // A caller with little patience does not pay for the check of a lock that it does not get.
+    // A caller with a short timeout doesn't pay for the check if it won't get the lock anyway.
     let impatient = lock.acquire_timeout(Duration::from_secs(1)).await;
     assert!(impatient.is_busy());
     assert_eq!(line.counts().writes(), 0);
@@ -170,14 +174,15 @@ async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
     assert!(took <= Duration::from_secs(36), "{took:?}");
 }
 
-/// A recipe such as `examples/pool.rs` never waits for one lock, so only its tries can watch a lease.
+/// A recipe such as `examples/pool.rs` never waits on a single lock, so it can only observe a lease
+/// through repeated tries.
 #[tokio::test]
 async fn repeated_tries_take_over_without_the_clock_of_the_store() {
     let world = World::manual();
     let holder = world.process().await;
     let _crashed = holder.lock("x").auto_renew(false).acquire().await.expect("is free");
     world.clock.pass(seconds(60.0)).await;
-    // By this process's own time of day the lease has not expired, so it ignores what the store says.
+    // By this process's own wall clock the lease hasn't expired, so it ignores the store's clock.
     let behind = Arc::new(HookedClock::skewed(&world.clock, -3600));
     let contender = world.builder().clock(behind).open().await.expect("opens");
 
@@ -203,7 +208,7 @@ async fn waiter_takes_over_as_soon_as_the_unchanged_lease_expires() {
     }
     let waited = world.clock.now().boot.since(began);
     assert!(waiting.await.expect("no panic").is_ok());
-    // The documented bound after a crash: 30 s × 1.02 + 50 ms, and one poll.
+    // The documented bound after a crash is 30 s × 1.02 + 50 ms, plus one poll.
     assert!(waited >= Duration::from_millis(30_650), "{waited:?}");
     assert!(waited <= Duration::from_millis(33_700), "{waited:?}");
 }
@@ -224,7 +229,7 @@ async fn renewal_at_the_last_moment_keeps_the_lock() {
     assert!(waited.is_busy());
 }
 
-/// The holder renews while the read is on its way, so the lease is younger than the request.
+/// The holder renews while the read is in flight, so the lease is newer than the request.
 #[tokio::test(start_paused = true)]
 async fn contender_times_a_lease_from_the_response_to_its_read() {
     let world = World::new();

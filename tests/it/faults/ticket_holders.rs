@@ -1,4 +1,4 @@
-//! How a hold ends if it lives by its ticket, and has no renewals of its own.
+//! Tests how a hold ends when it's under a ticket, and so has no renewals of its own.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -15,7 +15,7 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use crate::crowd::{under_one_ticket, under_ticket};
 use crate::real_time::{LONG, open};
 
-/// Otherwise other processes would wait until the ticket ends, which may be never.
+/// Without that release, other processes would wait for the ticket to end, which may never happen.
 #[tokio::test]
 async fn lock_under_a_ticket_is_released_at_its_maximum_hold() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
@@ -45,8 +45,8 @@ async fn watch_of_a_lock_reports_the_loss_of_its_ticket() {
     assert!(matches!(phase, leaselock::LeasePhase::Lost(_)), "{phase:?}");
 }
 
-/// Contenders may take the lock from a deleted ticket at once, so its guards must not wait for their
-/// deadline. The test ends before that deadline, at which a guard would end by itself.
+/// Once a ticket is deleted, contenders may take the lock immediately, so its guards must not wait
+/// for their deadline. The test finishes before that deadline, when the guard would end anyway.
 #[tokio::test]
 async fn guard_is_lost_with_its_ticket_before_the_deadline() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
@@ -57,7 +57,7 @@ async fn guard_is_lost_with_its_ticket_before_the_deadline() {
     assert!(guard.is_held(), "it cannot know yet");
     let lost = tokio::spawn(guard.lost());
 
-    // This is long enough for one renewal, which finds the ticket deleted.
+    // Long enough for one renewal, which finds that the ticket was deleted.
     clock.pass(guard.remaining() / 2).await;
 
     assert!(lost.is_finished(), "without a call on the guard");

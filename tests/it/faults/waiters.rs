@@ -1,4 +1,4 @@
-//! Fairness, and the time and the requests that waiting takes.
+//! Tests fairness, and what waiting costs in time and requests.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ async fn third_process_gets_turns_beside_two_busy_ones() {
     }
 }
 
-/// The waiter takes a ticket after half of its TTL, and has to go back to polling.
+/// The waiter takes a ticket after half its TTL, and then has to fall back to polling.
 #[tokio::test(start_paused = true)]
 async fn plain_lock_works_where_nobody_may_list() {
     let world = World::new();
@@ -49,7 +49,7 @@ async fn plain_lock_works_where_nobody_may_list() {
     assert!(turns == [1] && tickets == 0, "turns of {turns:?}, {tickets} tickets");
 }
 
-/// A holder that has just learned of a waiter.
+/// Returns a holder that has just learned of a waiter.
 async fn wanted_holder(world: &World, network: &Network, users: &Users) -> (Store, LockGuard) {
     let store = network.process().await;
     let guard = store.lock("x").acquire().await.expect("acquires");
@@ -60,7 +60,7 @@ async fn wanted_holder(world: &World, network: &Network, users: &Users) -> (Stor
         .timeout(seconds(60), guard.wanted())
         .await
         .expect("the waiter sets the waiter hint");
-    // The waiter polls right after a renewal.
+    // Let the waiter make its poll that directly follows a renewal.
     world.clock.pass(seconds(1)).await;
     (store, guard)
 }
@@ -84,7 +84,7 @@ async fn try_acquire_does_not_wait() {
     let (store, guard) = wanted_holder(&world, &network, &users).await;
     guard.release().await.expect("releases");
     let mut attempts = Vec::new();
-    // After a release, beside a holder in the process, and in a new process.
+    // Try right after a release, while this process holds the lock, and from a new process.
     for store in [store.clone(), store, network.process().await] {
         let began = world.clock.elapsed();
         attempts.push(store.lock("x").try_acquire().await.acquired());
@@ -93,7 +93,7 @@ async fn try_acquire_does_not_wait() {
     }
 }
 
-/// The holder dies, and so does the waiter before each live one.
+/// The holder dies, and so does the waiter ahead of each live waiter.
 #[tokio::test(start_paused = true)]
 async fn each_dead_waiter_costs_at_most_two_leases() {
     for ttl in [seconds(30), seconds(3)] {
@@ -120,7 +120,7 @@ async fn each_dead_waiter_costs_at_most_two_leases() {
         let mut times = vec![world.clock.elapsed()];
         assert_eq!(users.turns_in(seconds(200)).await, [1, 3, 5, 7, 9]);
         times.extend(users.turns().iter().map(|turn| turn.at));
-        // And one poll.
+        // Allow two leases plus one poll.
         let in_time = times.windows(2).all(|two| two[1] - two[0] <= ttl * 2 + seconds(5));
         assert!(in_time, "TTL {ttl:?}: the death and the turns at {times:?}");
     }
@@ -141,7 +141,8 @@ async fn rate_recovers_after_a_burst_of_503() {
     assert!(after >= before * 9 / 10, "{before} turns in 5 s before, {after} later");
 }
 
-/// The caller stops waiting while the library completes a write, which then loses its race.
+/// The caller stops waiting while the library is still completing a write, and that write then
+/// loses its race.
 #[tokio::test(start_paused = true)]
 async fn acquisition_that_was_given_up_sets_no_waiter_hint() {
     let world = World::new();
@@ -171,8 +172,8 @@ async fn long_wait_costs_one_write_of_the_record() {
     assert!(writes == 1, "{writes} writes in 10 minutes");
 }
 
-/// The tasks of one process write without a pause, so no other write is applied. A first ticket
-/// may be lost.
+/// One process's tasks write back to back, so no other process's write gets through. The waiter's
+/// first ticket may be lost in transit.
 #[tokio::test(start_paused = true)]
 async fn waiter_gets_in_between_fair_tasks_of_one_process() {
     for mut lost in [0, 1] {
@@ -214,7 +215,8 @@ async fn waiter_whose_ticket_failed_to_open_queues_later() {
     assert!(users.turns_in(seconds(30)).await.contains(&3), "no turn");
 }
 
-/// The time of 20 turns of a lone process whose listings have this fate. It drops each guard at once.
+/// Returns how long a lone process takes for 20 turns when its listings suffer the fate `listings`.
+/// It drops each guard immediately.
 async fn lone_turns(listings: Fate) -> Duration {
     let world = World::new();
     let network = Network::new(&world);

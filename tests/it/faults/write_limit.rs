@@ -1,5 +1,6 @@
-//! Every call succeeds on a store that strictly allows one write a second for each object, as R2 and
-//! Google document it. A few quick attempts would all fall into that second.
+//! Tests that every call succeeds on a store that strictly allows one write per second per object,
+//! the limit that R2 and Google document. A few quick retries would all fall within the same
+//! second.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +18,7 @@ use object_store::path::Path;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
-/// The pauses between attempts are random, so a call may get through by luck. It will not each time.
+/// Backoff is jittered, so a call may get through by luck, but not this many times in a row.
 const ROUNDS: usize = 20;
 
 struct StrictStore {
@@ -62,7 +63,7 @@ impl StrictStore {
         builder.conditional_delete(Arc::new(self.world.bucket.clone())).open().await.expect("opens")
     }
 
-    /// Awaits `work`, and makes sure that it has met the limit.
+    /// Awaits `work`, and asserts that it was throttled at least once.
     async fn run(&self, work: impl Future<Output = ()>) {
         *self.throttled.lock().expect("no panic") = 0;
         work.await;
@@ -158,7 +159,7 @@ async fn prune_deletes_old_records_and_its_own_scratch_objects() {
 async fn races_whose_deletes_never_get_through_pass_no_store_for_pruning() {
     let strict = StrictStore::new();
     let store = strict.process().await;
-    // The first two are those that the check sends one after the other.
+    // Let the first two deletes through, because the check sends those sequentially.
     let deletes = AtomicUsize::new(0);
     strict.world.bucket.on_request(move |request| {
         let is_conditional_delete = request.verb == Verb::Delete && request.is_conditional;

@@ -1,11 +1,11 @@
-//! Runs the checks of the fuzz targets on their corpora.
+//! Runs each fuzz target's checks on its corpus.
 
 use std::fs;
 use std::path::Path;
 
 use crate::checks;
 
-/// Runs a check on every input of the target's corpus.
+/// Runs `check` on every input in `target`'s corpus.
 fn replay(target: &str, check: fn(&[u8])) {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("verify/fuzz/corpus").join(target);
     let mut inputs = 0;

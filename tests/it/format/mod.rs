@@ -1,4 +1,4 @@
-//! The format of records.
+//! Tests the record format.
 
 mod corpus;
 mod record_format;

@@ -1,4 +1,5 @@
-//! The wire format: files that every later version must read, write and refuse in the same way.
+//! Tests the wire format against golden files, which every later version must read, write and
+//! reject in the same way.
 
 use proto::record::{Kind, Mode, Record, RecordError};
 
@@ -122,7 +123,7 @@ fn invalid_holders_and_tickets_are_refused_with_the_path() {
 
 #[test]
 fn lock_has_no_result() {
-    // A lock's record has no result. A field of that name is an unknown one, which stays.
+    // A lock's record has no result, so `done` is just an unknown field and must be preserved.
     let mut strange = value(HELD);
     strange["done"] = "strange".into();
     let record = decode(&strange.to_string()).expect("is a record");
@@ -192,7 +193,7 @@ fn golden_lock_files_are_read_correctly() {
     assert!(decode(FREE).expect("is a record").holders.is_empty());
 }
 
-/// The held record with one value replaced.
+/// Returns the `HELD` record with the value at `pointer` replaced.
 fn with(pointer: &str, new: &str) -> String {
     let mut document = value(HELD);
     *document.pointer_mut(pointer).expect("is there") = value(new);
@@ -293,12 +294,13 @@ fn record_that_grows_too_large_loses_its_oldest_history_entries() {
     assert_eq!(read.history, record.history[16 - read.history.len()..]);
 }
 
-/// A held lock's record is rewritten every few seconds, so that a small rounding error would add up.
+/// A held lock's record is rewritten every few seconds, so even a small rounding error would
+/// accumulate.
 #[test]
 fn unknown_numbers_keep_their_last_digit() {
     let mut drawn = 1_u64;
     for _ in 0..1000 {
-        // This is Knuth's linear congruential generator. Any numbers will do.
+        // Knuth's linear congruential generator. Any numbers will do.
         drawn = drawn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let number = f64::from_bits(drawn);
         if !number.is_finite() {

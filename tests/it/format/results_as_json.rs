@@ -1,4 +1,4 @@
-//! Results have the same forms in JSON, whichever method has returned them.
+//! Tests that results serialise to the same JSON shapes, whichever method returned them.
 
 use leaselock::quorum::Quorum;
 use leaselock::{Break, Store};
@@ -9,7 +9,7 @@ async fn memory() -> Store {
     leaselock::open("memory:///").await.expect("opens")
 }
 
-/// The first holder of `name`, as `inspect` shows it.
+/// Returns the first holder of `name`, as `inspect` reports it.
 async fn holder(store: &Store, name: &str) -> Value {
     json!(store.lock(name).inspect().await.expect("reads").holders[0])
 }

@@ -1,4 +1,4 @@
-//! The count of failed attempts at work that runs once, and the callers' limits on them.
+//! Tests how `Once` counts failed attempts and enforces each caller's limits on them.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn new_world() -> World<ManualClock> {
     World::manual().ignoring(".leaselock")
 }
 
-/// The key, in a new process.
+/// Returns the key `x` as seen from a new process.
 async fn new_once(world: &World<ManualClock>) -> Once {
     world.process().await.once("x").ttl(TTL)
 }
@@ -35,7 +35,7 @@ async fn fail(world: &World<ManualClock>, reason: &str) {
     start(world, &new_once(world).await).await.fail(reason).await.expect("ends");
 }
 
-/// Leaves a run in the record that nobody renews or releases.
+/// Simulates a crash by leaving a run in the record that is never renewed or released.
 async fn crash(world: &World<ManualClock>) {
     let run =
         start(world, &new_once(world).await.options(LockOptions::new().ttl(TTL).max_hold(TTL)))
@@ -43,7 +43,7 @@ async fn crash(world: &World<ManualClock>) {
     world.clock.passing(run.guard().lost()).await;
 }
 
-/// Why the caller `once` may not begin now.
+/// Returns the error with which `once.try_start()` is refused.
 async fn refusal(world: &World<ManualClock>, once: &Once) -> leaselock::Error {
     world.clock.passing(once.try_start()).await.expect_err("is refused")
 }
@@ -234,7 +234,7 @@ async fn wrong_clock_of_the_failed_run_changes_the_pause_by_seconds() {
         let store = wrong.process(world.bucket.as_store()).open().await.expect("opens");
         start_run(&store.once("x")).await.fail("exit 3").await.expect("ends");
 
-        // Each call is a new process, as under cron, and so has not watched the key.
+        // As under cron, each call comes from a new process that hasn't been watching the key.
         world.clock.advance(50 * SECOND);
         let error = refusal(&world, &new_once(&world).await.retry_after(MINUTE)).await;
         assert_eq!(error.kind(), ErrorKind::Busy, "{offset}");
@@ -302,7 +302,8 @@ async fn grant_that_nobody_has_received_is_no_attempt() {
     let state = async || world.clock.passing(observer.inspect()).await.expect("reads").state;
     let running = start(&world, &observer).await;
 
-    // The call waits for the key. The library then acquires it, but nobody polls the call again.
+    // Start a call that waits for the key. The library acquires the key in the background, but we
+    // never poll the call again.
     let mut call = Box::pin(once.run(async |_| failed::<()>("must not begin")));
     for _ in 0..10 {
         assert!(futures::poll!(&mut call).is_pending());

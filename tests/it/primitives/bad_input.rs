@@ -1,4 +1,5 @@
-//! Bad input: each kind has its own error, which names the cause and the place. Nothing is written.
+//! Tests that each kind of bad input gets its own error, which says what is wrong and where, and
+//! that nothing is written.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -52,7 +53,7 @@ async fn secrets_in_a_url_are_never_shown() {
         "s3://user:hunter2@bucket:port/x",
         "s3//user:hunter2@bucket",
         "abfs://container:hunter2@account/x",
-        // Typing errors, and secrets in the wrong place.
+        // Typos, and secrets in the wrong place.
         "s3//hunter2@bucket",
         "s3:/hunter2@bucket",
         "user:hunter2@bucket",
@@ -132,7 +133,7 @@ async fn link_out_of_the_directory_is_not_followed() {
     assert_eq!(entries(outside.path()).len(), 0, "nothing was written");
 }
 
-/// A port without a listener. The socket reserves it.
+/// Returns a port that nothing listens on, and the socket that keeps it reserved.
 fn port_without_listener() -> (tokio::net::TcpSocket, u16) {
     let socket = tokio::net::TcpSocket::new_v4().expect("is made");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("binds");
@@ -203,7 +204,7 @@ async fn credentials_of_the_program_are_used() {
 #[cfg_attr(target_os = "macos", ignore = "a reserved port does not refuse connections there")]
 #[tokio::test]
 async fn missing_credentials_have_a_specific_error() {
-    // No server listens at the address of the cloud's credential service.
+    // Point the metadata endpoint at a port that nothing listens on.
     let (_reserved, port) = port_without_listener();
     let url = format!(
         "s3://locks?aws_endpoint=http://127.0.0.1:{port}&aws_allow_http=true\
@@ -214,7 +215,7 @@ async fn missing_credentials_have_a_specific_error() {
     assert_eq!(error.kind(), ErrorKind::MissingCredentials, "{error:?}");
 }
 
-/// The URL with another bucket or container.
+/// Returns `url` with its bucket or container replaced by `bucket`.
 fn in_bucket(url: &TestUrl, bucket: &str) -> String {
     let mut other = url::Url::parse(url.as_str()).expect("is a URL");
     other.set_host(Some(bucket)).expect("has a bucket");
@@ -268,7 +269,7 @@ async fn wrong_credentials_are_denied() {
 #[cfg(unix)]
 async fn directory_without_write_permission_is_denied() {
     use std::os::unix::fs::PermissionsExt;
-    // Permissions do not restrict the superuser.
+    // Root ignores file permissions.
     if rustix::process::geteuid().is_root() {
         return run_as_nobody("directory_without_write_permission_is_denied");
     }
@@ -281,11 +282,11 @@ async fn directory_without_write_permission_is_denied() {
     assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error:?}");
 }
 
-/// Runs a test of this program in a process of the user `nobody`.
+/// Runs `test` from this test binary in a child process, as the user `nobody`.
 #[cfg(unix)]
 fn run_as_nobody(test: &str) {
     use std::os::unix::process::CommandExt;
-    // That user may be unable to reach the program by its own path.
+    // `nobody` may not have access to the binary's real path.
     let mut command = std::process::Command::new("/proc/self/exe");
     let output = command.arg(test).current_dir("/").uid(65534).output().expect("starts");
     assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");

@@ -1,4 +1,4 @@
-//! The library in programs without `async`. No test here has a runtime.
+//! Tests the library from synchronous code. None of these tests has an async runtime.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,7 +68,7 @@ fn check_returns_the_reason_of_the_loss() {
     assert_eq!(loss_of(block_on(guard.release())), reason);
 }
 
-/// The library itself must watch the time, because there is no runtime with a timer here.
+/// With no runtime to provide a timer, the library has to track the deadline itself.
 #[test]
 fn max_hold_ends_a_lease_without_a_runtime() {
     let directory = Directory::new();
@@ -89,8 +89,8 @@ fn once_accepts_blocking_work() {
     assert!(matches!(ran, Outcome::Ran(true)), "{ran:?}");
 }
 
-/// A guard that is dropped at once is a mistake, so the compiler must warn. Without the warning, the
-/// expectations below do not compile.
+/// Dropping a guard immediately is a mistake, so the compiler must warn about it. If it doesn't,
+/// the `#[expect]` attributes below fail the build.
 #[test]
 #[deny(unfulfilled_lint_expectations)]
 fn unused_guards_cause_a_warning() {

@@ -1,4 +1,4 @@
-//! A broken lock stays busy until its holder has stopped, or its time is over.
+//! Tests that a broken lock stays busy until its holder has stopped or its lease has expired.
 
 use std::any::Any;
 use std::time::Duration;
@@ -17,9 +17,9 @@ use tokio::task::JoinHandle;
 use crate::crowd::{PASSER_BY, under_one_ticket, under_ticket};
 
 const TTL: Duration = Duration::from_secs(30);
-/// The longest time between two renewals.
+/// Upper bound on the renewal interval.
 const RENEWAL: Duration = Duration::from_secs(12);
-/// The longest time between two polls.
+/// Upper bound on the poll interval.
 const POLL: Duration = Duration::from_secs(7);
 
 #[derive(Clone, Copy, Debug)]
@@ -40,13 +40,13 @@ const KINDS: [Kind; 8] = {
 };
 
 impl Kind {
-    /// What has to wait for a holder of this kind.
+    /// Returns a kind that conflicts with this one.
     fn rival(self) -> Self {
         if matches!(self, Self::UnderTicket) { Self::Writer } else { self }
     }
 }
 
-/// Holds `x` until the box is dropped.
+/// Acquires `x`, and holds it until the returned box is dropped.
 async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
     macro_rules! held {
         ($call:expr) => {{
@@ -85,7 +85,8 @@ async fn break_first(world: &World<ManualClock>) -> BreakOutcome {
     world.process().await.lock("x").break_lease(order).await.expect("breaks")
 }
 
-/// Starts a break whose writes of the lock's record wait until the test lets them go. Those of tickets do not.
+/// Starts a break whose writes to the lock's record are held back until the test releases them.
+/// Writes to tickets go through.
 async fn start_slow_break<F>(
     world: &World<ManualClock>,
     order: impl FnOnce(Store) -> F,
@@ -142,7 +143,7 @@ async fn holder_that_never_stops_keeps_the_lock_until_its_time_is_over() {
         let world = new_world();
         let (_, _hangs) = hold(world.process().await, kind).await;
         let next = tokio::spawn(hold(world.process().await, kind.rival()));
-        // The waiter has seen an entry under a ticket unchanged for longer than its TTL.
+        // Let the waiter see an entry under a ticket stay unchanged for longer than its TTL.
         world.clock.pass(TTL + POLL).await;
         break_first(&world).await;
         world.clock.pass(TTL - RENEWAL).await;
@@ -282,7 +283,7 @@ async fn retried_break_spares_the_successor_of_the_holder_that_it_meant() {
     let meant = lock.acquire().await.expect("is free");
     let (line, slow) = start_slow_break(&world, force_lock).await;
 
-    // Another operator is faster, and the holder obeys.
+    // Another operator breaks the lease first, and the holder releases it.
     break_first(&world).await;
     let token = meant.token();
     assert!(matches!(loss_of(meant.release().await), LossReason::Broken { .. }));
@@ -307,7 +308,7 @@ async fn retried_break_keeps_the_result_of_the_next_run() {
     let meant = start().await;
     let (line, slow) = start_slow_break(&world, force).await;
 
-    // Another operator is faster, the run stops, and the next one does the work.
+    // Another operator breaks the lease first. The run stops, and the next run does the work.
     force(world.process().await).await.expect("breaks");
     assert!(matches!(loss_of(meant.fail("stopped").await), LossReason::Broken { .. }));
     start().await.finish(&2).await.expect("is recorded");
@@ -340,7 +341,7 @@ async fn history_shows_a_break_that_has_reached_only_the_ticket() {
     let store = world.process_on(&line).await;
     let guard = under_ticket(store.rwlock("x").reader()).await;
     let _never_applied = start_slow_break(&world, force_lock).await;
-    // The holder would otherwise copy the break into the lock's record itself.
+    // Fail the holder's writes, or it would copy the break into the lock's record itself.
     line.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
     world.clock.pass(RENEWAL).await;
     assert!(!guard.is_held());
@@ -351,7 +352,7 @@ async fn history_shows_a_break_that_has_reached_only_the_ticket() {
     assert_ended_as_broken(&world).await;
 }
 
-/// A waiter that has just come would otherwise have to watch the entry for a whole TTL.
+/// Without the release, a newly arrived waiter would have to watch the entry for a full TTL.
 #[tokio::test]
 async fn broken_holder_that_stops_after_its_deadline_still_releases() {
     for kind in [Kind::Plain, Kind::Unshared] {
@@ -367,7 +368,7 @@ async fn broken_holder_that_stops_after_its_deadline_still_releases() {
     }
 }
 
-/// The end of its ticket would let a writer in at once, before its wait for the lease is over.
+/// Ending the reader's ticket would let a writer in immediately, without waiting out the lease.
 ///
 /// Hazard H47.
 #[tokio::test]
@@ -378,7 +379,7 @@ async fn broken_reader_leaves_its_ticket_open_while_its_work_goes_on() {
     world.clock.pass(RENEWAL).await;
     assert_eq!(guard.watch().status().phase, LeasePhase::Lost(broken()));
 
-    // By then the deadline of the guard has passed.
+    // Advance past the guard's deadline.
     world.clock.pass(TTL - RENEWAL).await;
     let writer = world.process().await.rwlock("x").writer();
     assert!(writer.try_acquire().await.is_busy(), "its ticket was closed");

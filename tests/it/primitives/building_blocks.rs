@@ -1,4 +1,4 @@
-//! What the library offers to those who build a tool of their own on its locks.
+//! Tests the APIs for users who build their own tools on top of the locks.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! What a program meets at the surface of the library: `?` on a busy lock, and `{:?}` in a log.
+//! Tests API ergonomics: using `?` on a busy lock, and logging our types with `{:?}`.
 
 use std::fmt::Debug;
 use std::time::Duration;

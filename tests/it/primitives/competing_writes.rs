@@ -1,5 +1,7 @@
-//! Several writers of one object on a healthy store, in virtual time. An object lists the ids of only
-//! its last writes, so a writer that falls too far behind cannot tell what has become of its own.
+//! Tests concurrent writers of one object on a healthy store, in virtual time.
+//!
+//! An object keeps only the ids of its most recent writes, so a writer that falls too far behind
+//! can't tell whether its own write was applied.
 
 use std::time::Duration;
 
@@ -23,7 +25,7 @@ async fn crowd_of_updates_has_no_error_and_few_writes() {
     try_join_all(stores.iter().map(increment)).await.expect("each is confirmed");
 
     assert_eq!(count(&stores[0]).await, writers);
-    // A hand-written loop with the same backoff needs about 7 writes for each success.
+    // For comparison, a hand-written loop with the same backoff needs about 7 writes per success.
     let writes = world.bucket.counts().writes() as usize;
     assert!((2 * writers..10 * writers).contains(&writes), "{writes}");
 }
@@ -110,7 +112,7 @@ async fn claim_is_not_retried_after_its_lease_is_lost() {
     assert_eq!(claim.expect_err("gives up").kind(), ErrorKind::Lost);
 }
 
-/// A world in which each request takes a random time of up to `longest`.
+/// Returns a world in which each request has a random latency of up to `longest`.
 fn world_with_latency(longest: Duration) -> World {
     let world = World::with_clock(VirtualClock::precise());
     let random = std::sync::Mutex::new(fastrand::Rng::with_seed(1));

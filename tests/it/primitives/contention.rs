@@ -1,4 +1,4 @@
-//! Many processes that want one lock on a high-latency store, in simulated time.
+//! Tests many processes contending for one lock on a high-latency store, in simulated time.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -27,7 +27,7 @@ fn new_world() -> World {
     World::new().with_round_trip(ROUND_TRIP)
 }
 
-/// Starts processes that acquire the lock again and again.
+/// Starts processes that acquire the lock in a loop.
 async fn contend(world: &World, hold: Duration) -> Users {
     let users = Users::new(&world.clock);
     for user in 0..PROCESSES {
@@ -36,7 +36,7 @@ async fn contend(world: &World, hold: Duration) -> Users {
     users
 }
 
-/// How often each process has had the lock so far.
+/// Returns how many times each process has held the lock so far.
 fn turns_so_far(users: &Users) -> Vec<usize> {
     let turns: Vec<_> = users.turns().iter().map(|turn| turn.user).collect();
     turns_of_each(PROCESSES, &turns)
@@ -57,7 +57,7 @@ async fn turn_on_a_high_latency_store_costs_one_write_and_few_requests() {
         turns.iter().min() >= turns.iter().max().map(|most| most * 3 / 4).as_ref(),
         "{turns:?}"
     );
-    // A ticket with its deletion, two listings, one write of the record, and a few reads.
+    // A turn costs creating and deleting a ticket, two listings, one record write and a few reads.
     assert!(requests.total() <= all * 12, "{requests:?} for {all}");
     users.stop();
     world.clock.pass(Duration::from_secs(10)).await;
@@ -76,12 +76,12 @@ async fn process_spaces_its_writes_after_refusals() {
     world.bucket.reset();
     let turns = users.turns_in(interval * 100).await.len() as u64;
     let requests = world.bucket.counts();
-    // A turn has two writes.
+    // Each turn takes two writes.
     assert!(turns >= 45, "{turns:?}");
     assert!(requests.updates <= turns * 5 / 2, "{requests:?} for {turns:?}");
     users.stop();
     world.clock.pass(interval * 10).await;
-    // The store takes more now, but the process does not know that yet.
+    // Lift the store's rate limit. The process doesn't know that it's gone yet.
     world.bucket.limit_writes(&world.clock, Duration::ZERO);
     let lock = store.lock("x").ttl(interval);
     let guard = lock.acquire().await.expect("acquires");
@@ -89,7 +89,8 @@ async fn process_spaces_its_writes_after_refusals() {
     assert!(guard.is_held(), "a renewal was late");
 }
 
-/// Each release admits the next ticket, so those who can only poll have to wait for an empty queue.
+/// Each release admits the next ticket, so processes that can only poll have to wait for the queue
+/// to drain.
 #[tokio::test(start_paused = true)]
 async fn processes_without_tickets_follow_those_in_the_queue() {
     let hold = Duration::from_millis(20);
@@ -119,7 +120,7 @@ async fn next_waiter_follows_one_ttl_after_a_holder_from_the_queue_died() {
     let dying = world.process_on(&objects).await;
     let last = tokio::spawn(async move {
         let guard = dying.lock("x").ttl(ttl).acquire().await.expect("acquires");
-        // From now on, nothing that this process writes arrives.
+        // From here on, none of this process's writes reach the store.
         objects.hold_puts();
         guard
     });
@@ -139,7 +140,7 @@ async fn next_waiter_follows_one_ttl_after_a_holder_from_the_queue_died() {
     assert!(!guard.is_held(), "two holders");
 }
 
-/// A holder with a long lease, and the call of another process that has queued behind it.
+/// Returns a guard with a long lease, and another process's `acquire` call queued behind it.
 async fn holder_and_waiter(
     clock: &ManualClock,
     raw: &Arc<InMemory>,
@@ -181,7 +182,7 @@ async fn waiter_that_lost_its_ticket_takes_a_new_one_for_the_same_place() {
     };
     let _both = holder_and_waiter(&clock, &raw).await;
     let before = only_ticket();
-    // Only the lease of the holder outlasts this pause.
+    // The ticket expires during this pause, but the holder's lease doesn't.
     clock.advance(before.ttl);
     clock.pass(Duration::from_secs(10)).await;
     let after = only_ticket();
@@ -189,7 +190,8 @@ async fn waiter_that_lost_its_ticket_takes_a_new_one_for_the_same_place() {
     assert_eq!(after.since, before.since);
 }
 
-/// Others may have ended such a ticket before the last attempt to create it, and rely on that end.
+/// Another process may have ended such a ticket before the last attempt to create it, and relies on
+/// it staying ended.
 #[tokio::test]
 async fn ticket_whose_creation_was_slow_is_replaced() {
     let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
@@ -199,7 +201,7 @@ async fn ticket_whose_creation_was_slow_is_replaced() {
     let slow_key = Arc::new(OnceLock::new());
     let (first_key, frozen) = (Arc::clone(&slow_key), clock.clone());
     objects.on_put(move |path, _, _| {
-        // As in a frozen virtual machine, only the wall clock shows that over half a TTL has passed.
+        // Simulate a frozen VM: only the wall clock shows that more than half a TTL has passed.
         if path.as_ref().ends_with(".ticket") && first_key.set(path.to_string()).is_ok() {
             frozen.move_wall(16_000_000);
         }
@@ -215,7 +217,8 @@ async fn ticket_whose_creation_was_slow_is_replaced() {
     assert!(!slow_key.contains(&tickets[0].id.to_string()), "{slow_key}");
 }
 
-/// That renewal moves the entry out of its ticket, so contenders have to time the entry itself.
+/// The first renewal moves the entry out from under its ticket, so contenders have to time the
+/// entry itself.
 #[tokio::test]
 async fn lock_is_free_again_after_its_first_renewal_was_never_confirmed() {
     let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
@@ -243,7 +246,7 @@ async fn waiters_that_give_up_do_not_stop_the_queue() {
     let users = Users::new(&world.clock);
     let stores = join_all((0..PROCESSES).map(|_| world.process())).await;
     for (user, store) in stores.iter().enumerate() {
-        // Every other call gives up early.
+        // Every second call times out early.
         let timeouts = [Some(ROUND_TRIP * 7), None].into_iter().cycle().skip(user);
         users.start_calls(user, store.lock("x"), Duration::ZERO, timeouts);
     }
@@ -254,7 +257,7 @@ async fn waiters_that_give_up_do_not_stop_the_queue() {
     world.clock.pass(Duration::from_secs(30)).await;
     assert_eq!(world.tickets(), []);
     let lock = stores[0].lock("x");
-    // An entry may stay whose ticket has ended.
+    // The record may still contain an entry whose ticket has ended.
     let soon = Duration::from_secs(20);
     let next = lock.acquire_timeout(soon).await;
     let guard = next.expect("nobody uses the lock");
@@ -269,7 +272,7 @@ async fn processes_that_may_not_delete_create_no_tickets() {
     world.bucket.deny_deletes();
     let users = contend(&world, Duration::ZERO).await;
     world.clock.pass(Duration::from_secs(6)).await;
-    // They can only poll, which costs turns.
+    // Without tickets the processes can only poll, so they get fewer turns.
     let turns = turns_so_far(&users);
     assert!(turns.iter().sum::<usize>() >= 20, "{turns:?}");
     assert_eq!(world.tickets(), []);
@@ -294,7 +297,7 @@ async fn processes_that_may_not_list_take_turns_and_leave_no_tickets() {
     assert_eq!(world.tickets(), []);
 }
 
-/// Checks that waiters on a store over HTTP create tickets, and delete them.
+/// Checks that waiters create and delete tickets on an HTTP store.
 async fn check_tickets(backend: Backend) {
     let test_store = TestStore::on(backend);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();

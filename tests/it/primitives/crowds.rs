@@ -1,4 +1,4 @@
-//! Many processes that wait for one lock in its queue, in simulated time.
+//! Tests many processes waiting in one lock's queue, in simulated time.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -29,21 +29,21 @@ use crate::process::{Process, release};
 const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(30);
 const ROUND_TRIP: Duration = Duration::from_millis(50);
-/// Far more processes than may have leases of their own in one record.
+/// Far more processes than can hold their own leases in one record.
 const CROWD: usize = 24;
 
 async fn new_crowd(world: &World) -> Vec<Process> {
     Process::many(world, CROWD).await
 }
 
-/// A new process acquires the free lock.
+/// Acquires the free lock in a new process.
 async fn new_holder(world: &World) -> (Process, LockGuard) {
     let process = Process::new(world).await;
     let guard = world.clock.within(SECOND, process.store.lock("x").acquire()).await;
     (process, guard.expect("is free"))
 }
 
-/// A new process joins the queue of the lock.
+/// Starts a new process, and waits for it to join the lock's queue.
 async fn new_waiter(world: &World) -> (Process, JoinHandle<Result<LockGuard>>) {
     let process = Process::new(world).await;
     let lock = process.store.lock("x").fair();
@@ -54,7 +54,7 @@ async fn new_waiter(world: &World) -> (Process, JoinHandle<Result<LockGuard>>) {
     (process, waiting)
 }
 
-/// Lets all processes ask for the read lock at the same moment, and waits until they all hold it.
+/// Requests the read lock from all `readers` at once, and waits until they all hold it.
 async fn read_together(world: &World, readers: &[Process], limit: Duration) -> Vec<LockGuard> {
     let read = async |reader: &Process| reader.store.rwlock("x").reader().acquire().await;
     let guards = world.clock.within(limit, try_join_all(readers.iter().map(read))).await;
@@ -83,7 +83,7 @@ async fn crowd_of_readers_gets_in_at_once_with_four_writes_each() {
     assert!(writes <= 4 * CROWD as u64, "{writes} writes");
     assert_eq!(world.tickets().len(), 0);
 
-    // Most readers have only deleted their tickets, which a writer has to find out.
+    // Most readers released only by deleting their tickets, so the writer has to discover that.
     let writer = world.process().await.rwlock("x");
     let _writer = world.clock.within(SECOND, writer.writer().try_acquire()).await.expect("is free");
 }
@@ -154,7 +154,7 @@ async fn crowd_gets_a_plain_lock_in_the_order_of_arrival() {
         }));
         world.clock.pass(ROUND_TRIP).await;
     }
-    // By then they have all given up polling, in some random order.
+    // Wait until they have all switched from polling to tickets, which they do in random order.
     world.clock.pass(TTL * 3 / 4).await;
     assert_eq!(world.tickets().len(), CROWD);
 
@@ -164,7 +164,8 @@ async fn crowd_gets_a_plain_lock_in_the_order_of_arrival() {
     assert_eq!(world.tickets().len(), 0);
 }
 
-/// The store answers 429 to more than one write a second of an object, and counts refused ones too.
+/// The store returns 429 if an object is written more than once a second, and rejected writes count
+/// towards that limit.
 #[tokio::test(start_paused = true)]
 async fn throttled_record_is_no_outage() {
     let throttled_world = || {
@@ -231,8 +232,8 @@ async fn queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left() {
     let gone = world.tickets()[0].id;
     world.clock.within(SECOND, holder.connection.freeze_listings()).await;
     leaving.abort();
-    // A process that tried to close its ticket without end would never let the clock move by itself.
-    // We move it, so that the test then fails instead of hanging.
+    // If the process retried closing its ticket forever, the paused clock would never auto-advance.
+    // Advance it by hand, so that the test would fail rather than hang.
     for _ in 0..200 {
         tokio::time::advance(SECOND / 200).await;
     }
@@ -249,7 +250,8 @@ async fn queue_goes_on_after_a_stale_listing_has_admitted_a_waiter_that_left() {
     assert_eq!((previous.token, previous.ended), (token, EndReason::Released));
 }
 
-/// The others release by deleting their tickets, and enter the history only when the writer comes.
+/// The other readers release by deleting their tickets, and only enter the history when the writer
+/// arrives.
 #[tokio::test(start_paused = true)]
 async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
     let world = World::new().with_round_trip(ROUND_TRIP);
@@ -262,7 +264,7 @@ async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
 
     failing.mark_failed("exit 3");
     release(&world, failing).await;
-    // The first few readers have leases of their own, and would write their releases.
+    // The first few readers have their own leases, so they release by writing the record.
     let (ticketed, own): (Vec<_>, Vec<_>) =
         readers.into_iter().partition(|reader| reader.watch().is_under_ticket());
     assert!(ticketed.len() > 16, "they would fill the history");
@@ -277,7 +279,7 @@ async fn failure_of_one_reader_outlasts_the_crowd_that_leaves_with_it() {
     assert_eq!((count(EndReason::Failed), count(EndReason::Released)), (1, 15), "{history:?}");
 }
 
-/// Deleting the ticket would do for a release, but would hide that work was cut short.
+/// Deleting the ticket would be enough to release, but would hide that the work was interrupted.
 #[tokio::test(start_paused = true)]
 async fn reader_that_is_shut_down_in_a_crowd_counts_as_interrupted() {
     let world = World::new().with_round_trip(ROUND_TRIP);
@@ -311,7 +313,7 @@ async fn holder_from_the_queue_mends_a_label_that_was_too_long_for_its_ticket() 
     assert!(entry.renewals > 0, "it did not have to mend its entry");
 }
 
-/// The next holder may have to repair what the crashed one has left half done.
+/// The next holder may have to repair work that the crashed holder left unfinished.
 #[tokio::test(start_paused = true)]
 async fn waiter_that_left_does_not_hide_an_earlier_crash() {
     let world = World::new().with_round_trip(ROUND_TRIP);
@@ -320,7 +322,7 @@ async fn waiter_that_left_does_not_hide_an_earlier_crash() {
     let (_next, waiting) = new_waiter(&world).await;
     holder.crash();
 
-    // The first waiter takes over, but its caller has gone when the response arrives.
+    // The first waiter takes over, but its call is cancelled before the response arrives.
     let taken_over = async {
         while world.record("x").holders[0].id == crashed.id() {
             world.clock.pass(ROUND_TRIP / 10).await;
@@ -338,7 +340,7 @@ async fn waiter_that_left_does_not_hide_an_earlier_crash() {
     assert_eq!((previous.token, previous.ended), (crashed.token(), EndReason::Expired));
 }
 
-/// Without its ticket, the entry would count as one that no work had ever used.
+/// Without its ticket, the entry would look as if it had never been used for any work.
 #[tokio::test(start_paused = true)]
 async fn shutdown_leaves_the_ticket_of_a_holder_that_could_not_release() {
     let world = World::new().with_round_trip(ROUND_TRIP);
@@ -378,7 +380,7 @@ async fn shutdown_stops_the_ticket_of_readers_that_are_overdue() {
     assert_eq!(under_ticket.watch().status().phase, LeasePhase::Overdue);
 
     world.clock.within(2 * TTL, process.store.shutdown()).await;
-    // Attempts to remove the entries may outlast the shutdown for a while.
+    // Attempts to remove the entries may continue for a while after the shutdown.
     world.clock.pass(2 * TTL).await;
 
     process.connection.reset();
@@ -414,7 +416,7 @@ async fn user_who_may_not_list_or_delete_gets_a_plain_lock_and_a_clear_error_for
             assert!(error.hint().expect("has one").contains(".leaselock/queue/"), "{error:?}");
         }
 
-        // It waits for long enough to try the queue more than once.
+        // Wait long enough for the process to try the queue more than once.
         let lock = user.store.lock("x");
         let waiting = tokio::spawn(async move { lock.acquire().await });
         world.clock.pass(3 * TTL).await;
@@ -448,7 +450,7 @@ async fn tasks_of_one_process_wait_in_their_order_behind_one_ticket() {
     }
 }
 
-/// The holder is still under its ticket, so the break has to reach it there.
+/// The holder is still under its ticket, so the break has to be written to the ticket.
 #[tokio::test(start_paused = true)]
 async fn next_waiter_follows_a_broken_holder_from_the_queue_only_after_it_has_stopped() {
     let world = World::new().with_round_trip(ROUND_TRIP);
@@ -489,7 +491,7 @@ async fn holder_from_the_queue_can_detach_its_lease() {
     world.clock.within(SECOND, process.store.shutdown()).await;
     assert_eq!(world.tickets().len(), 1);
 
-    // The entry outlasts the ticket from which it was made.
+    // The entry outlives the ticket that it was created from.
     world.clock.pass(TTL / 2).await;
     assert!(!later.is_finished());
     let lock = world.process().await.lock("x");
@@ -500,11 +502,11 @@ async fn holder_from_the_queue_can_detach_its_lease() {
     let _next = world.clock.within(5 * SECOND, later).await.expect("no panic").expect("acquires");
 }
 
-/// A reader in a crowd continues by renewing its ticket. If the writer had deleted that ticket on a
-/// store where an update creates a missing object, the renewal would succeed.
+/// A reader in a crowd keeps its lease by renewing its ticket. On a store where an update recreates
+/// a missing object, that renewal would succeed if the writer had simply deleted the ticket.
 async fn check_paused_readers_after_a_takeover(backend: Backend) {
     let test_store = TestStore::on(backend);
-    // The readers' clock stands still, so they renew nothing and no request of theirs times out.
+    // The readers' clock is stopped, so they never renew and their requests never time out.
     let paused = ManualClock::new();
     let builder = test_store.builder().clock(Arc::new(paused.clone())).late_renewals(true);
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
@@ -516,7 +518,7 @@ async fn check_paused_readers_after_a_takeover(backend: Backend) {
     let writer = other.rwlock("x").writer().acquire_timeout(60 * SECOND).await.acquired();
     let writer = writer.expect("the readers have expired");
     writer.release().await.expect("releases");
-    // This waits until the writer has dealt with the ticket of the readers.
+    // Shutting down waits until the writer has dealt with the readers' ticket.
     other.shutdown().await;
     let folder = test_store.path(".leaselock/queue");
     let left = test_store.object_store().list(Some(&folder)).try_collect::<Vec<_>>().await;
@@ -591,7 +593,7 @@ async fn dead_holder_under_a_ticket_is_shown_as_expired() {
     };
     assert_eq!(state().await, LockState::Held);
 
-    // This store tells its time only by what was written last, here the ticket of a new waiter.
+    // This store's time is known only from its latest write, so create a ticket for a new waiter.
     world.clock.pass(TTL * 3 / 2).await;
     let old = world.tickets().remove(0);
     let new = Ticket::new(old.since, HolderId::from_random(1), TTL, old.mode, 1, &old.owner());
@@ -600,7 +602,8 @@ async fn dead_holder_under_a_ticket_is_shown_as_expired() {
     assert_eq!(state().await, LockState::Expired);
 }
 
-/// Once the history has forgotten its turn, that ticket would look like the oldest waiter.
+/// Once the holder's turn had dropped out of the history, a leftover ticket would look like the
+/// oldest waiter.
 #[tokio::test(start_paused = true)]
 async fn broken_holder_deletes_its_ticket_after_its_release() {
     let world = World::new().with_round_trip(ROUND_TRIP);
@@ -634,7 +637,8 @@ async fn waiter_that_is_admitted_after_a_resize_gets_its_permit() {
     let waiting = tokio::spawn(async move { old.permits(1).acquire().await });
     world.clock.pass(TTL).await;
 
-    // The waiter polls every few seconds by now, and we want both writes between two of its polls.
+    // By now the waiter polls every few seconds. Fail its reads so that it sees both writes in the
+    // same poll.
     waiter.connection.fail_gets(true);
     world.clock.within(SECOND, semaphore.resize(2)).await.expect("resizes");
     release(&world, first).await;

@@ -1,4 +1,4 @@
-//! A waiter asks whether the holder is dead.
+//! Tests `dead_if`, the callback through which a waiter asks whether the holder is dead.
 
 use std::any::Any;
 use std::future::{Ready, pending, ready};
@@ -19,12 +19,13 @@ use crate::crowd::under_one_ticket;
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A callback that believes labels which begin with `dead`.
+/// A callback that reports a holder as dead if its label starts with `dead`.
 fn by_label(holder: HolderInfo) -> Ready<bool> {
     ready(holder.owner.label.starts_with("dead"))
 }
 
-/// The lock in a new process that asks [`by_label`], and the number of its questions.
+/// Returns the lock in a new process, with [`by_label`] as its callback, and a count of the
+/// callback's calls.
 async fn asking_lock(world: &World<ManualClock>) -> (Lock, Arc<AtomicUsize>) {
     let questions = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&questions);
@@ -44,7 +45,8 @@ async fn gets_the_lock(world: &World<ManualClock>) -> bool {
     lock.try_acquire().await.acquired().is_some()
 }
 
-/// Says that the holder is dead, but only after `meanwhile`. The lock must stay busy.
+/// Tries to acquire with a callback that awaits `meanwhile` and then reports the holder as dead.
+/// Asserts that the lock stays busy.
 async fn answers_after(
     world: &World<ManualClock>,
     meanwhile: impl Future<Output = ()> + Send + 'static,
@@ -238,7 +240,7 @@ async fn lease_that_tasks_handed_off_ends_with_their_process() {
     }
 }
 
-/// An entry that is made from a ticket has only as much of the label as fits into the ticket's name.
+/// An entry created from a ticket has its label truncated to what fits in the ticket's name.
 ///
 /// Hazard H54.
 #[tokio::test]
@@ -249,7 +251,7 @@ async fn cut_label_names_no_holder() {
         let waiter = world.process().await.lock("x").fair().owner(label);
         let _waiting = tokio::spawn(async move { waiter.acquire().await });
         run_ready_tasks().await;
-        // The clock stands still, so the waiter does not learn that this admits it.
+        // This release admits the waiter, which doesn't notice because the clock is stopped.
         holder.release().await.expect("releases");
 
         assert_eq!(inspect(&world).await.holders[0].owner.label.ends_with('…'), is_cut);

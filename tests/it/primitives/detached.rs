@@ -1,4 +1,5 @@
-//! Detached leases, which outlive the process that acquired them: resumption, release, loss and cost.
+//! Tests resuming, releasing and losing detached leases, which outlive the process that acquired
+//! them, and what they cost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +57,7 @@ async fn resumed_lease_excludes_others_beyond_its_first_ttl(test_store: TestStor
     let guard =
         test_store.open().await.lock("x").resume(detached.holder).await.expect("is in the record");
     let other = test_store.open().await.lock("x");
-    // The wait is longer than the TTL. The driver task renews a resumed lease.
+    // Wait for longer than the TTL. The driver task must keep renewing the resumed lease.
     let waited = other.acquire_timeout(SHORT_TTL * 5 / 4).await;
     assert!(waited.is_busy(), "two holders");
     assert!(guard.is_held());
@@ -81,13 +82,13 @@ fn new_world() -> World<ManualClock> {
     World::manual().ignoring(".leaselock").with_stopped_store_clock()
 }
 
-/// The lock in a new process.
+/// Returns the lock `x` as seen from a new process.
 async fn new_lock(world: &World<ManualClock>) -> Lock {
     let store = world.process().await;
     store.lock("x").auto_renew(false)
 }
 
-/// A lease that another process has detached.
+/// Acquires and detaches a lease in another process.
 async fn detached_lease(world: &World<ManualClock>) -> DetachedLease {
     let guard = new_lock(world).await.ttl(TTL).acquire().await.expect("free");
     let detached = guard.detach().await.expect("is held");
@@ -148,7 +149,7 @@ async fn detached_lease_is_not_renewed() {
     assert_eq!((detached.name.as_str(), detached.ttl), ("x", TTL));
     world.clock.pass(2 * TTL).await;
     assert_eq!(renewals_of(&world, detached.holder), Some(0));
-    // The shutdown of the process that detached the lease does not release it.
+    // Shutting down the process that detached the lease doesn't release it.
     store.shutdown().await;
     assert_eq!(renewals_of(&world, detached.holder), Some(0));
 }
@@ -200,7 +201,7 @@ async fn released_lease_cannot_be_resumed_and_a_second_release_succeeds() {
     assert_eq!(error.kind(), ErrorKind::Lost);
 }
 
-/// The failed resumption neither holds nor releases the lease.
+/// A failed `resume` neither holds the lease nor releases it.
 #[tokio::test]
 async fn failed_resume_leaves_the_lease_in_the_record() {
     for kind in [FailKind::BeforeGeneric, FailKind::BeforeDenied] {
@@ -237,8 +238,8 @@ async fn renewal_without_a_response_is_recognised() {
     }
 }
 
-/// A dropped call neither releases the lease nor hinders the next call, however late its renewal is
-/// applied.
+/// A dropped `resume` neither releases the lease nor gets in the way of the next call, however late
+/// its renewal is applied.
 #[tokio::test]
 async fn dropped_resume_leaves_the_lease_in_the_record() {
     let world = new_world();
@@ -258,7 +259,8 @@ async fn dropped_resume_leaves_the_lease_in_the_record() {
     assert!(is_free(&world).await);
 }
 
-/// The renewal of a dropped call comes late, and is refused. Another attempt would end the next call's guard.
+/// The dropped call's renewal arrives late and is rejected. Retrying it would end the guard that
+/// the next call returned.
 #[tokio::test]
 async fn dropped_resume_does_not_renew_a_lease_that_was_resumed_since() {
     let world = new_world();
@@ -277,8 +279,8 @@ async fn dropped_resume_does_not_renew_a_lease_that_was_resumed_since() {
     guard.renew().await.expect("is its own");
 }
 
-/// The time of a slow response counts against the lease. `resume` never returns the guard of an expired
-/// lease.
+/// Time spent waiting for the response counts against the lease, and `resume` never returns a guard
+/// for an expired lease.
 #[tokio::test]
 async fn resume_fails_when_the_response_is_later_than_the_lease() {
     let world = new_world();
@@ -288,7 +290,7 @@ async fn resume_fails_when_the_response_is_later_than_the_lease() {
     let mut resuming = Box::pin(lock.resume(detached.holder));
     assert!(resuming.as_mut().now_or_never().is_none());
     world.bucket.wait_for_held(1).await;
-    // Only the wall clock moves, so that no request times out.
+    // Move only the wall clock, so that no request times out.
     world.clock.move_wall(i64::try_from(TTL.as_micros()).expect("fits"));
     world.bucket.release_puts();
     let error = resuming.await.map(drop).expect_err("has expired");
@@ -297,7 +299,7 @@ async fn resume_fails_when_the_response_is_later_than_the_lease() {
     assert!(!is_free(&world).await, "another process can still resume it");
 }
 
-/// Two processes resume one lease. The first learns of the second with its next write (hazard H22).
+/// If two processes resume the same lease, the first finds out on its next write (hazard H22).
 #[tokio::test]
 async fn second_resume_ends_the_first_one() {
     let world = new_world();
@@ -314,7 +316,7 @@ async fn second_resume_ends_the_first_one() {
     second.release().await.expect("releases");
 }
 
-/// A lease has one write at a time. No renewal can therefore follow the detachment (hazard H12).
+/// A lease has at most one write in flight, so no renewal can land after `detach` (hazard H12).
 #[tokio::test]
 async fn detach_waits_for_the_current_write() {
     let world = new_world();
@@ -324,7 +326,7 @@ async fn detach_waits_for_the_current_write() {
     assert!(renewing.as_mut().now_or_never().is_none());
     world.bucket.wait_for_held(1).await;
     drop(renewing);
-    // A second renewal waits for the first one.
+    // The second renewal queues behind the first.
     assert!(guard.renew().now_or_never().is_none());
     let holder = guard.id();
     let mut detaching = Box::pin(guard.detach());

@@ -1,4 +1,5 @@
-//! The graceful shutdown in `docs/tools/each.md`, which has a copy of [`import_until`].
+//! Tests the graceful shutdown example in `docs/tools/each.md`, which is a copy of
+//! [`import_until`].
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
@@ -70,7 +71,7 @@ async fn failed_item_fails_the_loop_after_the_others_have_run() {
     assert_eq!(error.find::<leaselock::each::Report>().unwrap().done, 4);
 }
 
-/// The control: work that gets SIGTERM during its first call, and refuses all later ones.
+/// The control case: work that receives SIGTERM during its first call, and fails every later call.
 fn refuse_after_first(is_stopping: &Cell<bool>) -> std::io::Result<()> {
     if is_stopping.replace(true) { Err(std::io::Error::other("stopping")) } else { Ok(()) }
 }

@@ -1,4 +1,4 @@
-//! Leader election: on every store, and with a clock that tests move on a store that fails on command.
+//! Tests leader election, first on every store, then with a manual clock and injected faults.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -26,7 +26,7 @@ use leaselock_test_support::world::World;
 use tokio::sync::{mpsc, oneshot};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Long enough for a slow and busy host.
+/// Long enough for a slow, busy host.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(
@@ -56,7 +56,7 @@ async fn win_election(election: &Election) -> Leadership {
     with_timeout("is elected", election.campaign()).await.expect("campaigns")
 }
 
-/// The next leader that the observer reports. `None` means that nobody leads.
+/// Waits for the observer's next report, and returns the leader, or `None` if there isn't one.
 async fn next_leader(
     observer: &mut (impl Stream<Item = Result<Option<Leader>>> + Unpin),
 ) -> Option<Leader> {
@@ -71,7 +71,7 @@ fn text(text: &str) -> Payload {
     Payload::from_serialize(&text).expect("is small")
 }
 
-/// Sets the flag when it is dropped.
+/// Sets the flag on drop.
 struct SetOnDrop(Arc<AtomicBool>);
 
 impl Drop for SetOnDrop {
@@ -93,7 +93,7 @@ async fn one_candidate_leads_at_a_time_and_terms_rise(test_store: TestStore) {
             for _ in 0..terms {
                 let checker = Arc::clone(&checker);
                 let work = async move |leadership: &Leadership| {
-                    // The checker panics on a second leader, and on a term that is not larger.
+                    // The checker panics if there are two leaders, or if the term doesn't increase.
                     let inside = checker.enter(leadership.term().get());
                     tokio::task::yield_now().await;
                     assert!(leadership.is_leader() && !leadership.guard().remaining().is_zero());
@@ -149,7 +149,7 @@ async fn crashed_leader_is_replaced(test_store: TestStore) {
     assert_eq!((last.token, last.ended.as_str()), (term, "expired"));
 }
 
-/// The term of a leader that crashed: its lease is neither renewed nor released.
+/// Simulates a crashed leader, whose lease is neither renewed nor released, and returns its term.
 async fn crashed_leader(test_store: &TestStore) -> FencingToken {
     let lock = test_store.open().await.lock("x").ttl(SHORT_TTL).auto_renew(false);
     let guard = lock.acquire().await.expect("is free");
@@ -168,7 +168,7 @@ async fn observer_sees_every_change_in_order(test_store: TestStore) {
     assert_eq!((seen.owner.label.as_str(), seen.owner.pid), ("here", Some(std::process::id())));
     assert_eq!(seen.payload, Some(text("10.0.0.1")));
     assert_eq!(there.leader().await.expect("reads"), Some(seen.clone()));
-    // A later observer gets the current leader at once.
+    // An observer that starts later gets the current leader immediately.
     assert_eq!(next_leader(&mut there.observe()).await, Some(seen));
     let before = first.term();
     first.resign().await.expect("resigns");
@@ -191,7 +191,7 @@ async fn observer_sees_a_crash_by_the_stores_clock(test_store: TestStore) {
     let mut observer = election(&test_store).await.observe();
     assert_eq!(next_leader(&mut observer).await.expect("is in the record").term, term);
     if test_store.backend() == Backend::Memory {
-        // A store in memory has no clock, so only a successor ends this leadership.
+        // The in-memory store has no clock, so only a successor can end this leadership.
         assert!(tokio::time::timeout(SHORT_TTL * 3 / 2, observer.next()).await.is_err());
         return;
     }
@@ -268,7 +268,7 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
         }
     });
     assert!(next_leader(&mut observer).await.is_some());
-    // Observers can see the leader a moment before its work starts.
+    // Observers can see the leader slightly before its work starts.
     eventually("the work starts", || leads.load(Ordering::SeqCst)).await;
     let following = tokio::spawn({
         let (election, follower_runs) = (follower.election("x"), Arc::clone(&follower_runs));
@@ -279,7 +279,7 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
             election.lead(work).await
         }
     });
-    // The follower never led, so its work never starts.
+    // The follower is never elected, so its work never starts.
     follower.shutdown().await;
     let error = following.await.expect("no panic").expect_err("is shut down");
     assert_eq!((error.kind(), follower_runs.load(Ordering::SeqCst)), (ErrorKind::ShutDown, 0));
@@ -306,13 +306,13 @@ async fn election_uses_the_lock_of_its_name(test_store: TestStore) {
     let info = test_store.open().await.lock("x").inspect().await.expect("reads");
     assert_eq!((info.state, info.holders[0].token), (LockState::Held, leading.term()));
     leading.resign().await.expect("resigns");
-    // The holder of the lock is the leader.
+    // Whoever holds the lock is the leader.
     let guard = store.lock("x").owner("by hand").acquire().await.expect("acquires");
     let leader = election.leader().await.expect("reads").expect("leads");
     assert_eq!((leader.term, leader.owner.label.as_str()), (guard.token(), "by hand"));
     guard.release().await.expect("releases");
     assert_eq!(election.leader().await.expect("reads"), None);
-    // An unreadable record is an error, not the absence of a leader.
+    // An unreadable record must be an error, rather than "no leader".
     test_store.put("x.lock", b"nonsense").await;
     let error = election.leader().await.expect_err("is corrupt");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
@@ -320,7 +320,7 @@ async fn election_uses_the_lock_of_its_name(test_store: TestStore) {
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
 }
 
-/// The leader drops its guard on another thread at the moment when the shutdown starts.
+/// The leader drops its guard on another thread just as the shutdown starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_releases_a_guard_that_is_dropped_meanwhile() {
     for _ in 0..500 {
@@ -340,13 +340,13 @@ async fn shutdown_releases_a_guard_that_is_dropped_meanwhile() {
     }
 }
 
-// ------------------------------------------------------------------------ with a clock that tests move
+// ----------------------------------------------------------------------------- with a manual clock
 
 fn new_world() -> World<ManualClock> {
     World::manual().ignoring(".leaselock").with_stopped_store_clock()
 }
 
-/// The election in a new process.
+/// Returns the election `x` as seen from a new process.
 async fn new_candidate(world: &World<ManualClock>) -> Election {
     let store = world.builder();
     store.open().await.expect("opens").election("x").ttl(SECOND * 30)
@@ -376,7 +376,7 @@ async fn leader_that_cannot_renew_is_unhealthy_until_its_guard_is_dropped() {
     );
 
     set_store_available(&world, false);
-    // The health changes after half a TTL and one renewal interval at the latest.
+    // The health changes within half a TTL plus one renewal interval.
     for _ in 0..60 {
         if probe.health().is_healthy() {
             world.clock.pass(SECOND / 2).await;
@@ -398,7 +398,7 @@ async fn leader_that_cannot_renew_is_unhealthy_until_its_guard_is_dropped() {
     assert!(!probe.health().is_healthy() && !leading.is_leader());
     assert!(probe.health().to_string().contains("a failure before the write"));
 
-    // The candidate is elected again while the guard of its old leadership still exists.
+    // Re-elect the candidate while the guard from its previous term still exists.
     set_store_available(&world, true);
     let next = world.clock.passing(election.campaign()).await.expect("is elected");
     assert_eq!(probe.health(), lost);
@@ -417,7 +417,7 @@ async fn output_of_work_that_outlived_its_leadership_is_discarded() {
         let mut terms = terms.lock().unwrap();
         terms.push(leadership.term());
         if terms.len() == 1 {
-            // The work blocks its thread until the lease has expired.
+            // Simulate work that blocks its thread until the lease has expired.
             world.clock.advance(SECOND * 30);
         }
         Ok::<_, Error>(terms.len())
@@ -443,10 +443,10 @@ async fn output_is_returned_even_if_the_resignation_fails() {
     }
 }
 
-/// A candidate in a task of its own, whose work is a series of batches of 20 s.
+/// A candidate running in its own task, whose work is a series of 20 s batches.
 struct Service {
     stop: Option<oneshot::Sender<()>>,
-    /// Its output is the number of finished batches.
+    /// Resolves to the number of finished batches.
     task: tokio::task::JoinHandle<Result<Option<u32>>>,
     begun: Arc<AtomicU32>,
 }
@@ -471,7 +471,7 @@ impl Service {
         Self { stop: Some(stop), task, begun }
     }
 
-    /// Stops it, and lets no time pass.
+    /// Signals the service to stop, without advancing the clock.
     async fn stop(&mut self) {
         self.stop.take().expect("runs").send(()).expect("listens");
         run_ready_tasks().await;
@@ -520,7 +520,7 @@ async fn stopped_leader_finishes_its_batch_and_the_next_needs_no_ttl() {
     assert_eq!(history[0].ended.as_str(), "released");
 }
 
-/// The process may exit as soon as the call returns, so nothing must be left to the background.
+/// The process may exit as soon as the call returns, so no work can be left to background tasks.
 #[tokio::test]
 async fn stopped_leader_returns_only_when_it_has_resigned() {
     let world = new_world();
@@ -581,7 +581,7 @@ async fn loss_after_the_stop_is_an_error_and_starts_no_new_term() {
     let mut leader = Service::start(&world).await;
     leader.stop().await;
 
-    // The host sleeps through the lease.
+    // Simulate the host being suspended for longer than the lease.
     world.clock.advance(SECOND * 60);
     world.clock.pass(SECOND * 3).await;
 
@@ -635,7 +635,7 @@ async fn observer_ignores_renewals_and_costs_nothing_once_dropped() {
     assert!(leading.guard().watch().status().renewals >= 4);
     assert!(observer.next().now_or_never().is_none());
     let counts = world.bucket.counts();
-    // After the first polls, the average interval is 1.5 s.
+    // After the first few polls, the interval averages 1.5 s.
     assert!((20..120).contains(&counts.conditional_gets), "{counts:?}");
     assert_eq!(counts.gets, 0, "{counts:?}");
     assert!(counts.not_modified > counts.conditional_gets / 2, "{counts:?}");
@@ -651,7 +651,7 @@ async fn observer_reports_a_long_outage_once_and_its_end() {
     let world = new_world();
     let mut observer = new_candidate(&world).await.observe();
     assert_eq!(world.clock.passing(next_leader(&mut observer)).await, None);
-    // An outage of 25 s is too short to be reported.
+    // A 25 s outage is too short to be reported.
     world.bucket.fail_gets(true);
     world.clock.pass(SECOND * 25).await;
     world.bucket.fail_gets(false);

@@ -1,4 +1,4 @@
-//! The Rust example of `docs/reference/errors.md`.
+//! Tests the Rust example in `docs/reference/errors.md`.
 
 use std::time::Duration;
 

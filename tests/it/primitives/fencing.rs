@@ -1,4 +1,4 @@
-//! Fenced objects and optimistic updates: first on every store, then on a store that fails on command.
+//! Tests fenced objects and optimistic updates, first on every store, then with injected faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ on_every_store!(
     objects_on_the_users_own_store_are_fenced,
 );
 
-/// Two acquisitions of one lock, one after the other, and the fences of both.
+/// The fences from two consecutive acquisitions of one lock.
 struct Generations {
     objects: Objects,
     old: Fence,
@@ -56,7 +56,8 @@ impl Generations {
     }
 }
 
-/// The claim of a paused holder: its lock is released, and other holders can follow.
+/// Simulates a holder that claims `path` and then freezes. The lock is released, so later holders
+/// can acquire it.
 async fn claim_and_pause(store: &Store, objects: &Objects, path: &Path) -> (FencingToken, Claimed) {
     let guard = store.lock("writers").acquire().await.expect("acquires");
     let claimed = guard.fence(objects).claim(path.clone()).await.expect("claims");
@@ -84,7 +85,7 @@ async fn guard_that_is_refused_while_it_is_held_is_told_of_other_keys() {
     }
     guards.sort_by_key(LockGuard::token);
     let [smaller, other] = guards.try_into().expect("are two");
-    // The first tokens of two locks can be equal.
+    // Two locks can start with the same token, so reacquire one to get a larger token.
     let other_lock = store.lock(other.name());
     other.release().await.expect("releases");
     let larger = other_lock.acquire().await.expect("acquires");
@@ -102,7 +103,7 @@ async fn guard_that_is_refused_while_it_is_held_is_told_of_other_keys() {
         assert!(hint.contains("another lock or key") && hint.contains("another store"), "{hint}");
     }
 
-    // A former holder is refused for the usual reason.
+    // A former holder is rejected for the usual reason, and gets no hint.
     smaller.release().await.expect("releases");
     assert_eq!(claimed.put("a").await.expect_err("is refused").hint(), None);
 }
@@ -163,7 +164,8 @@ async fn absent_object_can_be_claimed(test_store: TestStore) {
     assert_eq!(content(&objects, &path).await.expect("is there"), "", "an empty object exists");
 }
 
-/// On S3, the ETag is a digest of the body. A token in the metadata alone would not change it.
+/// On S3 the ETag is a digest of the body, so changing only the token in the metadata wouldn't
+/// change it.
 async fn equal_content_does_not_admit_a_fenced_writer(test_store: TestStore) {
     let store = test_store.open().await;
     let (objects, path) = (store.objects(), Path::from("state"));
@@ -248,7 +250,7 @@ async fn no_write_keeps_the_time_or_checksum_of_former_bytes(test_store: TestSto
         (Attribute::Metadata("source_mtime".into()), "1"),
     ]);
     let mut names = vec!["Mtime", "md5chksum", "gcsfuse_mtime", "modtime"];
-    // Azure accepts only identifiers as names, and a real bucket may be on Azure.
+    // Azure only accepts identifiers as metadata names, and a real bucket may be on Azure.
     if !matches!(test_store.backend(), Backend::Azurite | Backend::Bucket) {
         names.extend([
             "s3cmd-attrs",
@@ -275,7 +277,7 @@ async fn no_write_keeps_the_time_or_checksum_of_former_bytes(test_store: TestSto
         test_store.object_store().put_opts(&key, "[1]".into(), options).await.expect("is put");
         assert_eq!(stored(path).await.len(), uploaded.len(), "a read shows all names");
     }
-    // This object has the token already, so its claim writes nothing.
+    // This object already has our token, so claiming it writes nothing.
     fence.clone().attributes(uploaded).put_new("put", "[1]").await.expect("is new");
 
     fence.claim("claim").await.expect("claims");
@@ -315,7 +317,7 @@ async fn users_own_modification_time_is_written_with_one_content() {
     assert_eq!(stored("claimed").await, None);
 }
 
-/// The attributes that the tests set. Servers add others.
+/// Returns only the kinds of attribute that these tests set, because servers add their own.
 fn users_attributes(attributes: &Attributes) -> Vec<(String, String)> {
     let mut found: Vec<_> = attributes
         .iter()
@@ -401,7 +403,8 @@ async fn plain_upload_is_blamed_on_another_program(test_store: TestStore) {
     assert_blames_another_program(&test_store, &error);
 }
 
-/// A refusal is only certain where no request can be duplicated.
+/// Asserts that `error` blames another program. A plain `Conflict` is only possible where requests
+/// can't be duplicated, because only there is a rejection conclusive.
 #[track_caller]
 fn assert_blames_another_program(test_store: &TestStore, error: &Error) {
     if test_store.backend() == Backend::File && error.kind() == ErrorKind::Conflict {
@@ -445,7 +448,8 @@ async fn keys_of_locks_are_refused(test_store: TestStore) {
     }
 }
 
-/// The locks are in memory. The objects are on another store, behind a client that the library did not build.
+/// The locks are in memory, while the objects are on another store, behind a client that the user
+/// built.
 async fn objects_on_the_users_own_store_are_fenced(test_store: TestStore) {
     let store = leaselock::open("memory:///").await.expect("opens");
     let objects = store.objects_on(test_store.object_store());
@@ -479,7 +483,7 @@ async fn store_without_metadata_is_refused() {
 
 #[tokio::test]
 async fn corrupt_token_is_reported_and_left_unchanged() {
-    // The second token is larger than any that a lock issues.
+    // The second token is larger than any that a lock can issue.
     for token in ["many", "4503599627370497"] {
         let test_store = TestStore::on(Backend::Memory);
         let store = test_store.open().await;
@@ -505,7 +509,7 @@ async fn corrupt_token_is_reported_and_left_unchanged() {
     }
 }
 
-/// A held lock in memory, and objects on a store that counts requests and fails on command.
+/// A held in-memory lock, and objects on a store that counts requests and can inject faults.
 struct Fixture {
     store: Store,
     inner: Arc<InMemory>,
@@ -521,7 +525,7 @@ impl Fixture {
         let counting = Bucket::new(Arc::clone(&inner) as _).ignoring(".leaselock");
         let objects = store.objects_on(counting.as_store());
         let guard = store.lock("writers").acquire().await.expect("acquires");
-        // The first write checks the store. The counted requests must not contain that check.
+        // The first write runs the store check, which we don't want in the request counts.
         guard.fence(&objects).put_new("warm", "").await.expect("is written");
         counting.reset();
         Self { store, inner, counting, objects, guard }
@@ -531,12 +535,12 @@ impl Fixture {
         self.guard.fence(&self.objects)
     }
 
-    /// The objects as another process sees them, without counting.
+    /// Returns the objects as another process sees them. These requests aren't counted.
     fn uncounted_objects(&self) -> Objects {
         self.store.objects_on(Arc::clone(&self.inner) as _)
     }
 
-    /// The guard and the fence of a later holder. The fixture's own lease is lost.
+    /// Breaks the fixture's own lease, and returns the next holder's guard and fence.
     async fn successor(&self) -> (LockGuard, Fence) {
         self.store
             .lock("writers")
@@ -548,7 +552,7 @@ impl Fixture {
         (guard, fence)
     }
 
-    /// The requests since the last call.
+    /// Returns the request counts since the last call.
     fn take_counts(&self) -> Counts {
         let counts = self.counting.counts();
         self.counting.reset();
@@ -625,7 +629,8 @@ async fn own_writes_are_recognised_after_every_failure() {
     }
 }
 
-/// The response to a put is lost, and a later holder claims the object before the writer can read it.
+/// The response to a put is lost, and a later holder claims the object before the writer can read
+/// it back.
 #[tokio::test]
 async fn put_before_a_later_claim_succeeds_only_if_it_was_applied() {
     for (kind, applied) in [(FailKind::AfterGeneric, true), (FailKind::BeforeGeneric, false)] {
@@ -684,8 +689,8 @@ async fn put_new_before_many_later_writes_succeeds_only_if_it_was_applied() {
     }
 }
 
-/// After enough later writes, the outcome of a put is unknown, although the object still remembers the
-/// claim that created it (hazard H81).
+/// After enough later writes, a put's outcome can't be determined, even though the object still
+/// remembers the claim that created it (hazard H81).
 #[tokio::test]
 async fn put_before_many_later_writes_is_unconfirmed() {
     for kind in [FailKind::AfterGeneric, FailKind::BeforeGeneric] {
@@ -786,7 +791,7 @@ async fn update_with_endless_conflicts_ends_after_its_timeout() {
     assert_eq!(text(&found), calls.to_string());
 }
 
-/// Two tasks of one holder have the same token. Neither may overwrite the other's content.
+/// Two tasks of the same holder share a token, but neither may overwrite the other's content.
 #[tokio::test]
 async fn concurrent_claims_of_one_holder_conflict() {
     let fixture = Fixture::new().await;
@@ -821,8 +826,8 @@ async fn bodies_are_padded_only_if_etags_may_repeat() {
     assert_eq!(length("padded").await, 3);
 }
 
-/// No proxy between a process and its directory could repeat a write. A refusal therefore needs no further
-/// check.
+/// There is no proxy between a process and its directory that could repeat a write, so a rejection
+/// needs no further check.
 #[tokio::test]
 #[cfg(unix)]
 async fn refusal_without_a_network_is_final() {

@@ -1,4 +1,4 @@
-//! Hand-off inside a process, between waiters that use one `Store`.
+//! Tests hand-off within a process, between waiters that share a `Store`.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ async fn acquire(store: &Store) -> LockGuard {
     lock(store).acquire().await.expect("acquires")
 }
 
-/// A task that waits for the lock, and has joined the queue.
+/// Spawns a task that waits for the lock, and lets it join the queue.
 async fn waiter(store: &Store) -> JoinHandle<LockGuard> {
     let lock = lock(store);
     let waiting = tokio::spawn(async move { lock.acquire().await.expect("acquires") });
@@ -54,7 +54,7 @@ async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
     for _ in 0..5 {
         waiting.push(waiter(&store).await);
     }
-    // The first hand-off reserves tokens, which is the only write.
+    // The only write is the token reservation on the first hand-off.
     world.bucket.reset();
     for next in waiting {
         let (token, id) = (guard.token(), guard.id());
@@ -72,7 +72,8 @@ async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
     assert!(acquire(&world.process().await).await.token() > last);
 }
 
-/// The second guard of a lease, and the token of the first one, which is still in the record.
+/// Hands a lease off once. Returns the second guard, and the first guard's token, which the record
+/// still shows.
 async fn handed_off(store: &Store) -> (LockGuard, FencingToken) {
     let first = acquire(store).await;
     let token = first.token();
@@ -127,7 +128,8 @@ async fn break_accepts_the_token_of_a_guard_that_got_its_lease_by_a_handoff() {
     assert!(matches!(world.clock.passing(guard.lost()).await, LossReason::Broken { .. }));
 }
 
-/// The operator knows that the holder of a token has ended. Another one may have the lease by now.
+/// The operator knows that the token's holder has stopped, but the lease may have been handed off
+/// since.
 #[tokio::test]
 async fn break_now_does_not_trust_a_token_after_a_handoff() {
     let world = new_world();
@@ -153,7 +155,7 @@ async fn handoff_keeps_the_deadline() {
     let store = world.process().await;
     let first = acquire(&store).await;
     let (second, third) = (waiter(&store).await, waiter(&store).await);
-    // The first hand-off renews the lease, because it reserves tokens.
+    // The first hand-off reserves tokens, which also renews the lease.
     release(first).await;
     let second = second.await.expect("no panic");
     world.clock.pass(Duration::from_millis(1)).await;
@@ -176,7 +178,7 @@ async fn used_up_tokens_are_reserved_again() {
         tokens.push(guard.token());
     }
     assert!(tokens.is_sorted_by(|before, after| before < after));
-    // The process reserves 64 tokens, and then four times as many as it has handed on.
+    // The process reserves 64 tokens at first, then four times as many as it has handed off.
     assert_eq!(writes(&world), 2);
     let record = lock(&store).inspect().await.expect("reads");
     assert!(record.token > tokens.last().copied(), "the record covers all issued tokens");
@@ -206,7 +208,7 @@ async fn cancelled_waiter_is_skipped() {
     release(guard).await;
     let [.., last] = waiting;
     assert!(last.await.expect("no panic").is_held());
-    // A waiter that is cancelled at the moment of its turn hands off to the next one.
+    // A waiter that is cancelled just as its turn comes hands off to the next waiter.
     let guard = acquire_next(&world, &store).await;
     let lock = lock(&store);
     let mut cancelled = Box::pin(lock.acquire());
@@ -217,7 +219,7 @@ async fn cancelled_waiter_is_skipped() {
     assert!(last.await.expect("no panic").is_held());
 }
 
-/// Acquires the lock after its current holder.
+/// Waits for the current holder to finish, and acquires the lock.
 async fn acquire_next(world: &World<ManualClock>, store: &Store) -> LockGuard {
     let lock = lock(store);
     world.clock.passing(async { lock.acquire().await.expect("acquires") }).await
@@ -266,14 +268,14 @@ async fn next_waiter_acquires_again_after_a_lost_lease() {
     release(first).await;
     let second = second.await.expect("no panic");
     lock(&store).break_lease(Break::force()).await.expect("breaks");
-    // The holder never releases its lost lease, and the next waiter acquires the lock all the same.
+    // The holder never releases its lost lease, but the next waiter still acquires the lock.
     let lost = world.clock.passing(second.lost()).await;
     assert!(matches!(lost, LossReason::Broken { .. }), "{lost:?}");
     let third = world.clock.passing(third).await.expect("no panic");
     assert!(third.is_held() && third.token() > second.token());
     assert!(!second.is_held());
     let token = third.token();
-    // A release of the lost lease does not affect the new holder.
+    // Releasing the lost lease doesn't affect the new holder.
     assert_eq!(second.release().await.expect_err("is lost").kind(), leaselock::ErrorKind::Lost);
     assert!(third.is_held());
     let fourth = waiter(&store).await;
@@ -306,7 +308,7 @@ async fn failed_token_reservation_prevents_the_handoff() {
     let first = acquire(&store).await;
     let token = first.token();
     let second = waiter(&store).await;
-    // Only the reservation fails.
+    // Fail only the token reservation.
     world.bucket.fail_next_puts(1, FailKind::BeforeGeneric);
     release(first).await;
     let second = world.clock.passing(second).await.expect("no panic");
@@ -384,7 +386,7 @@ async fn failing_store_ends_all_waits_at_once() {
         let answer = world.clock.passing(waiting).await.expect("no panic");
         assert_eq!(answer.expect_err("fails").kind(), ErrorKind::Unavailable);
     }
-    // The first waiter retries for all of them, so that their retry times do not add up.
+    // The first waiter retries on behalf of all waiters, so their retry times don't add up.
     assert!(world.clock.now().boot.since(began) < 70 * SECOND);
 }
 
@@ -420,7 +422,7 @@ async fn shutdown_releases_a_lock_whose_caller_has_no_guard_yet() {
     run_ready_tasks().await;
     let others = world.process().await.lock("x");
     assert_eq!(others.inspect().await.expect("reads").holders.len(), 1);
-    // The acquiring task is not polled meanwhile.
+    // Shut down without polling `acquiring` again.
     let report = store.shutdown().await;
     assert_eq!((report.released, report.unconfirmed), (1, 0));
     assert!(others.inspect().await.expect("reads").holders.is_empty());
@@ -452,12 +454,12 @@ async fn handoff_waits_for_the_holders_last_write() {
     let first = acquire(&store).await;
     let next = waiter(&store).await;
     release(first).await;
-    // The first hand-off has reserved tokens for the next ones.
+    // The first hand-off reserved tokens for later hand-offs.
     let first = next.await.expect("no panic");
     let next = waiter(&store).await;
     world.bucket.hold_puts();
     let payload = Payload::from_json_str("7").expect("is small");
-    // The caller stops waiting for the answer.
+    // Cancel the call while its write is in flight.
     assert!(first.set_payload(payload.clone()).now_or_never().is_none());
     world.bucket.wait_for_held(1).await;
     release(first).await;
@@ -478,7 +480,7 @@ async fn waiter_behind_a_hanging_release_gets_an_error() {
     let first = lock.acquire().await.expect("acquires");
     let next = tokio::spawn(async move { lock.acquire().await.map(drop) });
     run_ready_tasks().await;
-    // After a second, other processes have their turn.
+    // After a second, hand-offs stop so that other processes get a turn.
     world.clock.pass(SECOND).await;
     world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     world.bucket.fail_gets(true);
@@ -525,7 +527,7 @@ async fn loss_is_reported_to_a_later_listener() {
     let other = world.process().await;
     let break_ = Break::force().reason("a test");
     other.lock("x").break_lease(break_).await.expect("breaks");
-    // The next renewal finds the break.
+    // The next renewal discovers the break.
     world.clock.pass(TTL / 2).await;
     let is_break = |reason: &LossReason| matches!(reason, LossReason::Broken { .. });
     assert!(lost.now_or_never().is_some_and(|reason| is_break(&reason)));
@@ -533,7 +535,8 @@ async fn loss_is_reported_to_a_later_listener() {
     assert!(matches!(status.phase, LeasePhase::Lost(reason) if is_break(&reason)));
 }
 
-/// A store whose tasks run in their own runtime, which ends when the second value is dropped.
+/// Opens a store whose tasks run on a dedicated runtime. Dropping the `OwnRuntime` shuts that
+/// runtime down.
 fn open_in_its_own_runtime(builder: StoreBuilder) -> (Store, OwnRuntime) {
     let runtime = tokio::runtime::Runtime::new().expect("starts");
     let store = on_a_thread(|| runtime.block_on(builder.runtime(TaskRuntime::Current).open()));
@@ -549,7 +552,8 @@ impl Drop for OwnRuntime {
     }
 }
 
-/// Runs `work` on a new thread, because a runtime can be neither entered nor dropped inside another one.
+/// Runs `work` on a new thread, because a runtime can't be entered or dropped inside another
+/// runtime.
 fn on_a_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| scope.spawn(work).join().expect("no panic"))
 }
@@ -565,7 +569,7 @@ async fn waiter_gets_an_error_when_its_runtime_ends() {
     run_ready_tasks().await;
     drop(runtime);
     assert_eq!(guard.lost().await, LossReason::DriverStopped);
-    // The waiter gets its error although the holder keeps its guard.
+    // The waiter gets its error even though the holder still has its guard.
     let error = before.await.expect("no panic").expect_err("no task can contend");
     assert_eq!(error.kind(), ErrorKind::Internal);
     let error = lock(&store).acquire().await.expect_err("no task can contend");
@@ -599,13 +603,13 @@ async fn timeout_ends_the_pause_for_other_processes() {
     release(guard).await;
     run_ready_tasks().await;
     assert!(!waiting.is_finished(), "other processes have their turn");
-    // The pause alone would last at least 25 ms.
+    // Without the timeout, the pause would last at least 25 ms.
     world.clock.pass(Duration::from_millis(10)).await;
     assert!(waiting.is_finished());
 }
 
-/// Returns a store with five local waiters, of which the first has a ticket in the lock's record, and the
-/// guard of another process. The first waiter gets the lock when that guard is released.
+/// Returns a store, its five local waiters, and another process's guard. The first waiter has a
+/// ticket in the lock's queue, and gets the lock when that guard is released.
 async fn leader_with_a_ticket(
     world: &World<ManualClock>,
 ) -> (Store, Vec<JoinHandle<LockGuard>>, LockGuard) {
@@ -650,10 +654,10 @@ async fn leader_with_a_ticket_hands_off_as_well() {
 
 #[tokio::test]
 async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
-    // The writes of tickets fail as well.
+    // In this world, injected failures also hit ticket writes.
     let world = World::manual().ignoring(".leaselock/time");
     let (_store, mut waiting, rival) = leader_with_a_ticket(&world).await;
-    // No other local waiter is left that would notice the loss.
+    // Cancel the other local waiters, so that none of them can notice the loss.
     waiting.drain(1..).for_each(|waiting| waiting.abort());
     run_ready_tasks().await;
     release(rival).await;
@@ -667,7 +671,7 @@ async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
     assert!(matches!(lost, LossReason::Denied { .. }), "{lost}");
 }
 
-/// Tokens of a new record start from the store's time (hazard H9).
+/// A new record's tokens start from the store's time (hazard H9).
 #[tokio::test(start_paused = true)]
 async fn tokens_stay_behind_the_time_of_a_store_that_was_slow_at_first() {
     let world = World::new().ignoring(".leaselock").with_stopped_store_clock();

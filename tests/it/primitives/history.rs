@@ -1,4 +1,4 @@
-//! What an operator asks in the morning: whether a job has succeeded, and what has failed.
+//! Tests the queries that tell an operator whether a job has succeeded and what has failed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +25,7 @@ async fn world() -> (ManualClock, Bucket, Store) {
     (clock, bucket, store)
 }
 
-/// Runs a job under the lock `name`, which fails if there is a reason.
+/// Runs a job under the lock `name`. If `failure` is given, the job fails with that reason.
 async fn run(store: &Store, name: &str, failure: Option<&str>) {
     let guard = store.lock(name).acquire().await.expect("is free");
     if let Some(reason) = failure {
@@ -67,7 +67,7 @@ async fn check_fails_before_the_first_success_and_when_the_last_is_too_old() {
     assert!(!check(&store, "job").await.is_ok);
 
     run(&store, "job", None).await;
-    // There are more failures than the history has room for.
+    // Record more failures than the history can hold.
     for hours in 1..=27 {
         clock.advance(HOUR);
         clock.passing(run(&store, "job", Some("exit 4"))).await;
@@ -116,13 +116,14 @@ async fn success_from_a_clock_that_is_a_year_ahead_ages_like_any_other() {
     clock.advance(27 * HOUR);
     assert!(!check(&store, "job").await.is_ok);
 
-    // A failure makes the record look fresh.
+    // A failed run rewrites the record, which makes it look recent.
     clock.passing(run(&store, "job", Some("exit 3"))).await;
     assert!(!check(&store, "job").await.is_ok);
 }
 
-/// Pods have a new host name for each run, and a clock can be mended, so later runs reveal nothing. A
-/// clock that is behind cannot be told from a record that was copied.
+/// Later runs reveal nothing about an earlier run's clock, because pods get a new host name for
+/// each run and clocks can be corrected. A clock that is behind is indistinguishable from a copied
+/// record.
 #[tokio::test]
 async fn success_is_dated_by_the_earlier_clock_whatever_follows_it() {
     for (hours_off, age) in [(24, 47), (-24, 71)] {
@@ -156,7 +157,7 @@ async fn success_is_dated_by_the_earlier_clock_whatever_follows_it() {
     }
 }
 
-/// A process that acquires again right after its release reads nothing in between.
+/// A process that reacquires right after releasing doesn't read the record in between.
 #[tokio::test]
 async fn success_keeps_its_date_while_its_process_holds_the_lock_again() {
     let (clock, _, store) = world().await;

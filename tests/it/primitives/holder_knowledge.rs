@@ -1,4 +1,5 @@
-//! What a holder can learn: a proof that it is in the record, the hold before, and who waits.
+//! Tests what a holder can find out: that it is still in the record, how the previous hold ended,
+//! and who is waiting.
 
 use std::time::Duration;
 
@@ -104,14 +105,15 @@ async fn waiter_without_a_ticket_sets_the_waiter_hint_with_one_write() {
     assert_eq!(guard.wanted_since(), None);
     clock.pass(Duration::from_secs(20)).await;
     assert!(guard.wanted_since().is_some(), "{:?}", objects.counts());
-    // One creation, one waiter hint and three renewals, one of which met the waiter hint.
+    // One create, one `wanted_since` write, and three renewals, one of which conflicted with that
+    // write.
     assert!(objects.counts().writes() <= 6, "{:?}", objects.counts());
     clock.passing(guard.release()).await.expect("releases");
     let next = clock.passing(waits).await.expect("no panic").expect("free");
     assert_eq!(next.wanted_since(), None);
 }
 
-/// A waiting caller sets `wanted_since`. That must be cleared when its own run starts.
+/// A waiting caller sets `wanted_since`, which must be cleared when that caller's own run starts.
 #[tokio::test]
 async fn run_of_once_is_not_wanted_because_of_its_own_wait() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory());
@@ -127,12 +129,12 @@ async fn run_of_once_is_not_wanted_because_of_its_own_wait() {
 
     let (second, ()) = clock.passing(futures::future::join(start(), first_fails)).await;
 
-    // A guard learns of waiters from the record that it has last written or read.
+    // Renew, because a guard only learns about waiters from the last record it wrote or read.
     clock.passing(second.guard().renew()).await.expect("renews");
     assert_eq!(second.guard().wanted_since(), None);
 }
 
-/// The history has 16 places, and holds that no work has used must not push the last real one out.
+/// The history has 16 slots, and holds that were never used must not evict the last real one.
 #[tokio::test]
 async fn guard_knows_of_a_crash_after_any_number_of_abandoned_holds() {
     let (clock, objects) = (ManualClock::new(), Bucket::in_memory().ignoring(".leaselock"));
@@ -140,7 +142,7 @@ async fn guard_knows_of_a_crash_after_any_number_of_abandoned_holds() {
     let crashed = open().await.lock("x").auto_renew(false).acquire().await.expect("free");
     let lock = open().await.lock("x");
     for _ in 0..20 {
-        // The caller gives up while the answer to its write is in flight.
+        // The caller gives up while the response to its write is in flight.
         objects.hold_put_answers();
         tokio::select! {
             _ = lock.acquire() => panic!("the answer is held"),

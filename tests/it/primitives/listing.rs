@@ -1,4 +1,4 @@
-//! What listings select, and which requests that takes.
+//! Tests which names a listing selects, and which requests it sends.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ use object_store::path::Path;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
-/// The sorted names.
+/// Collects the listing's names, sorted.
 async fn names(listing: Listing) -> Vec<String> {
     let names = listing.names().map_ok(|listed| listed.name);
     let mut names: Vec<_> = names.try_collect().await.expect("lists");
@@ -27,7 +27,7 @@ async fn names(listing: Listing) -> Vec<String> {
     names
 }
 
-/// A store behind a proxy, and the decoded queries of its requests.
+/// Opens a store behind a proxy that logs the decoded query string of each request.
 async fn watched(test_store: &TestStore) -> (FaultProxy, Store, Arc<Mutex<Vec<String>>>) {
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     let queries = Arc::new(Mutex::new(Vec::new()));
@@ -38,7 +38,7 @@ async fn watched(test_store: &TestStore) -> (FaultProxy, Store, Arc<Mutex<Vec<St
         seen.lock().expect("is not poisoned").push(query);
         Fault::Pass
     });
-    // On a clock that stands still, no request times out and is repeated.
+    // With a stopped clock, no request times out and gets retried.
     let builder = Store::builder(url).clock(Arc::new(ManualClock::new()));
     (proxy, builder.open().await.expect("opens"), queries)
 }
@@ -60,7 +60,7 @@ mod selection {
         assert_eq!(names(store.listing("pay/19").since(24 * HOUR)).await, all);
         assert_eq!(names(store.listing("pay/ö")).await, ["pay/ö"]);
         assert_eq!(names(store.listing("pa")).await.len(), 7);
-        // The suffix of a key is no part of its name, and no name has these parts.
+        // A key's suffix isn't part of the lock's name, and no name starts with any of these.
         for nothing in ["pay/19.", "pay/19.lock", "pay/.", "pay/..", "pay//1", "/pay", "pay/3"] {
             assert_eq!(names(store.listing(nothing)).await, [""; 0], "{nothing}");
         }
@@ -101,7 +101,7 @@ async fn long_listing_takes_one_request_for_each_page_and_repeats_one_that_fails
     let requests = || queries.lock().expect("is not poisoned").len();
     assert_eq!(names(store.listing("")).await.len(), 1_001);
     assert_eq!(requests(), 2);
-    // This is the last name, so it is on the second page of its folder.
+    // This name sorts last, so it's on the second page of its folder.
     assert_eq!(names(store.listing("pay/999")).await, ["pay/999"]);
     assert_eq!(requests(), 3);
 
@@ -116,7 +116,7 @@ async fn long_listing_takes_one_request_for_each_page_and_repeats_one_that_fails
     assert!(proxy.log().iter().filter(|entry| entry.status == Some(503)).count() >= 2);
 }
 
-/// S3 Express refuses a prefix that does not end in a slash.
+/// S3 Express rejects a prefix that doesn't end in a slash.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn directory_bucket_is_asked_for_the_whole_folder() {
@@ -128,7 +128,8 @@ async fn directory_bucket_is_asked_for_the_whole_folder() {
         false => Fault::Status(500),
     });
 
-    // The emulator has no such bucket, so the proxy's answer tells which prefix it has seen.
+    // The emulator has no such bucket, so the proxy signals through its response which prefix it
+    // saw.
     let url = url.replacen("s3://locks", "s3://locks--use1-az4--x-s3", 1);
     let store = Store::builder(url).open().await.expect("opens");
     let error = store.listing("pay/19").names().try_next().await.expect_err("is refused");

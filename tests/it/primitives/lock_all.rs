@@ -1,4 +1,5 @@
-//! Several locks at once: on every store, with a manual clock, and on a store that records writes.
+//! Tests acquiring several locks at once: on every store, with a manual clock, and on a store that
+//! logs writes.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -24,7 +25,7 @@ use leaselock_test_support::world::World;
 use proto::record::Record;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Generous, because hosts are slow and busy.
+/// Generous, because test hosts can be slow and busy.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(
@@ -76,7 +77,7 @@ async fn busy_lock_leaves_the_others_free(test_store: TestStore) {
     let info = all.try_acquire().await.expect_busy();
     assert_eq!((info.name.as_str(), info.holders[0].id), ("b", other.id()));
     assert_eq!(info.holders[0].owner.label, "them");
-    // "a" was acquired and released again, and so was "c", which is tried together with "b".
+    // "a" was acquired and then released. So was "c", which is tried at the same time as "b".
     assert_eq!(state(&elsewhere, "a").await, LockState::Free);
     assert_eq!(state(&elsewhere, "c").await, LockState::Free);
     let earlier = elsewhere.lock("a").inspect().await.expect("reads").token.expect("was taken");
@@ -114,7 +115,7 @@ async fn loss_of_one_lock_ends_the_whole_guard(test_store: TestStore) {
     assert_eq!(guard.remaining(), Duration::ZERO);
     let ended = guard.run(std::future::pending::<()>()).await.expect_err("is lost");
     assert_eq!(ended.kind(), ErrorKind::Lost);
-    // The caller's work may still be ending, so that "a" stays held until the guard is released.
+    // The caller's work may still be winding down, so "a" stays held until the guard is released.
     assert_eq!(state(&elsewhere, "a").await, LockState::Held);
     assert_eq!(loss_of(guard.release().await), reason);
     let free = elsewhere.lock_all(["a", "b", "c"]).acquire_timeout(LONG).await;
@@ -166,13 +167,14 @@ async fn shutdown_releases_all_locks(test_store: TestStore) {
     assert_eq!(refused.kind(), ErrorKind::ShutDown);
 }
 
-// ------------------------------------------- with a manual clock, on a store that fails on command
+// --------------------------------------------------------- with a manual clock and injected faults
 
 fn new_world() -> World<ManualClock> {
     World::manual().ignoring(".leaselock").with_stopped_store_clock()
 }
 
-/// Records each later write: `+` and the key if the lock is held after it, `-` and the key if it is free.
+/// Logs every write from now on, as `+key` if it leaves the lock held and `-key` if it leaves it
+/// free.
 fn log_writes(world: &World<ManualClock>) -> Arc<Mutex<Vec<String>>> {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&seen);
@@ -184,7 +186,7 @@ fn log_writes(world: &World<ManualClock>) -> Arc<Mutex<Vec<String>>> {
     seen
 }
 
-/// Releases have no order, so they are sorted.
+/// Drains the log. Releases happen in no particular order, so consecutive releases are sorted.
 fn written(seen: &Mutex<Vec<String>>) -> Vec<String> {
     let mut writes = std::mem::take(&mut *seen.lock().expect("no panic"));
     writes.split_mut(|write| write.starts_with('+')).for_each(<[_]>::sort);
@@ -262,7 +264,7 @@ async fn locks_that_are_given_back_do_not_hide_how_the_hold_before_has_ended() {
     }
     let _held = store.lock("b").acquire().await.expect("acquires");
 
-    // The call gives back "c" before it waits, and "a" when it is cancelled.
+    // The call releases "c" before it starts waiting, and "a" when it is cancelled.
     let all = world.process().await.lock_all(["a", "b", "c"]);
     let waiting = tokio::spawn(async move { all.acquire().await.map(drop) });
     world.clock.pass(SECOND).await;
@@ -321,7 +323,7 @@ async fn fair_call_does_not_overtake_the_waiter_of_a_lock_that_it_only_tries() {
     let lock = world.process().await.lock("b").fair();
     let earlier = tokio::spawn(async move { lock.acquire().await });
     world.clock.pass(5 * SECOND).await;
-    // Without a listing the release admits nobody, so the lock is free although somebody waits.
+    // The holder can't list the queue, so its release admits no waiter and leaves the lock free.
     own.deny_lists();
     held.release().await.expect("releases");
     assert_eq!(state(&world.process().await, "b").await, LockState::Free);
@@ -379,7 +381,7 @@ async fn lock_lost_while_waiting_for_another_is_acquired_again() {
     world.clock.pass(SECOND).await;
     let taken = store.lock("a").inspect().await.expect("reads").holders[0].token;
     store.lock("a").break_lease(Break::expecting(taken)).await.expect("breaks");
-    // The next renewal finds the break. Then the library acquires the lock again.
+    // The next renewal discovers the break, and the library then reacquires the lock.
     world.clock.pass(15 * SECOND).await;
     let again = store.lock("a").inspect().await.expect("reads").holders[0].token;
     assert!(again > taken);
@@ -438,7 +440,7 @@ async fn locks_are_renewed_and_expire_together() {
     assert!(guard.is_held());
     assert!(watch.changed().await.renewals >= 4);
     world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
-    // From now on no renewal moves the earlier of the two deadlines.
+    // Renewals fail from here on, so the earlier of the two deadlines is fixed.
     let left = guard.remaining();
     assert!(left > 15 * SECOND, "{left:?}");
     world.clock.pass(left - 11 * SECOND).await;

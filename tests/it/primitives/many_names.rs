@@ -1,4 +1,5 @@
-//! A store forgets most names that it no longer uses. These tests show what it must not forget.
+//! A store evicts its state for most names that are no longer in use. These tests cover what it
+//! must keep.
 
 use std::time::Duration;
 

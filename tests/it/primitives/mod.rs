@@ -1,6 +1,6 @@
-//! What each primitive does for its users, and what it costs.
+//! Tests the behaviour and the cost of each primitive.
 //!
-//! The tests of a plain lock are in `stores/conformance.rs`, which runs them on every store.
+//! Plain locks are tested in `stores/conformance.rs`, which runs on every store.
 
 mod attempts;
 mod bad_input;

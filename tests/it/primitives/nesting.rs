@@ -1,4 +1,4 @@
-//! Code that asks for a name which it holds.
+//! Tests code that tries to acquire a name it already holds.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -10,7 +10,7 @@ use leaselock::quorum::Quorum;
 use leaselock::{Error, ErrorKind, Result, Store, block_on};
 use leaselock_test_support::busy::BusyResult;
 
-/// Generous, because hosts are slow and busy.
+/// Generous, because test hosts can be slow and busy.
 const LONG: Duration = Duration::from_secs(60);
 const NAME: &str = "job/x";
 
@@ -26,7 +26,8 @@ async fn assert_deadlock<T>(call: impl Future<Output = Result<T>>) {
     assert!(hint.contains("remove one of the two") || hint.contains("another prefix"), "{hint}");
 }
 
-/// Asks for the name in every way that waits without a limit.
+/// Requests `NAME` through every API that waits without a timeout, and asserts that each reports a
+/// deadlock.
 fn assert_every_wait_is_refused(store: &Store) -> LocalBoxFuture<'_, ()> {
     async move {
         assert_deadlock(store.lock(NAME).acquire()).await;
@@ -50,7 +51,7 @@ async fn every_kind_of_work_is_refused_the_name_that_it_holds() {
     store.lock(NAME).with(async |_| inner().await).await.expect("is held");
     store.election(NAME).lead(async |_| inner().await).await.expect("is held");
 
-    // The name is the last of many.
+    // `NAME` comes last in a long list of names.
     let names = (0..100).map(|number| format!("b/{number}")).chain([NAME.to_owned()]);
     let all = store.lock_all(names).acquire().await.expect("is free");
     all.run(assert_every_wait_is_refused(&store)).await.expect("is held");
@@ -112,7 +113,8 @@ async fn permits_are_refused_if_they_exceed_the_limit_with_those_of_the_caller()
 
     let holding_two = async |guard: &leaselock::LockGuard| {
         assert_deadlock(two.acquire()).await;
-        // This puts the same permit around the call twice, and it must count once.
+        // `guard.run` wraps the call in a permit that already encloses it. That permit must count
+        // only once.
         guard.run(one.with(async |_| Ok::<_, Error>(()))).await?
     };
     one.with(async |_| one.with(holding_two).await).await.expect("has three");

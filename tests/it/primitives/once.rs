@@ -1,4 +1,4 @@
-//! Work that runs once: on every store, with manual clocks, and on a store that fails on command.
+//! Tests `Once`: on every store, with manual clocks, and with injected faults.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::work::{CallError, failed, failure_of};
 
-/// For tests with manual clocks.
+/// The TTL for tests with manual clocks.
 const TTL: Duration = Duration::from_secs(2);
 const SECOND: Duration = Duration::from_secs(1);
-/// Generous, because hosts are slow and busy.
+/// Generous, because test hosts can be slow and busy.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(
@@ -56,7 +56,7 @@ async fn once(test_store: &TestStore, key: &str) -> Once {
     test_store.open().await.once(key)
 }
 
-/// Runs work that always succeeds with the receipt `number`.
+/// Runs work that always succeeds and returns receipt `number`.
 async fn run_work(once: &Once, number: u32) -> Outcome<Receipt> {
     once.run(async |_| Ok::<_, Error>(receipt(number))).await.expect("runs")
 }
@@ -209,7 +209,7 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
 }
 
 async fn expired_run_is_taken_over_and_cannot_record_its_result(test_store: TestStore) {
-    // A run that exceeds `max_hold` renews its lease no more, and leaves it to expire.
+    // A run that exceeds `max_hold` stops renewing its lease and lets it expire.
     let slow = once(&test_store, "x")
         .await
         .options(LockOptions::new().ttl(SHORT_TTL).max_hold(BEYOND_STALL));
@@ -288,7 +288,7 @@ async fn expired_result_allows_another_run(test_store: TestStore) {
     drop(run_work(&first, 1).await);
     let token = first.inspect().await.expect("reads").token;
     loop {
-        // Each newcomer reads the record for the first time, and has its own retention.
+        // Use a new process each time, which hasn't seen the record and sets a different retention.
         let newcomer = once(&test_store, "x").await.retention(LONG);
         match newcomer.try_run(async |_| Ok::<_, Error>(receipt(2))).await.expect("reads") {
             Outcome::AlreadyDone(result) => assert_eq!(result, receipt(1)),
@@ -327,7 +327,7 @@ async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: Test
     assert_eq!(broken.holder.expect("who").token, first);
     let second = start_run(&once).await;
 
-    // The operator has read the token, and the run finishes before the break arrives.
+    // The operator reads the token, but the run finishes before the break arrives.
     let token = second.guard().token();
     second.finish(&2).await.expect("records");
     let error = run.finish(&1).await.expect_err("was ended");
@@ -357,7 +357,7 @@ async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: Test
     );
     assert!(start_run(&once).await.guard().token() > token);
 
-    // Only `Break::force` replaces an unreadable record.
+    // Only `Break::force` can replace an unreadable record.
     test_store.put("y.lock", b"nonsense").await;
     let corrupt = test_store.open().await.once("y");
     let error = corrupt.forget(Forget::force()).await.expect_err("cannot read it");
@@ -422,7 +422,7 @@ async fn key_with_another_fingerprint_is_an_error() {
     let once = leaselock::open("memory:///").await.expect("opens").once("pay/7");
     let asking = |request: &str| once.clone().fingerprint(request);
 
-    // A failed attempt does not tie the key to its request.
+    // A failed attempt doesn't bind the key to its fingerprint.
     start_run(&asking("-5 cents")).await.fail("declined").await.expect("ends");
     assert!(matches!(run_work(&asking("5 cents"), 1).await, Outcome::Ran(_)));
     for same in [asking("5 cents"), once.clone()] {
@@ -503,8 +503,8 @@ async fn work_that_calls_its_own_key_is_told_so() {
     assert!(matches!(store.once("outer").start().await, Ok(Start::Done(_))));
 }
 
-/// Some servers choose the tenant by the access key, and give each tenant buckets of its own. This
-/// one does not, so a call that is not refused finds the key busy.
+/// Some servers select the tenant by access key, and give each tenant its own buckets. This
+/// emulator doesn't, so a call that gets past the deadlock check finds the key busy.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn work_may_call_its_key_on_a_store_with_other_credentials() {
@@ -542,7 +542,7 @@ fn new_world() -> World<ManualClock> {
 async fn run_with_a_stopped_clock_cannot_record_after_a_takeover() {
     let world = new_world();
     let (here, elsewhere) = (ManualClock::new(), ManualClock::new());
-    // The first process has a stopped clock: it trusts its lease, and does not renew it.
+    // The first process's clock is stopped, so it trusts its lease and never renews it.
     let run = start_run(&world.process_with_clock(&here).await.once("x").ttl(TTL)).await;
     let other = world.process_with_clock(&elsewhere).await.once("x").ttl(TTL);
     let overtaking = elsewhere.passing(other.start()).await.expect("takes over");
@@ -602,7 +602,7 @@ async fn work_that_outlives_its_lease_is_done_if_no_other_run_came_first() {
             if is_broken {
                 other.break_lease(Break::force().now()).await.expect("breaks");
             } else {
-                // Work that blocks its thread cannot be dropped at its deadline.
+                // Simulate work that blocks its thread, and so can't be dropped at its deadline.
                 world.clock.advance(LONG);
                 assert!(!guard.is_held());
             }
@@ -673,7 +673,8 @@ async fn clock_of_a_process_does_not_expire_a_result() {
     let world = new_world();
     let store = world.process().await;
     start_run(&store.once("x").retention(SECOND)).await.finish(&1).await.expect("records");
-    // The store's clock, which dates the record, does not move.
+    // Only the process's clock advances. The store's clock, which timestamps the record, is
+    // stopped.
     world.clock.advance(LONG * 60 * 24);
     for process in [store, world.process().await] {
         let start = process.once("x").try_start().await.expect("reads");
@@ -748,7 +749,7 @@ async fn result_that_arrives_after_another_run_is_refused() {
     let other = world.process().await.once("x");
     let outcome = world.clock.passing(other.run(async |_| Ok::<_, Error>(2))).await;
     assert!(matches!(outcome, Ok(Outcome::Ran(2))), "{outcome:?}");
-    // The first write arrives only now.
+    // Only now does the first write reach the store.
     let results = world.bucket.apply_abandoned().await;
     assert!(!results.is_empty() && results.iter().all(Result::is_err), "{results:?}");
     let done = once.inspect().await.expect("reads").done.expect("is done");

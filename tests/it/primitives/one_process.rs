@@ -1,4 +1,4 @@
-//! Calls and guards of one process that share a record, or a ticket.
+//! Tests calls and guards that share a record or a ticket within one process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,8 @@ async fn waiter_with_a_short_ttl_cuts_no_renewal_short() {
     let (clock, objects, store) = process().await;
     let guard = store.lock("x").acquire().await.expect("acquires");
     objects.answer_after(&clock, SECOND / 2);
-    // The limit lies between two renewals. A renewal at the limit would tell the waiter who holds the lock.
+    // The timeout falls between two renewals. If they coincided, the renewal would tell the waiter
+    // who holds the lock.
     let hasty = clock.passing(store.lock("x").ttl(SECOND).acquire_timeout(SECOND * 35)).await;
     assert!(hasty.is_err(), "its own requests time out");
     assert!(guard.is_held());

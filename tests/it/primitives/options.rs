@@ -1,4 +1,4 @@
-//! Every primitive takes the same options, and either honours each of them or refuses it.
+//! Tests that every primitive takes the same options, and either honours or rejects each one.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ enum Primitive {
     UnderTicket,
 }
 
-/// The primitives that users choose from.
+/// The primitives that users can create directly.
 const LOCKS: [Primitive; 8] =
     [Plain, Reader, Writer, Permits, LockAll, QuorumOfOne, Election, Once];
 
@@ -59,7 +59,7 @@ impl Held {
 }
 
 impl Primitive {
-    /// Acquires the name `x`, and waits for at most `limit`.
+    /// Acquires `x`, waiting for at most `limit`.
     async fn acquire(self, store: Store, options: LockOptions, limit: Duration) -> Result<Held> {
         let lock = match self {
             Plain => store.lock("x").options(options),
@@ -90,13 +90,14 @@ impl Primitive {
         lock.acquire_timeout(limit).await.map(Held::One)
     }
 
-    /// What has to be held to keep this primitive waiting.
+    /// Returns a primitive whose holder would make this one wait.
     fn rival(self) -> Self {
         if matches!(self, Reader | UnderTicket) { Writer } else { self }
     }
 }
 
-/// A process whose clock stands still, so that its leases stay valid whatever ours does.
+/// Returns a process with a separate, stopped clock, so that its leases stay held however the
+/// world's clock moves.
 async fn process_with_own_clock(world: &World<ManualClock>) -> Store {
     world.process_with_clock(&ManualClock::new()).await
 }
@@ -115,7 +116,7 @@ async fn acquire(world: &World<ManualClock>, primitive: Primitive, options: Lock
     acquired.unwrap_or_else(|error| panic!("{primitive:?} was not acquired: {error}"))
 }
 
-/// The key of the record of `x`.
+/// Returns the object key of `x`'s record.
 async fn record_key(world: &World<ManualClock>) -> Path {
     let listed: Vec<_> = world.bucket.as_store().list(None).try_collect().await.expect("lists");
     let mut keys = listed.into_iter().map(|object| object.location);
@@ -131,7 +132,7 @@ async fn inspect(world: &World<ManualClock>, primitive: Primitive) -> LockInfo {
     .expect("reads")
 }
 
-/// The table in the documentation of `LockOptions`.
+/// Checks the table in the `LockOptions` docs.
 #[tokio::test]
 async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
     let new = LockOptions::new;
@@ -176,7 +177,7 @@ async fn without_the_stores_clock_two_wrong_clocks_end_no_lease() {
 
         let careful = try_acquire(&world, primitive, LockOptions::new().store_clock(false)).await;
         assert_eq!(careful.err().map(|error| error.kind()), Some(ErrorKind::Busy), "{primitive:?}");
-        // By default, these clocks do mislead a waiter.
+        // With the default options, these clocks do mislead a waiter.
         acquire(&world, primitive, LockOptions::new()).await;
     }
 }
@@ -192,7 +193,7 @@ async fn without_the_stores_clock_two_wrong_clocks_end_no_holder_under_a_ticket(
     acquire(&world, Writer, LockOptions::new()).await;
 }
 
-/// The waiter may be admitted at any moment, and then holds the lock under its ticket.
+/// The waiter can be admitted at any moment, and would then hold the lock under that ticket.
 #[tokio::test]
 async fn without_the_stores_clock_two_wrong_clocks_end_no_ticket() {
     for (store_clock, stays) in [(false, true), (true, false)] {
@@ -287,7 +288,8 @@ async fn writer_sets_a_payload() {
     assert_eq!(inspect(&world, Writer).await.payload, Some(payload));
 }
 
-/// Whole options replace those of the handle, which must not make a candidate an ordinary waiter.
+/// `options` replaces all of the handle's options, but that must not turn a candidate into an
+/// ordinary waiter.
 #[tokio::test]
 async fn candidate_with_any_options_hides_the_payload_of_the_former_leader() {
     let world = World::manual();
@@ -316,7 +318,7 @@ async fn only_a_writer_can_be_downgraded() {
     }
 }
 
-/// The id of a reader or a permit is public, and its guard would go on working.
+/// Anyone can read the id of a reader or a permit, and the original guard would carry on working.
 #[tokio::test]
 async fn only_a_plain_lock_can_be_detached_or_resumed() {
     let store = World::manual().process().await;
@@ -361,7 +363,7 @@ async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
         }
         assert_eq!(watch.ended().await, LeasePhase::Released);
 
-        // The old guard cannot touch the next holder, neither by an operation nor by its drop.
+        // Neither using nor dropping the old guard can affect the next holder.
         let next = acquire(&world, primitive.rival(), LockOptions::new()).await;
         assert!(held.guard().renew().await.is_err(), "{primitive:?}");
         drop(held);
@@ -370,7 +372,7 @@ async fn shared_release_frees_every_lock_while_its_guard_lives_on() {
     }
 }
 
-/// A free key would let the next caller repeat work whose success is not recorded yet.
+/// Releasing the key would let the next caller repeat the work before its success was recorded.
 #[tokio::test]
 async fn work_that_runs_once_cannot_release_its_own_key() {
     let once = World::manual().process().await.once("x");
@@ -417,7 +419,8 @@ async fn forced_break_of_a_corrupt_semaphore_keeps_its_limit() {
     assert_eq!(permit.inspect().await.expect("reads").limit, Some(4));
 }
 
-/// A lost quorum keeps its members until the work has stopped, which the release has to say.
+/// A lost quorum keeps its members until the work has stopped, and the release is what signals that
+/// it has.
 #[tokio::test]
 async fn shared_release_of_a_lost_quorum_frees_its_members_at_once() {
     let world = World::manual();

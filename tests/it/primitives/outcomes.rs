@@ -1,4 +1,5 @@
-//! Work that fails or is interrupted: what the history says, and what the next holder learns.
+//! Tests what the history records, and what the next holder learns, when work fails or is
+//! interrupted.
 
 use std::any::type_name;
 use std::future::pending;
@@ -21,7 +22,7 @@ async fn memory() -> Store {
     leaselock::open("memory:///").await.expect("opens")
 }
 
-/// How a hold has ended, as in `failed: exit 3`.
+/// Formats how a hold ended, such as `failed: exit 3`.
 fn told(past: Option<PastHolder>) -> String {
     let Some(past) = past else { return "nothing".to_owned() };
     match past.reason {
@@ -30,7 +31,7 @@ fn told(past: Option<PastHolder>) -> String {
     }
 }
 
-/// What the next holder of the plain lock `name` is told.
+/// Acquires the plain lock `name`, and formats how the previous hold ended.
 async fn next_is_told(store: &Store, name: &str) -> String {
     told(store.lock(name).acquire().await.expect("acquires").previous())
 }
@@ -65,7 +66,7 @@ async fn mark_reaches_the_next_holder_of_every_kind_of_lock() {
         second.mark_interrupted("a deployment");
         second.release().await.expect("releases");
 
-        // A store that was left out of the second hold may still tell of the first.
+        // In a quorum, a store that was left out of the second hold may still report the first.
         if kind != "quorum" {
             let third = acquire(kind).await;
             assert_eq!(told(third.previous()), "interrupted: a deployment", "{kind}");
@@ -100,7 +101,7 @@ async fn several_locks_all_say_how_their_work_has_ended() {
     guard.release().await.expect("releases");
     assert_eq!(next_is_told(&store, "b").await, "failed: exit 3");
 
-    // The last hold of `b` went well, but that of `a` matters more.
+    // The last hold of `b` succeeded, but `a`'s failure takes precedence.
     let guard = all.acquire().await.expect("are free");
     assert_eq!(told(guard.previous()), "failed: exit 3");
     assert!(guard.run(pending::<()>()).now_or_never().is_none());
@@ -164,7 +165,7 @@ async fn panic_is_a_failure() {
     });
     assert!(task.await.is_err());
 
-    // Here the guard is part of the future, and no local variable of the function that panics.
+    // Here the future owns the guard, so it isn't a local variable of the function that panics.
     let guard = acquire("future").await;
     let task = tokio::spawn(std::future::poll_fn(move |_| {
         let _ = guard.is_held();
@@ -243,7 +244,7 @@ async fn shutdown_interrupts_every_hold() {
     assert_eq!(next_is_told(&other, "marked").await, "failed: exit 3");
 }
 
-/// These entries do not expire, but are removed by their own process.
+/// These entries are removed by their own process, instead of being left to expire.
 #[tokio::test]
 async fn lost_lease_under_a_ticket_or_in_a_quorum_does_not_count_as_released() {
     let clock = ManualClock::new();

@@ -1,4 +1,4 @@
-//! `Store::output`: the text that says why an attempt has failed.
+//! Tests `Store::output`, which keeps the text that explains why an attempt failed.
 
 use futures::poll;
 use leaselock::output::Output;

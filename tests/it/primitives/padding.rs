@@ -1,4 +1,5 @@
-//! What a fence adds to an object on a store whose ETags may repeat, as other programs see it.
+//! Tests the padding that a fence adds to objects on a store whose ETags may repeat, as seen by
+//! other programs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// Reads an object without the library.
+/// Reads an object's raw body, bypassing the library.
 async fn body(bucket: &InMemory, path: &str) -> Bytes {
     bucket.get(&path.into()).await.expect("is there").bytes().await.expect("reads")
 }
@@ -47,7 +48,7 @@ async fn content_other_than_json_is_refused_before_it_is_written() {
     }
 }
 
-/// As `docs/tasks/testing.md` says.
+/// Checks a claim made in `docs/tasks/testing.md`.
 #[tokio::test]
 async fn fake_store_refuses_other_content_only_with_a_client_of_its_user() {
     let fake = leaselock::testing::FakeStore::new();
@@ -59,8 +60,8 @@ async fn fake_store_refuses_other_content_only_with_a_client_of_its_user() {
     assert_eq!(error.kind(), ErrorKind::InvalidOptions, "{error}");
 }
 
-/// Lets two holders write `content`, and checks that the library returns it unchanged. Returns the
-/// bodies that the store has had.
+/// Writes `content` from two holders in turn, and checks that the library reads it back unchanged.
+/// Returns every raw body that was stored.
 async fn round_trip(content: Bytes, allow_padding: bool) -> BTreeSet<Bytes> {
     let store = leaselock::open("memory:///").await.expect("opens");
     let bucket = Arc::new(InMemory::new());
@@ -89,7 +90,8 @@ async fn round_trip(content: Bytes, allow_padding: bool) -> BTreeSet<Bytes> {
     bodies
 }
 
-/// White space that can be mistaken for padding, or for the line break after it.
+/// Generates trailing whitespace that could be mistaken for padding, or for the line break after
+/// it.
 fn ending() -> impl Strategy<Value = String> {
     "([ \t\r\n]|\r\n|[ \t]{64}){0,4}"
 }

@@ -1,4 +1,5 @@
-//! Work that runs once in each period: early and late calls, long runs, and wrong clocks.
+//! Tests work that runs once per period, including early and late calls, long runs and wrong
+//! clocks.
 
 mod hosts;
 mod month;
@@ -30,7 +31,8 @@ const YEAR_IN_SECONDS: i64 = 365 * 24 * 3600;
 const START: &str = "2026-06-10T01:30:00Z";
 const NIGHTLY: &str = "30 1 * * *";
 
-/// A world at a firing time of all schedules in these tests but the hourly one.
+/// Returns a world that starts at a firing time of every schedule in these tests except the hourly
+/// one.
 fn world() -> World {
     world_at(START)
 }
@@ -43,12 +45,13 @@ fn run_of(start: Result<Start>) -> Run {
     }
 }
 
-/// The start of a run's period, as in `06-10T01:30`.
+/// Formats the start of a run's period, such as `06-10T01:30`.
 fn period_of(run: &Run) -> String {
     run.guard().period().expect("has a period").start_text()[5..16].to_owned()
 }
 
-/// Lets the job succeed with its period as the result, unless it is done.
+/// Runs the job unless it's already done, storing its period as the result. Returns `ran PERIOD` or
+/// `done PERIOD`.
 async fn call(job: &Once) -> Result<String> {
     match job.start().await? {
         Start::Run(run) => {
@@ -82,14 +85,14 @@ async fn each_period_succeeds_once_at_the_cost_of_one_more_write() {
     assert_eq!(outcome(&second.job(NIGHTLY)).await, "done 06-11T01:30");
 
     let cost = |counts: leaselock_test_support::bucket::Counts| (counts.reads(), counts.writes());
-    // One of its reads is that of the marker, by which `status` finds the job.
+    // One of the reads is for the marker that `status` uses to find the job.
     assert_eq!(cost(first.connection.counts()), (2, 3));
     assert_eq!(cost(second.connection.counts()), (1, 0));
     let info = first.job(NIGHTLY).inspect().await.expect("reads");
     assert_eq!(info.history.len(), 2, "only the two runs: {:?}", info.history);
 }
 
-/// The next period moves the result two levels deeper into the record.
+/// When the next period starts, the result is nested two levels deeper in the record.
 #[tokio::test(start_paused = true)]
 async fn deepest_result_leaves_the_record_readable_in_the_next_period() {
     for depth in 120..=128 {
@@ -206,7 +209,7 @@ async fn waiter_gets_its_result_although_the_next_period_has_begun() {
 
 #[tokio::test(start_paused = true)]
 async fn each_call_behind_a_hung_run_ends_with_its_period_and_names_the_run() {
-    // The second period is far shorter than the time between two renewals.
+    // The 2 s period is much shorter than the renewal interval.
     for (schedule, length) in [("1m", MINUTE), ("2s", 2 * SECOND)] {
         for store_clock in [true, false] {
             let world = world();
@@ -359,7 +362,7 @@ async fn waiter_does_not_run_after_a_host_that_is_ahead_has_begun_the_next_perio
     long.fail("exit 1").await.expect("releases");
     let next = run_of(process_ahead(&world, 120).await.job("10m").start().await);
     assert_eq!((next.attempt(), next.guard().missed_periods()), (1, 1));
-    // The key is free again, so only its period keeps the waiter from running.
+    // Free the key again, so that only its recorded period stops the waiter from running.
     next.fail("exit 1").await.expect("releases");
     slow.connection.set_line(Line::Up);
 
@@ -394,7 +397,7 @@ async fn changed_schedule_runs_as_soon_as_its_period_starts_later_than_the_last(
     assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "ran 06-10T01:30");
     assert_eq!(outcome(&new_job(&world, "@daily").await).await, "done 06-10T01:30");
     assert_eq!(outcome(&new_job(&world, "@hourly").await).await, "ran 06-10T03:00");
-    // A host that still has the old schedule does not run the job again.
+    // A host that still has the old schedule doesn't rerun the job.
     assert_eq!(outcome(&new_job(&world, NIGHTLY).await).await, "done 06-10T03:00");
 
     world.clock.pass(DAY).await;
@@ -404,14 +407,16 @@ async fn changed_schedule_runs_as_soon_as_its_period_starts_later_than_the_last(
 
 #[tokio::test(start_paused = true)]
 async fn clocks_that_are_far_apart_and_name_different_periods_are_an_error() {
-    // When the call comes by the store's clock, and by how many seconds the host's is ahead of that.
+    // `now` is the time of the call by the store's clock. The host's clock is `ahead` seconds ahead
+    // of that.
     for (schedule, now, ahead) in [
         (NIGHTLY, "2026-06-10T01:24:00Z", 360),
         (NIGHTLY, "2026-06-10T01:30:00Z", -360),
         (NIGHTLY, "2026-06-10T01:30:00Z", YEAR_IN_SECONDS),
         (NIGHTLY, "2026-06-10T01:30:00Z", -YEAR_IN_SECONDS),
         ("1m", "2026-06-10T01:30:00Z", -45),
-        // The store's clock would take the call of 01:30 for that of 01:31, which is then skipped.
+        // By the store's clock, the 01:30 call would count as the 01:31 call, which would then be
+        // skipped.
         ("30,31 1 * * *", "2026-06-10T01:32:00Z", -120),
     ] {
         let wrong = process_ahead(&world_at(now), ahead).await;
@@ -441,10 +446,10 @@ async fn host_that_is_minutes_off_runs_the_period_for_which_it_was_started() {
     let world = world();
     outcome(&new_job(&world, NIGHTLY).await).await;
 
-    // Its own cron starts a host that is ahead.
+    // A host whose clock is ahead is started early by its own cron.
     world.clock.pass(DAY - 2 * MINUTE).await;
     assert_eq!(outcome(&process_ahead(&world, 120).await.job(NIGHTLY)).await, "ran 06-11T01:30");
-    // A scheduler with the right time starts a host that is behind.
+    // A host whose clock is behind is started by a scheduler with the correct time.
     world.clock.pass(DAY + 2 * MINUTE).await;
     assert_eq!(outcome(&process_ahead(&world, -120).await.job(NIGHTLY)).await, "ran 06-12T01:30");
 }
@@ -471,7 +476,7 @@ async fn record_in_the_future_is_an_error_until_it_is_forgotten() {
     }
 }
 
-/// Calls are refused before they could take the run over, so only an operator can remove it.
+/// Calls are rejected before they can take the run over, so only an operator can remove it.
 #[tokio::test(start_paused = true)]
 async fn crashed_run_in_the_future_is_forgotten_only_after_a_break() {
     let world = world();
@@ -504,11 +509,11 @@ async fn host_that_is_behind_is_told_to_try_again_before_it_forgets_a_real_succe
     assert_eq!(outcome(&new_job(&world, "@hourly").await).await, "done 06-10T10:00");
 }
 
-/// After a pause of seven hours, the limit is 10 minutes and an hour of drift.
+/// After a seven-hour pause, a record may be ahead by 10 minutes plus an hour of drift.
 #[tokio::test(start_paused = true)]
 async fn paused_call_allows_for_drift_before_it_refuses_a_record() {
     for (minutes_ahead, expected) in [(65, ErrorKind::Busy), (75, ErrorKind::UnreadableRecord)] {
-        // The call is early, so it sleeps until its period begins, and reads the record after that.
+        // The call is early, so it sleeps until its period starts and only then reads the record.
         let world = world_at("2026-06-10T01:29:50Z");
         let job = new_job(&world, "5m").await;
         let mut paused = pin!(call(&job));
@@ -561,7 +566,7 @@ async fn unrecorded_success_never_stands_in_for_the_next_period() {
         }
         let next = run_of(job.start().await);
 
-        // Unless the record has moved on, the success is first recorded for its own period.
+        // The success is first recorded for its own period, unless the record has moved on.
         assert_eq!(period_of(&next), "06-10T01:40");
         assert_eq!(next.guard().missed_periods(), u32::from(has_other_host_come));
     }
@@ -586,7 +591,7 @@ async fn single_attempt_is_used_up_by_a_failure_or_a_crash_until_the_next_period
         world.clock.pass(DAY).await;
     }
 
-    // The last crash only gets on record now, but does not count for this period.
+    // The last crash is only recorded now, but doesn't count against this period.
     let run = run_of(job().await.try_start().await);
     assert_eq!((period_of(&run).as_str(), run.attempt()), ("06-13T01:30", 1));
     assert_eq!(run.guard().previous().expect("is known").ended.as_str(), "expired");

@@ -1,4 +1,5 @@
-//! One name is one job: a plain lock on the name of a key excludes its work, and changes nothing else.
+//! Keys and locks share a namespace. These tests check that a plain lock on a key's name excludes
+//! the key's work, and has no other effect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +22,12 @@ async fn new_key(world: &World<ManualClock>) -> Once {
     world.process().await.once("job")
 }
 
-/// A plain hold by a process of its own.
+/// Takes a plain hold from a new process.
 async fn hold(world: &World<ManualClock>) -> LockGuard {
     world.process().await.lock("job").try_acquire().await.expect("is free")
 }
 
-/// Calls the key without waiting, with work that would return `value`.
+/// Calls `try_run` on the key, with work that returns `value`.
 async fn call(key: &Once, value: u32) -> Outcome<u32> {
     key.try_run(async |_| Ok::<_, Error>(value)).await.expect("is not held back")
 }
@@ -81,7 +82,7 @@ async fn result_does_not_wait_behind_a_holder_and_a_waiter_of_the_same_process()
     let waiter = tokio::spawn(async move { lock.acquire().await });
     world.clock.pass(MINUTE).await;
 
-    // The clock stands still, so any wait would never end.
+    // The clock is stopped, so this would hang if it waited at all.
     let outcome = store.once("job").run(async |_| Ok::<_, Error>(2)).await;
 
     assert!(matches!(outcome, Ok(Outcome::AlreadyDone(1))), "{outcome:?}");
@@ -94,7 +95,7 @@ async fn holds_that_go_wrong_are_no_attempts_and_hide_no_failed_run() {
     let key = new_key(&world).await.max_attempts(2);
     start_run(&key).await.fail("exit 3").await.expect("releases");
 
-    // There are more of them than the history has room for.
+    // Add more plain holds than fit in the history.
     for _ in 0..10 {
         let failing = hold(&world).await;
         assert_eq!(failing.attempt(), 1);
@@ -255,7 +256,7 @@ async fn key_is_refused_on_a_semaphore_and_a_read_write_lock_and_the_reverse() {
     assert_eq!(kinds, [Kind::Once, Kind::Semaphore, Kind::RwLock]);
 }
 
-/// The other two stores would be a majority, which holds back nobody who calls the key.
+/// The other two stores would form a majority, but holding those wouldn't block the key's callers.
 #[tokio::test]
 async fn quorum_is_refused_if_any_of_its_stores_has_a_key_of_that_name() {
     for place_of_key in 0..3 {

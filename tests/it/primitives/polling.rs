@@ -1,4 +1,4 @@
-//! How often waiters poll, in virtual time, on a store whose reads take 25 ms and whose writes 60 ms.
+//! Tests how often waiters poll, in virtual time, on a store with 25 ms reads and 60 ms writes.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn new_world() -> World {
     World::with_clock(VirtualClock::precise())
 }
 
-/// A process on a host of its own, and its requests.
+/// Returns a process on its own host, and the connection that counts its requests.
 async fn counted_process(world: &World) -> (Store, Bucket) {
     let (store, own) = world.process_with_connection().await;
     own.delay_each_way(&world.clock, one_way_to_a_cloud);
@@ -30,7 +30,8 @@ async fn new_process(world: &World) -> Store {
 #[ignore = "slow"]
 async fn waiters_poll_often_at_the_front_and_rarely_behind_or_when_told_so() {
     let rarely = PollPolicy::new().max_interval(15 * SECOND);
-    // The policy of the first waiter, and its reads in a minute. It renews its ticket six times.
+    // Each case has the first waiter's policy and its expected reads per minute. That waiter also
+    // renews its ticket six times a minute.
     for (policy, expected) in [(PollPolicy::new(), 115..=140), (rarely, 5..=8)] {
         let world = new_world();
         let holder = new_process(&world).await.lock("x");
@@ -49,12 +50,13 @@ async fn waiters_poll_often_at_the_front_and_rarely_behind_or_when_told_so() {
 
         let reads: Vec<_> = requests.iter().map(|own| own.counts().reads()).collect();
         assert!(expected.contains(&reads[0]), "{reads:?}");
-        // It also looks after the ticket before its own.
+        // The last waiter's reads include checking the ticket ahead of its own.
         assert!(reads[9] <= 24, "{reads:?}");
     }
 }
 
-/// Others may give the lock to a ticket at any time, and then all wait for its owner.
+/// Another process can admit a ticket at any time, and every waiter is then blocked on that
+/// ticket's owner.
 #[tokio::test(start_paused = true)]
 async fn waiter_with_a_ticket_polls_as_often_as_it_renews_whatever_its_policy_says() {
     let hour = 3600 * SECOND;
@@ -67,7 +69,7 @@ async fn waiter_with_a_ticket_polls_as_often_as_it_renews_whatever_its_policy_sa
             (holder.rwlock("y").writer(), waiter.rwlock("y").reader()),
         ];
         for (holder, waiter) in pairs {
-            // The holder's lease is so long that the waiter never reads to see whether it has expired.
+            // The holder's lease is long enough that the waiter never reads to check for expiry.
             let (holder, waiter) = (holder.ttl(hour), waiter.ttl(ttl).polling(rarely));
             let gap = gap_after_hold(&world.clock, &holder, 3 * SECOND, &waiter).await;
             assert!(gap <= most + ms(250), "{gap:?} with a TTL of {ttl:?}");

@@ -1,4 +1,5 @@
-//! `Store::prune`: what it deletes, what it keeps, and that it takes no lock from a holder.
+//! Tests what `Store::prune` deletes and keeps, and that it never takes a lock away from its
+//! holder.
 
 mod in_memory;
 mod servers;
@@ -52,7 +53,7 @@ async fn prune(world: &World<ManualClock>, options: PruneOptions) -> PruneReport
     new_process(world).await.prune("", &options).await.expect("prunes")
 }
 
-/// Lets other tasks run until `condition` holds. The clock stands still meanwhile.
+/// Runs other tasks until `condition` holds, without advancing the clock.
 async fn until(condition: impl Fn() -> bool) {
     for _ in 0..1000 {
         if condition() {
@@ -63,7 +64,7 @@ async fn until(condition: impl Fn() -> bool) {
     panic!("the condition never held");
 }
 
-/// A bucket with one of everything, two hours after all its processes have crashed.
+/// Returns a bucket with one of every kind of object, two hours after all its processes crashed.
 async fn world_with_everything() -> World<ManualClock> {
     let world = new_world();
     let store = new_process(&world).await;
@@ -183,7 +184,7 @@ async fn age_below_an_hour_is_refused() {
     assert_eq!(error.kind(), ErrorKind::InvalidOptions);
 }
 
-/// A bucket with `count` free locks, a day after their use.
+/// Returns a bucket with `count` free locks that were last used a day ago.
 async fn world_with_old_locks(count: usize) -> World<ManualClock> {
     let world = new_world();
     let store = new_process(&world).await;
@@ -263,15 +264,15 @@ async fn store_that_lets_an_update_and_a_delete_both_succeed_loses_no_record() {
 #[tokio::test]
 async fn late_copies_of_creations_do_not_make_a_sound_store_unfit() {
     let mut world = new_world();
-    // The copy then brings back the first version of its object.
+    // With digests as versions, a duplicate create restores the object's original version.
     world.bucket.configure(|profile| profile.versions_are_digests = true);
     world.bucket = world.bucket.connect();
-    // This lets the delete of a race arrive before its update.
+    // Delay puts, so that in a race the delete arrives before the update.
     world.bucket.on_request(|request| match request.verb {
         Verb::Put => Fate::Late(Duration::ZERO),
         _ => Fate::Plain,
     });
-    // A copy of each creation arrives right after the conditional delete of its object.
+    // Deliver a duplicate of each create right after its object's conditional delete.
     let (copies, creations) = (world.bucket.connect(), Mutex::new(BTreeMap::new()));
     let network = copies.clone();
     world.bucket.on_applied(move |request| {
@@ -300,11 +301,12 @@ async fn store_of_the_callers_own_keeps_its_records() {
     assert!(report.unfit.expect("is unfit").without_hint().contains("no conditional delete"));
 }
 
-/// What keeps the processes of [`world_with_tickets`] from releasing anything.
+/// Keeping these alive stops the processes of [`world_with_tickets`] from releasing anything.
 type Holds = ([LockGuard; 2], tokio::task::JoinHandle<()>);
 
-/// A bucket with two locks whose readers are under tickets, and a waiter for the second. The ticket
-/// of `short` has the usual TTL, and that of `long` lasts for a day.
+/// Returns a bucket with two locks, `short` and `long`, that each have a reader under a ticket.
+/// `long` also has a waiter. The reader's ticket has the default TTL for `short`, and a one-day TTL
+/// for `long`.
 async fn world_with_tickets() -> (World<ManualClock>, Holds) {
     let world = new_world();
     let store = new_process(&world).await;
@@ -360,7 +362,7 @@ async fn shared_tickets_stay_where_a_late_renewal_would_create_them_again() {
     assert_eq!(report.kept, counts([(KeptReason::UnfitStore, 4)]));
 }
 
-/// Without its ticket, the entry of the reader would look released.
+/// Without its ticket, the reader's entry would look released.
 #[tokio::test]
 async fn ticket_that_shows_a_crash_stays_with_its_record() {
     let world = new_world();
@@ -374,7 +376,7 @@ async fn ticket_that_shows_a_crash_stays_with_its_record() {
         let report = prune(&world, options().payloads(true)).await;
         assert_eq!(report.kept, counts([(KeptReason::Crashed, 2)]));
     }
-    // Crashes may go now, but the record stays for its payload.
+    // Even if crashes may be pruned, the record is kept because it has a payload.
     let before = keys(&world);
     let report = prune(&world, options().crashes(true)).await;
     assert_eq!(report.kept, counts([(KeptReason::Payload, 1)]));
@@ -402,7 +404,8 @@ async fn fake_store_can_be_pruned() {
 async fn run_goes_on_after_records_that_it_may_not_delete() {
     let world = new_world();
     let store = new_process(&world).await;
-    // The held ones come first, and are more than a run reads together.
+    // The undeletable `held/` records come first, and there are more of them than `prune` reads at
+    // once.
     for number in 0..200 {
         use_lock(&store, &format!("held/{number}")).await;
     }

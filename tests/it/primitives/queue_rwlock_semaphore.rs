@@ -1,4 +1,4 @@
-//! Read-write locks, semaphores and the queue, on every store.
+//! Tests read-write locks, semaphores and the queue, on every store.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -54,7 +54,7 @@ on_every_store!(
 /// Long enough for a slow host.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Waits until the queue has this length.
+/// Waits until `name` has exactly `length` waiters.
 async fn wait_for_queue(store: &Store, name: &str, length: usize) {
     let lock = store.lock(name);
     eventually_async(&format!("the queue has {length} waiters"), async || {
@@ -194,7 +194,7 @@ async fn permits_are_acquired_together_or_not_at_all(test_store: TestStore) {
     assert!(licences.permits(4).try_acquire().await.is_busy());
     let three = licences.permits(3).try_acquire().await.acquired();
     let three = three.expect("are free");
-    // Later requests for fewer permits do not overtake a request for many.
+    // A later request for fewer permits can't overtake a request for many.
     let many = tokio::spawn({
         let licences = test_store.open().await.semaphore("licences", 4);
         async move { licences.permits(4).acquire().await.expect("acquires") }
@@ -224,8 +224,8 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
     assert_eq!((error.kind(), error.detail()), (ErrorKind::LimitMismatch, Some(&2_u32)));
     let error = three.resize(5).await.expect_err("has two permits");
     assert_eq!((error.kind(), error.detail()), (ErrorKind::LimitMismatch, Some(&2_u32)));
-    // The new limit is smaller than the number of held permits. The holders keep theirs, and no more are
-    // granted.
+    // Shrink the limit below the number of held permits. The holders keep their permits, but no
+    // more are granted.
     let one = two.resize(1).await.expect("resizes");
     assert!(guards.iter().all(LockGuard::is_held));
     assert!(one.permits(1).try_acquire().await.is_busy());
@@ -234,7 +234,7 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
     assert!(one.permits(1).try_acquire().await.is_busy());
     release(second).await;
     release(one.permits(1).try_acquire().await.expect("is free")).await;
-    // The old number still works, but under the new limit.
+    // A handle created with the old limit still works, but is subject to the new one.
     let only = two.permits(1).try_acquire().await.expect("is free");
     assert!(two.permits(1).try_acquire().await.is_busy());
     release(only).await;
@@ -242,7 +242,7 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
         let error = refused.acquire().await.expect_err("has one permit");
         assert_eq!((error.kind(), error.detail()), (ErrorKind::LimitMismatch, Some(&1_u32)));
     }
-    // A larger limit grants permits to the waiters.
+    // Raising the limit grants permits to waiters.
     let held = one.permits(1).acquire().await.expect("acquires");
     let waiting = tokio::spawn({
         let one = test_store.open().await.semaphore("licences", 1);
@@ -319,8 +319,8 @@ async fn waiters_acquire_in_the_order_of_the_queue(test_store: TestStore) {
 
 async fn release_grants_the_next_waiter_in_the_same_write(test_store: TestStore) {
     let store = test_store.open().await;
-    // The holder does not use the queue. Its release still grants the lock to the waiter, unless it
-    // gives up on a late listing.
+    // The holder doesn't use the queue, but its release still grants the lock to the waiter. It
+    // runs without timers so that it can't give up on a slow listing.
     let holder =
         test_store.open_without_timers().await.lock("x").acquire().await.expect("acquires");
     let waiting = tokio::spawn({
@@ -401,7 +401,7 @@ async fn break_of_a_lock_under_a_ticket_leaves_the_others_held(test_store: TestS
     other.confirm().await.expect("is held");
 }
 
-/// A simulated process that can crash. All its tasks then stop at once.
+/// A simulated process that can crash, which stops all its tasks at once.
 struct CrashingProcess(tokio::runtime::Runtime);
 
 impl CrashingProcess {
@@ -475,7 +475,8 @@ async fn ticket_from_before_the_start_of_the_queue_does_not_wait(test_store: Tes
 
     assert_eq!(store.lock("x").inspect().await.expect("reads").waiters.len(), 1);
 
-    // S3 is asked to leave out that part of the queue, where a versioned bucket has its delete markers.
+    // On S3, the listing must skip that part of the queue, which is where a versioned bucket's
+    // delete markers are.
     if matches!(test_store.backend(), Backend::Ministack | Backend::Minio) {
         let (proxy, url) = test_store.url().expect("has one").proxied();
         let offsets = Arc::new(AtomicU32::new(0));
@@ -509,8 +510,8 @@ async fn shutdown_releases_everything(test_store: TestStore) {
     }
 }
 
-/// While its ticket lives, only a release frees a permit. The release must therefore not give up when other
-/// processes change the record again and again (hazard H26).
+/// While a permit's ticket is live, only a release can free the permit. So the release must not
+/// give up when other processes keep changing the record (hazard H26).
 #[tokio::test]
 async fn release_outlasts_repeated_conflicts() {
     let raw = Arc::new(InMemory::new());
@@ -519,7 +520,7 @@ async fn release_outlasts_repeated_conflicts() {
     let store = store.open().await.expect("opens");
     let permit = store.semaphore("licences", 6).permits(1);
     let [other, guard] = under_one_ticket([permit.clone(), permit.clone()]).await;
-    // Before each of the next writes, the hook changes the record, so that the write is refused.
+    // Change the record just before each of the next few writes, so that they conflict.
     let conflicts = AtomicU32::new(12);
     objects.on_put(move |key, _, _| {
         let count_down = |left: u32| left.checked_sub(1);
@@ -540,7 +541,7 @@ async fn release_outlasts_repeated_conflicts() {
     assert!(other.is_held());
 }
 
-/// Waits for `lock` in its queue for longer than [`BEYOND_STALL`].
+/// Acquires `lock` after waiting in its queue for longer than [`BEYOND_STALL`].
 async fn acquired_after_a_wait(objects: &Bucket, lock: Lock) -> LockGuard {
     let plain = open(objects).await.lock(lock.name());
     let first = plain.acquire().await.expect("acquires");
@@ -598,7 +599,7 @@ async fn timeout_includes_the_creation_of_a_ticket() {
     let (one, other) = clock.passing(both).await;
     assert!(one.is_err() && other.is_err());
     assert!(objects.counts().creates > 0, "it was tried");
-    // The ticket may exist, so the waiters also try to leave the queue.
+    // The ticket may have been created, so the waiters also spend time trying to leave the queue.
     let withdrawal = Duration::from_secs(2);
     assert!(clock.now().boot.since(began) < limit * 2 + withdrawal);
 }

@@ -1,4 +1,4 @@
-//! Tasks of one process that keep taking permits of one semaphore, in simulated time.
+//! Tests tasks in one process that repeatedly take permits from one semaphore, in simulated time.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ async fn one_of(limit: u32, world: &World) -> Lock {
     Process::new(world).await.store.semaphore("x", limit).permits(1)
 }
 
-/// Lets a new process take `count` of `limit` permits, and die.
+/// Starts a process that takes `count` of `limit` permits and then crashes.
 async fn crash_with_permits(count: usize, limit: u32, world: &World) {
     let process = Process::new(world).await;
     let permit = process.store.semaphore("x", limit).permits(1);
@@ -39,10 +39,10 @@ async fn tasks_that_try_at_once_all_get_the_permits_of_a_dead_process() {
 async fn tasks_that_drop_their_permits_and_try_again_never_find_them_busy() {
     let world = World::new().with_round_trip(ROUND_TRIP);
     let permit = one_of(4, &world).await;
-    // Some releases are throttled, and the next call then comes during their backoff.
+    // Throttle some releases, so that the next call arrives during their backoff.
     world.bucket.limit_writes(&world.clock, ROUND_TRIP * 11 / 10);
 
-    // With different holds, the tasks meet each other in every phase of a write.
+    // Different hold times make the tasks overlap in every phase of a write.
     let work = async |hold_millis| {
         for _ in 0..50 {
             let guard = permit.try_acquire().await.expect("has room");
@@ -58,7 +58,8 @@ async fn overloaded_semaphore_turns_callers_away_soon_after_their_timeouts() {
     let world = World::new().with_round_trip(ROUND_TRIP);
     let permit = one_of(20, &world).await;
 
-    // A caller arrives every 10 ms. Holds of different lengths let some guard end during each write.
+    // A caller arrives every 10 ms. Hold times vary, so that some guard is dropped during each
+    // write.
     let call = async |number: u32| {
         world.clock.pass(SECOND / 100 * number).await;
         let (acquired, wait) = world.clock.timed(permit.acquire_timeout(SECOND)).await;

@@ -1,4 +1,4 @@
-//! The Rust example of `docs/tasks/tables.md`.
+//! Tests the Rust example in `docs/tasks/tables.md`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,7 +32,7 @@ async fn load_day(store: &Store, day: &str, rows: Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// The content of the files in the manifest, by the order of their days.
+/// Returns the contents of the manifest's files, ordered by day.
 async fn rows_of(store: &Store) -> Vec<String> {
     let read = async |path: &str| {
         store.objects().read(path).await.expect("reads").expect("exists").into_bytes()
@@ -57,7 +57,7 @@ async fn writers_lose_no_day_and_double_none() {
     assert_eq!(rows_of(&store).await, ["1", "2", "3"]);
 
     load_day(&store, "2", "skipped".into()).await.expect("is done");
-    // This is what a crash between the commit and its record leaves.
+    // Simulate a crash after the commit, but before the key was recorded as done.
     store.once("loads/3").forget(Forget::force()).await.expect("is done");
     load_day(&store, "3", "again".into()).await.expect("loads");
     assert_eq!(rows_of(&store).await, ["1", "2", "again"]);

@@ -1,4 +1,4 @@
-//! `leaselock::testing`, with a clock that runs.
+//! Tests `leaselock::testing` with a running clock.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use leaselock::{Error, ErrorKind, LeasePhase, LockGuard, LossReason, ReleaseOutc
 
 use crate::crowd::under_ticket;
 
-/// So long that a test which waited for it in real time would never end, and that no stall of the
-/// machine matters beside it.
+/// Long enough that a test which waited for it in real time would appear to hang, and that any
+/// stall of the machine is negligible in comparison.
 const TTL: Duration = Duration::from_secs(600);
 
 async fn hold(fake: &FakeStore, name: &str) -> LockGuard {
@@ -93,7 +93,8 @@ async fn outage_puts_a_lease_at_risk_and_then_ends_it() {
     fake.advance(TTL).await;
     assert!(matches!(phase(&guard), LeasePhase::Lost(LossReason::Unreachable { .. })));
 
-    // The store's own clock has moved too, so a process that has never seen the lock takes it over.
+    // The store's clock has advanced too, so a process that has never seen the lock can take it
+    // over.
     fake.advance(TTL / 10).await;
     assert!(fake.make_busy("a").await.unwrap().token() > guard.token());
 }
@@ -119,7 +120,7 @@ async fn wait_for_a_lock_of_the_same_process_is_not_skipped() {
     let guard = hold(&fake, "a").await;
     let lock = fake.store().lock("a");
     let waiter = tokio::spawn(async move { lock.acquire_timeout(TTL).await });
-    // Each of these gives the store a chance to skip.
+    // Each call gives the store a chance to skip the wait.
     for _ in 0..2_000 {
         fake.advance(Duration::ZERO).await;
     }

@@ -1,4 +1,4 @@
-//! The Rust examples of `docs/tasks/testing.md`.
+//! Tests the Rust examples in `docs/tasks/testing.md`.
 
 use std::time::Duration;
 

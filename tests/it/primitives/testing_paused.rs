@@ -1,4 +1,4 @@
-//! `leaselock::testing` under `tokio::time::pause`.
+//! Tests `leaselock::testing` under `tokio::time::pause`.
 
 #![allow(clippy::disallowed_methods, reason = "tokio's own time is what is tested here")]
 

@@ -1,4 +1,4 @@
-//! `Store::waiters` finds the locks that somebody waits for.
+//! Tests `Store::waiters`, which finds the locks that have waiters.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::crowd::under_ticket;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The names below `prefix` that have waiters, each with their number.
+/// Returns `name: count` for each lock under `prefix` that has waiters.
 async fn waiters(store: &Store, prefix: &str) -> Vec<String> {
     let locks = store.waiters(prefix).await.expect("reads");
     locks.iter().map(|lock| format!("{}: {}", lock.name, lock.waiters.len())).collect()
@@ -30,7 +30,7 @@ async fn waiters_are_seen_by_their_tickets_and_holders_under_tickets_are_none() 
         waiting.push(tokio::spawn(async move { lock.acquire().await }));
     }
 
-    // The waiters of a plain lock only poll at first.
+    // A plain lock's waiters start out by polling, so give them time to take tickets.
     clock.pass(25 * SECOND).await;
     let observer = process().await;
     assert_eq!(waiters(&observer, "").await, ["etl/a: 2", "etl/b: 1"]);

@@ -1,4 +1,4 @@
-//! How a waiter queues and polls for a lock that other processes acquire repeatedly.
+//! Tests how a waiter queues and polls for a lock that other processes keep acquiring.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn new_world() -> World<ManualClock> {
     World::manual().ignoring(".leaselock/time")
 }
 
-/// The number of tickets in the queue.
+/// Returns the number of tickets in the queue.
 async fn tickets(world: &World<ManualClock>) -> usize {
     new_lock(world).await.inspect().await.expect("reads").waiters.len()
 }
@@ -25,7 +25,8 @@ async fn new_lock(world: &World<ManualClock>) -> Lock {
     world.process().await.lock("x").ttl(TTL)
 }
 
-/// The lock in a process that may not list, and so can only poll. Also returns its requests.
+/// Returns the lock in a process that isn't allowed to list, and so can only poll. Also returns the
+/// connection that counts its requests.
 async fn lock_without_queue(world: &World<ManualClock>) -> (Lock, Bucket) {
     let own = Bucket::new(world.bucket.as_store());
     own.deny_lists();
@@ -33,14 +34,14 @@ async fn lock_without_queue(world: &World<ManualClock>) -> (Lock, Bucket) {
     (process.lock("x").ttl(TTL), own)
 }
 
-/// A waiter that polls so often that it misses no holder.
+/// Spawns a waiter that polls often enough to see every holder.
 fn waiter(lock: Lock) -> JoinHandle<LockGuard> {
     let often = PollPolicy::fast().max_interval(Duration::from_millis(50));
     let lock = lock.polling(often);
     tokio::spawn(async move { lock.acquire().await.expect("acquires") })
 }
 
-/// Acquires the lock, and passes it on `times` times. Each next holder acquires it before a waiter polls.
+/// Acquires the lock and passes it on `times` times, always reacquiring before a waiter can poll.
 async fn change_holders(world: &World<ManualClock>, times: usize) -> LockGuard {
     let others = new_lock(world).await;
     let mut guard = others.acquire().await.expect("acquires");
@@ -64,7 +65,7 @@ async fn waiter_that_loses_a_race_takes_a_ticket() {
     guard.release().await.expect("releases");
     let guard = change_holders(&world, 0).await;
     assert_eq!(tickets(&world).await, 1);
-    // From now on no contender can pass the ticket.
+    // From here on, no contender can overtake the ticket.
     guard.release().await.expect("releases");
     assert!(new_lock(&world).await.try_acquire().await.is_busy());
     let guard = world.clock.passing(waiting).await.expect("no panic");
@@ -96,7 +97,7 @@ async fn only_waiter_takes_a_ticket_after_half_of_its_ttl() {
     assert_eq!(tickets(&world).await, 1);
 }
 
-/// The name of a ticket cannot carry all of these, so the waiter completes its entry itself.
+/// A ticket's name can't carry all of these options, so the waiter completes its entry itself.
 #[tokio::test]
 async fn waiter_from_the_queue_holds_the_lock_with_its_own_options() {
     let world = new_world();
@@ -134,7 +135,7 @@ async fn waiter_that_cannot_create_a_ticket_goes_on_polling() {
     world.clock.pass(SECOND).await;
     guard.release().await.expect("releases");
     let guard = new_lock(&world).await.acquire().await.expect("acquires");
-    // The next writes are those of the ticket.
+    // The next writes will be attempts to create the ticket.
     world.bucket.reset();
     world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
     world.clock.pass(3 * SECOND).await;
@@ -151,10 +152,10 @@ async fn waiter_that_cannot_create_a_ticket_goes_on_polling() {
 #[tokio::test]
 async fn waiter_at_its_timeout_takes_no_ticket() {
     let world = new_world();
-    // Without renewals, the waiter does not poll for them.
+    // Disable renewals, so that the waiter doesn't poll to check for them.
     let others = new_lock(&world).await.auto_renew(false);
     let first = others.acquire().await.expect("acquires");
-    // The waiter polls after 7.5 to 10 s, and at its timeout.
+    // The waiter polls once after 7.5 to 10 s, and again at its timeout.
     let rarely = PollPolicy::new().min_interval(10 * SECOND).max_interval(10 * SECOND);
     let lock = new_lock(&world).await.polling(rarely);
     let waiting = tokio::spawn(async move { lock.acquire_timeout(11 * SECOND).await });

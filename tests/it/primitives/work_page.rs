@@ -1,4 +1,4 @@
-//! The pattern for Rust in `docs/concepts/work.md`, which has a copy of [`pay`].
+//! Tests the Rust pattern in `docs/concepts/work.md`, which is a copy of [`pay`].
 
 #![allow(clippy::disallowed_methods, reason = "a user's handler has the timers of tokio")]
 
@@ -18,20 +18,20 @@ async fn pay(store: Store, provider: Provider, order: u32) -> io::Result<String>
     Ok(outcome.into_value())
 }
 
-/// The control: the same without its task.
+/// The control case: like `pay`, but without spawning a task.
 async fn pay_in_the_handler(store: Store, provider: Provider, order: u32) -> io::Result<String> {
     let once = store.once(format!("pay/{order}"));
     Ok(once.run(async |_| provider.charge(once.key()).await).await?.into_value())
 }
 
-/// How a test answers one charge.
+/// The channel on which a test responds to one charge.
 type Charge = oneshot::Sender<io::Result<String>>;
 
 #[derive(Clone)]
 struct Provider(mpsc::UnboundedSender<Charge>);
 
 impl Provider {
-    /// The provider, and the charges that it is asked for.
+    /// Returns a provider, and a receiver for the charges that it is asked to make.
     fn new() -> (Self, mpsc::UnboundedReceiver<Charge>) {
         let (sender, charges) = mpsc::unbounded_channel();
         (Self(sender), charges)
@@ -44,7 +44,7 @@ impl Provider {
     }
 }
 
-/// Polls a handler until the provider is asked, which must happen before the handler ends.
+/// Polls `handler` until it asks the provider for a charge. Panics if the handler finishes first.
 async fn until_charge(
     handler: impl Future<Output = io::Result<String>>,
     charges: &mut mpsc::UnboundedReceiver<Charge>,
@@ -59,13 +59,13 @@ async fn open() -> Store {
     leaselock::open("memory:///").await.expect("opens")
 }
 
-/// Lets a charge succeed whose handler has gone, and expects the client's retry to get its receipt.
+/// Completes a charge whose handler is gone, and asserts that the client's retry gets the receipt.
 async fn assert_retry_gets_the_receipt_of(charge: Charge, store: Store) {
     let rival = store.once("pay/7").try_start().await.map(drop);
     assert_eq!(rival.expect_err("the payment goes on").kind(), ErrorKind::Busy);
     charge.send(Ok("receipt".to_owned())).expect("the payment goes on");
 
-    // A second charge would panic, because nobody listens to this provider.
+    // A second charge would panic, because this provider's receiver is dropped.
     let (provider, _) = Provider::new();
     assert_eq!(pay(store, provider, 7).await.expect("is paid"), "receipt");
 }
@@ -74,7 +74,7 @@ async fn assert_retry_gets_the_receipt_of(charge: Charge, store: Store) {
 async fn client_that_hangs_up_is_charged_once() {
     let (store, (provider, mut charges)) = (open().await, Provider::new());
 
-    // This drops the handler half-way, as a web server does.
+    // This drops the handler partway through, as a web server does.
     let charge = until_charge(pay(store.clone(), provider, 7), &mut charges).await;
 
     assert_retry_gets_the_receipt_of(charge, store).await;
@@ -86,7 +86,7 @@ async fn payment_goes_on_after_the_time_limit() {
     let mut handler = Box::pin(pay(store.clone(), provider, 7));
     let charge = until_charge(&mut handler, &mut charges).await;
 
-    // The library's own thread keeps the real time.
+    // Pausing tokio's time doesn't affect the library's own thread, which stays on real time.
     tokio::time::pause();
     assert_eq!(handler.await.expect_err("takes too long").kind(), io::ErrorKind::TimedOut);
     tokio::time::resume();

@@ -1,4 +1,5 @@
-//! A bucket that stops being the one that was checked, while processes are using it (hazard H52).
+//! Tests a bucket whose behaviour changes after the store check, while processes are using it
+//! (hazard H52). A *pass* is the cached result of a successful check.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use leaselock_test_support::proxy::{Fault, FaultProxy};
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::EXPIRING_TTL;
 
-/// A bucket behind two proxies, because each applies only one fault to a request.
+/// A bucket behind two proxies, because a proxy can apply only one fault per request.
 struct Bucket {
     test_store: TestStore,
     headers: FaultProxy,
@@ -26,7 +27,7 @@ impl Bucket {
         Self { test_store, headers, conditions, url }
     }
 
-    /// A process that has used the lock `x`, and so relies on a pass.
+    /// Returns a process that has already used the lock `x`, and so relies on a pass.
     async fn process(&self) -> Store {
         let store = leaselock::open(&self.url).await.expect("opens");
         use_lock(&store).await;
@@ -56,7 +57,7 @@ impl Bucket {
         eventually_async("the pass is withdrawn", is_withdrawn).await;
     }
 
-    /// Whether the store is checked while `store` uses a lock.
+    /// Uses a lock through `store`, and returns whether that triggered a store check.
     async fn is_checked_by(&self, store: &Store) -> bool {
         self.headers.clear_log();
         use_lock(store).await;
@@ -80,7 +81,7 @@ fn assert_unfit(result: leaselock::Result<LockGuard>) {
 #[ignore = "needs an emulator"]
 async fn versioning_that_breaks_conditions_stops_running_processes() {
     let bucket = Bucket::new();
-    // The first has checked the store itself, and the second has read its pass.
+    // The first process runs the check itself, and the second reads the cached pass.
     let processes = [bucket.process().await, bucket.process().await];
 
     bucket.turn_versioning_on_like_ceph();
@@ -90,7 +91,7 @@ async fn versioning_that_breaks_conditions_stops_running_processes() {
         eventually("no check is running", || !store.is_being_checked()).await;
     }
 
-    // Locks work again once the mistake is undone, and its repetition is noticed too.
+    // Locks work again once the mistake is undone, and repeating the mistake is detected too.
     for _ in 0..2 {
         bucket.repair().await;
         use_lock(&processes[0]).await;
@@ -144,7 +145,7 @@ async fn holder_keeps_its_lease_but_withdraws_the_pass_and_hands_nothing_off() {
         let lock = lock.clone();
         tokio::spawn(async move { lock.acquire().await })
     };
-    // These start together, so that the first reserves tokens for the other.
+    // Start both together, so that the first reserves tokens for a hand-off to the second.
     let (guard, waiter) = match futures::future::select(next(), next()).await {
         futures::future::Either::Left(first) | futures::future::Either::Right(first) => first,
     };
@@ -165,7 +166,7 @@ async fn holder_keeps_its_lease_but_withdraws_the_pass_and_hands_nothing_off() {
 async fn waiter_that_is_admitted_without_a_write_of_its_own_notices_too() {
     let bucket = Bucket::new();
     let (holder, waiter) = (bucket.process().await, bucket.process().await);
-    // With this TTL nobody renews during the test.
+    // This TTL is long enough that no renewal falls due during the test.
     let lock = |store: &Store| store.lock("x").fair().ttl(Duration::from_secs(60));
     let guard = lock(&holder).acquire().await.expect("acquires");
     let waiting = lock(&waiter);
@@ -194,7 +195,7 @@ async fn late_renewal_that_shows_the_change_does_not_continue_an_overdue_lease()
     use_lock(&store).await;
     let lock = store.lock("x").ttl(EXPIRING_TTL).auto_renew(false);
     let paused = lock.acquire().await.expect("acquires");
-    // On this clock no request times out, although the lease is short.
+    // With a manual clock no request times out, even though the lease is short.
     clock.advance(EXPIRING_TTL);
     let successor = other.lock("x").acquire().await.expect("takes over");
 

@@ -1,5 +1,5 @@
-//! The check cache, in which a check leaves its result in the store (hazard H52), and answers that
-//! no retry can mend.
+//! Tests the check cache, the object in which the store check saves its result (hazard H52), and
+//! responses that no retry can fix.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,30 +20,31 @@ fn bucket() -> (TestStore, FaultProxy, String) {
     (test_store, proxy, url)
 }
 
-/// Acquires and releases a lock, like a new process.
+/// Acquires and releases a lock from a newly opened store, as a new process would.
 async fn cycle(url: &str, name: &str) -> leaselock::Result<()> {
     leaselock::open(url).await?.lock(name).acquire().await?.release().await.map(drop)
 }
 
-/// Lets the store pass its check, and returns the text that this leaves in the cache.
+/// Runs a successful store check, and returns the text that it left in the cache.
 async fn cache_after_a_pass(test_store: &TestStore, url: &str) -> String {
     cycle(url, "x").await.expect("is fit");
     String::from_utf8(test_store.get(CACHE).await).expect("is text")
 }
 
-/// The text of a `cache` whose pass is older by so many `days`.
+/// Returns `cache` with its pass backdated by `days`.
 fn aged(cache: &str, days: i64) -> String {
     let (seconds, rest) = cache.split_once(' ').expect("begins with its time");
     format!("{} {rest}", seconds.parse::<i64>().expect("is one") - days * 86_400)
 }
 
-/// Pretends that another process is refreshing the cache, so that no other begins to on a slow host.
+/// Pretends that another process is refreshing the cache, so that no refresh starts on a slow host.
 async fn forbid_refresh(test_store: &TestStore) {
     test_store.put(CLAIM, br#"{"checker": "another", "nonce": 1}"#).await;
 }
 
-/// Takes a lock like a new process, and returns whether that has checked the store. To find out, it
-/// replaces the plan of the proxy: the check fails, and all other requests get `fault`.
+/// Takes a lock as a new process would, and returns whether that ran the store check. To detect
+/// this, it replaces the proxy's plan with one that fails the check and applies `fault` to all
+/// other requests.
 async fn new_process_runs_the_check(proxy: &FaultProxy, url: &str, fault: Fault) -> bool {
     proxy.plan(
         move |it| if it.path.contains("/check-") { Fault::Status(501) } else { fault.clone() },
@@ -136,7 +137,7 @@ async fn skipped_check_leaves_no_pass_and_one_bad_race_leaves_a_proof() {
     let store = Store::builder(&url).check_preconditions(false).open().await.expect("opens");
     drop(store.lock("x").acquire().await.expect("acquires"));
     test_store.object_store().head(&test_store.path(CACHE)).await.expect_err("is absent");
-    // One race in many has several winners.
+    // Give just one of the many races several winners.
     proxy.plan(
         |it| if (100..132).contains(&it.seq) { Fault::StripPreconditions } else { Fault::Pass },
     );
@@ -256,6 +257,7 @@ async fn writes_without_a_version_are_refused_at_once() {
     let (_test_store, proxy, url) = bucket();
     proxy.on_all_puts(Fault::Status(200));
     let error = cycle(&url, "x").await.expect_err("is unfit");
-    // The claim takes one write. The first step and the test of metadata take two attempts each.
+    // The claim takes one write. The check's first step and its metadata test take two attempts
+    // each.
     assert_eq!((error.kind(), proxy.requests("PUT")), (ErrorKind::UnfitStore, 5), "{error:?}");
 }

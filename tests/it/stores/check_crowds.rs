@@ -1,5 +1,5 @@
-//! The check of a store must never be what fails a job: not in a crowd of new processes, not after a
-//! checker was killed, and not when the cached pass has aged. All of it runs in virtual time.
+//! Tests, in virtual time, that the store check never causes a job to fail: not when many new
+//! processes start at once, not after a checker was killed, and not when the cached pass is old.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ const ROUND_TRIP: Duration = Duration::from_millis(30);
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The writes of the races of one check.
+/// The number of writes in one check's races.
 const RACING_WRITES: u64 = 2 * 20 * 16;
 
 fn new_world() -> World {
     World::new().with_round_trip(ROUND_TRIP)
 }
 
-/// A world whose store has passed its check this long ago.
+/// Returns a world whose store passed its check `age` ago.
 async fn checked_world(age: Duration) -> World {
     let world = new_world();
     timed(&world, run_job(&world)).await.result.expect("is fit");
@@ -40,7 +40,7 @@ async fn checking_process_on(world: &World, line: &Bucket) -> Store {
     builder.check_preconditions(true).simulate_bucket().open().await.expect("opens")
 }
 
-/// A process that acquires a lock of its own, releases it and exits.
+/// Runs a process that acquires a lock of its own, releases it and exits.
 async fn run_job(world: &World) -> leaselock::Result<()> {
     let store = checking_process(world).await;
     let name = format!("job-{}", store.random());
@@ -58,7 +58,7 @@ async fn run_crowd(world: &World, size: u64) -> Timed<Vec<leaselock::Result<()>>
     timed(world, async { results.await.collect() }).await
 }
 
-/// Starts a process, and cuts it off for good in the middle of its races.
+/// Starts a process, and permanently cuts it off in the middle of its check's races.
 async fn kill_a_checker(world: &World) {
     let line = Bucket::new(world.bucket.as_store());
     let store = checking_process_on(world, &line).await;
@@ -74,7 +74,7 @@ async fn kill_a_checker(world: &World) {
     line.deny_deletes();
 }
 
-/// Awaits `work`, and fails if that takes minutes.
+/// Awaits and times `work`, failing the test if it takes minutes.
 async fn timed<T>(world: &World, work: impl Future<Output = T>) -> Timed<T> {
     let (result, took) = world.clock.timed(world.clock.within(120 * SECOND, work)).await;
     Timed { result, took }
@@ -91,7 +91,7 @@ async fn cache(world: &World) -> String {
     String::from_utf8(timed(world, read).await.result.expect("exists").into()).expect("is text")
 }
 
-/// How many checks have run to their end, if few other writes were sent.
+/// Returns how many checks have run to completion, assuming that there were few other writes.
 fn checks(world: &World) -> u64 {
     world.bucket.counts().writes() / RACING_WRITES
 }
@@ -117,7 +117,7 @@ async fn first_lock_needs_few_round_trips_and_all_races() {
 #[ignore = "slow"]
 async fn crowd_of_2000_on_a_new_prefix_shares_one_check() {
     const SIZE: u64 = 2000;
-    // One object takes 15 writes a second, or only one.
+    // Limit each object to 15 writes a second, or to just one.
     for interval in [SECOND / 15, SECOND] {
         let world = new_world();
         let limits = Limits { write_interval: interval, ..Limits::S3 };
@@ -157,7 +157,7 @@ async fn killed_checker_delays_a_crowd_by_seconds() {
     assert_eq!(checks(&world), 1);
 }
 
-/// A function with a limit of three seconds could never watch the claim for long enough.
+/// A serverless function with a three-second timeout could never watch the claim for long enough.
 #[tokio::test(start_paused = true)]
 async fn old_claim_of_a_killed_checker_delays_nobody() {
     let world = new_world();
@@ -173,7 +173,8 @@ async fn old_claim_of_a_killed_checker_delays_nobody() {
 async fn waiters_learn_from_the_checker_that_the_store_is_unfit() {
     let world = new_world();
     let (first, others) = tokio::join!(run_job(&world), async {
-        // The others come when the claim is taken, and the store is unfit by the time of the races.
+        // The other jobs arrive after the claim is taken, and the store turns unfit before the
+        // races start.
         world.clock.pass(5 * ROUND_TRIP).await;
         world.bucket.configure(|profile| profile.has_racy_writes = true);
         run_crowd(&world, 50).await
@@ -265,7 +266,7 @@ async fn failed_refresh_stops_new_holders_but_not_the_present_one() {
     world.clock.pass(40 * SECOND).await;
 
     assert!(cache(&world).await.starts_with("unfit "));
-    // The fault is rare, so the next check would pass.
+    // Simulate a rare fault, so that the next check would pass.
     world.bucket.configure(|profile| profile.has_racy_writes = false);
     let here = timed(&world, store.lock("y").acquire()).await.result;
     assert_eq!(here.expect_err("is unfit").kind(), ErrorKind::UnfitStore);
@@ -307,7 +308,7 @@ async fn leftovers_are_removed_by_a_refresh_or_a_diagnosis_but_not_while_they_ar
 async fn frozen_checker_does_not_blame_the_store_for_objects_that_were_removed() {
     let world = new_world();
     let line = Bucket::new(world.bucket.as_store());
-    // The frozen process has its own clock, so that its timers do not fire meanwhile.
+    // Give the frozen process its own clock, so that its timers don't fire during the freeze.
     let frozen_clock = ManualClock::new();
     let builder = frozen_clock.process(line.as_store()).check_preconditions(true);
     let frozen = builder.open().await.expect("opens");
@@ -341,7 +342,7 @@ async fn function_that_is_frozen_between_short_calls_repeats_the_check() {
                 break;
             }
             freezes_in_check += usize::from(scratch_objects(&world).await > 0);
-            // No task runs during a jump of the clock, and afterwards all timers are due at once.
+            // No task runs while the clock jumps, and afterwards all timers fire at once.
             tokio::time::advance(freeze).await;
         }
 

@@ -1,4 +1,4 @@
-//! The check of a new store counts towards no caller's timeout. All of it runs in virtual time.
+//! Tests, in virtual time, that checking a new store doesn't count towards any caller's timeout.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use leaselock::{ErrorKind, Result, Store};
 use leaselock_test_support::world::World;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// The requests of the check are so slow that it outlasts the timeout twice over.
+/// Slow enough that the store check takes more than twice `TIMEOUT`.
 const CHECK_ROUND_TRIP: Duration = Duration::from_millis(600);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const WORK: Duration = Duration::from_millis(100);
@@ -31,7 +31,7 @@ async fn checking_process(world: &World) -> Store {
     world.builder().check_preconditions(true).simulate_bucket().open().await.expect("opens")
 }
 
-/// Starts three callers at once, all of which must succeed.
+/// Starts three callers at once, and asserts that they all succeed.
 async fn three_succeed(world: &World, call: impl AsyncFn() -> Result<()>) {
     let (results, took) = world.clock.timed(join_all([call(), call(), call()])).await;
 
@@ -39,7 +39,7 @@ async fn three_succeed(world: &World, call: impl AsyncFn() -> Result<()>) {
     assert!(results.iter().all(Result::is_ok), "{results:?}");
 }
 
-/// Lets three callers take turns at what `acquire` asks for.
+/// Has three callers take turns holding the guard that `acquire` returns.
 async fn three_take_turns<G>(acquire: impl AsyncFn(&Store) -> Result<G>) {
     let world = new_world();
     let store = checking_process(&world).await;
@@ -50,8 +50,8 @@ async fn three_take_turns<G>(acquire: impl AsyncFn(&Store) -> Result<G>) {
     .await;
 }
 
-/// Lets three callers of a key get its result. The first attempt fails, so that the others also have
-/// to sit out a pause and to acquire again.
+/// Has three callers get a key's result. The first attempt fails, so the other callers also have to
+/// wait out the retry delay and acquire again.
 async fn three_get_a_result(key: impl Fn(&Store) -> Once) {
     let world = new_world();
     let store = checking_process(&world).await;
@@ -133,7 +133,7 @@ async fn processes_that_wait_for_the_check_of_another_take_turns() {
     three_succeed(&world, async || {
         let store = checking_process(&world).await;
         let guard = store.lock("x").acquire_timeout(TIMEOUT).await?;
-        // They poll for the result of the check, and so learn of it at different times.
+        // The processes poll for the check's result, and so learn of it at different times.
         store.sleep(TIMEOUT / 4).await?;
         guard.release().await.map(drop)
     })
@@ -144,7 +144,7 @@ async fn processes_that_wait_for_the_check_of_another_take_turns() {
 async fn tasks_keep_their_hand_offs() {
     let world = new_world();
     let lock = checking_process(&world).await.lock("x");
-    // There is no time for each of them to send requests of its own.
+    // Start so many tasks that there isn't time for each to send its own requests.
     let tasks = TIMEOUT.as_millis() / ROUND_TRIP.as_millis();
 
     let take_turn = async |_| lock.acquire_timeout(TIMEOUT).await?.release().await;

@@ -1,5 +1,5 @@
-//! The same tests on every store, because the guarantees must not depend on the store. Each emulator
-//! has the profile of its cloud.
+//! Runs the same tests on every store, because the guarantees must not depend on the store. Each
+//! emulator uses its cloud's profile.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -19,7 +19,7 @@ use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::SHORT_TTL;
 
-/// Long enough for a slow and busy host.
+/// Long enough for a slow, busy host.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(
@@ -48,13 +48,14 @@ async fn acquire(store: &Store, name: &str) -> LockGuard {
     store.lock(name).acquire().await.expect("acquires")
 }
 
-/// Acquires the lock for a holder that notices a loss soon.
+/// Acquires the lock with frequent renewals, so that the holder notices a loss quickly.
 async fn acquire_with_fast_renewal(test_store: &TestStore, store: &Store, name: &str) -> LockGuard {
     store.lock(name).renew_every(test_store.fast_renewal()).acquire().await.expect("acquires")
 }
 
-/// On a clock that only the test moves, no request times out and no lease ends while the store stalls.
-/// But a request that fails is not sent again either, because its backoff never ends.
+/// Opens the store with a manual clock, so that no request times out and no lease ends while the
+/// store stalls. The downside is that a failed request is never retried, because its backoff never
+/// ends.
 async fn open_with_clock(test_store: &TestStore, clock: &ManualClock) -> Store {
     let builder = test_store.builder().clock(Arc::new(clock.clone()));
     builder.runtime(TaskRuntime::Current).open().await.expect("opens")
@@ -70,7 +71,7 @@ async fn is_busy(store: &Store, name: &str) -> bool {
     }
 }
 
-/// Lets the holder crash: its lease is neither renewed here nor released.
+/// Simulates a crash by leaking the guard, so that the test neither renews nor releases its lease.
 fn crash(guard: LockGuard) {
     std::mem::forget(guard);
 }
@@ -136,7 +137,8 @@ async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
         .await
         .expect("free");
     crash(crashed);
-    // Each attempt is made by a new store that has never read the record. No store can observe the record.
+    // Make each attempt from a new `Store` that has never read the record, so that none can take
+    // over by observing it.
     let guard = loop {
         let newcomer = test_store.open().await;
         if let Some(guard) = newcomer.lock("x").try_acquire().await.acquired() {
@@ -153,15 +155,15 @@ async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
     let clock = ManualClock::new();
     let lock = open_with_clock(&test_store, &clock).await.lock("x").ttl(SHORT_TTL);
     let guard = lock.acquire().await.expect("acquires");
-    // Without renewals, this contender would see the record unchanged for a TTL, and take it over.
+    // Without renewals, this contender would see the record unchanged for a TTL, and take over.
     let contender = open_with_clock(&test_store, &clock).await.lock("x").store_clock(false);
     let before = contender.try_acquire().await.expect_busy();
 
     let mut watch = guard.watch();
     for renewals in 1..=4 {
-        // Some stores date their writes in whole seconds, or accept only one in a second.
+        // Some stores timestamp writes in whole seconds, or accept only one write per second.
         pause(Duration::from_secs(1)).await;
-        // A renewal is due after a third of the TTL plus jitter, so this step causes exactly one.
+        // A renewal is due after a third of the TTL plus jitter, so this step triggers exactly one.
         clock.advance(SHORT_TTL * 2 / 5);
         while watch.status().renewals < renewals {
             tokio::time::timeout(LONG, watch.changed()).await.expect("renews");
@@ -170,7 +172,8 @@ async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
     }
     assert!(guard.is_held());
 
-    // Renewals must move this date, because those who trust the store's clock count the TTL from it.
+    // Renewals must advance this timestamp, because contenders that trust the store's clock count
+    // the TTL from it.
     let after = contender.inspect().await.expect("reads");
     assert!(after.last_modified.expect("is dated") > before.last_modified.expect("is dated"));
 
@@ -218,7 +221,7 @@ async fn waiter_acquires_a_released_lock(test_store: TestStore) {
 }
 
 async fn a_dropped_acquire_leaves_no_lock_behind(test_store: TestStore) {
-    // The calls are dropped after 0, 1, 2 … ms: before, during and after each request.
+    // Drop the calls after 0, 1, 2 … ms, so as to hit them before, during and after each request.
     let store = test_store.open().await;
     let names: Vec<_> = (0..12).map(|number| format!("dropped/{number}")).collect();
     for (number, name) in names.iter().enumerate() {
@@ -285,7 +288,7 @@ async fn unreadable_records_count_as_held(test_store: TestStore) {
 
 async fn deleted_record_ends_the_lease_and_tokens_still_rise(test_store: TestStore) {
     let store = test_store.open().await;
-    // The tokens of a new record start from the store's time. Some stores report it in whole seconds.
+    // A new record's tokens start from the store's time, which some stores report in whole seconds.
     drop(acquire(&store, "x").await);
     pause(Duration::from_millis(2100)).await;
     let guard = acquire_with_fast_renewal(&test_store, &store, "x").await;
@@ -357,7 +360,7 @@ async fn lease_without_auto_renewal_lasts_while_it_is_renewed(test_store: TestSt
     let lock = store.lock("x").ttl(SHORT_TTL).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     for _ in 0..4 {
-        // A throttled write would wait on that clock for ever.
+        // Avoid throttling, because a throttled write would back off forever on the manual clock.
         pause(test_store.write_interval()).await;
         clock.advance(SHORT_TTL / 4);
         guard.renew().await.expect("renews");
@@ -397,7 +400,7 @@ async fn with_holds_the_lock_while_work_runs(test_store: TestStore) {
     });
     assert!(busy_inside.await.expect("acquires"));
     assert!(!is_busy(&test_store.open().await, "x").await);
-    // The library drops the work at once when the lease is lost.
+    // The library drops the work as soon as the lease is lost.
     let operator = test_store.open().await.lock("x");
     let lost = lock.with(async |guard| {
         let order = Break::expecting(guard.token());

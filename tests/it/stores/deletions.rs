@@ -1,5 +1,6 @@
-//! Each deletion is an ordinary `DELETE`. A batch needs another permission on Azure, and OneLake
-//! refuses it. At Google it goes to another API, which a gateway may not offer.
+//! Tests that every deletion is a plain `DELETE`, never a batch. Batch deletes need an extra
+//! permission on Azure, and OneLake rejects them. On Google they use a different API, which a
+//! gateway may not offer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,10 +17,11 @@ on_every_http_store!(
     queue_works_where_batches_are_refused,
 );
 
-/// A ticket has the name of its lock in its key, so its URL and its signature have to encode this.
+/// A ticket's key contains its lock's name, so the ticket's URL and signature have to encode these
+/// characters.
 const NAME: &str = "pay/Zoë & 100% +x=y?#";
 
-/// Lets a waiter join the queue of a held lock, take its turn and leave.
+/// Has a waiter join a held lock's queue, take its turn and leave.
 async fn take_a_turn(test_store: &TestStore, proxy: &FaultProxy, url: &str) {
     let holder = test_store.open().await.lock(NAME).acquire().await.expect("acquires");
     let store = Store::builder(url).check_preconditions(false).open().await.expect("opens");
@@ -53,7 +55,8 @@ async fn queue_works_where_batches_are_refused(test_store: TestStore) {
 
     take_a_turn(&test_store, &proxy, &url).await;
 
-    // Before its first ticket, a process deletes one that has never existed.
+    // There are at least two, because a process deletes a non-existent ticket before it creates its
+    // first one.
     assert!(proxy.requests("DELETE") >= 2, "{:?}", proxy.log());
     assert_eq!(proxy.requests("POST"), 0);
 }

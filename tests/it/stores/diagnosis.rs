@@ -1,4 +1,4 @@
-//! `Store::diagnose` on stores that can hold locks, and on stores that cannot (hazard H14).
+//! Tests `Store::diagnose` on stores that can hold locks, and on stores that can't (hazard H14).
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ fn finding<'a>(diagnosis: &'a Diagnosis, check: &str) -> &'a Finding {
 async fn supported_store_passes_every_check_and_stays_clean(test_store: TestStore) {
     let diagnosis = test_store.open().await.diagnose().await.expect("is open");
     assert!(diagnosis.is_fit(), "{diagnosis:?}");
-    // The tests' store in memory is a store of the caller's own, which has no conditional delete.
+    // The tests' in-memory store is a user-supplied store, so it has no conditional delete.
     let steps = if test_store.backend() == Backend::Memory { 13 } else { 14 };
     assert_eq!(diagnosis.findings.len(), steps);
     let is_minio = test_store.backend() == Backend::Minio;
     let recreates = test_store.recreates().await;
     for finding in &diagnosis.findings {
-        // The bridge to the emulator of Google Cloud Storage ignores the condition of a read.
+        // The bridge to the Google Cloud Storage emulator ignores conditions on reads.
         let may_fail = finding.check == "read it if it has changed"
             || is_minio && finding.check == "races of an update and a delete"
             || recreates && finding.check == "refuse an update of what is not there";
@@ -51,7 +51,7 @@ async fn supported_store_passes_every_check_and_stays_clean(test_store: TestStor
     assert!(second.is_fit(), "the first diagnosis left objects behind: {second:?}");
 }
 
-/// nginx and Caddy replace the header.
+/// nginx and Caddy replace the `Server` header.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn minio_gets_its_warning_under_another_name() {
@@ -76,7 +76,7 @@ async fn diagnosis_leaves_only_its_result() {
     assert!(result.location.as_ref().starts_with(".leaselock/checked-1-"), "{result:?}");
 }
 
-/// Diagnoses the S3 emulator behind a proxy that injects this fault into every request.
+/// Diagnoses the S3 emulator through a proxy that injects `fault` into every request.
 async fn diagnose_with_fault(
     fault: impl Fn() -> Fault + Send + Sync + 'static,
 ) -> (Diagnosis, FaultProxy) {
@@ -122,7 +122,7 @@ async fn unavailable_store_is_unclear_and_not_failed() {
     assert_eq!(diagnosis.findings[0].verdict, Verdict::Unclear, "{diagnosis:?}");
 }
 
-/// The connector sends such a request again, and the store refuses the duplicate (hazard H1).
+/// The connector resends such a request, and the store rejects the duplicate (hazard H1).
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn writes_whose_responses_were_lost_fail_no_check() {

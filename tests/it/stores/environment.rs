@@ -1,4 +1,5 @@
-//! A store takes its variables and root certificates from its caller, if the caller gives any.
+//! Tests that a store uses the environment variables and root certificates that its caller
+//! supplies, if any.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -10,10 +11,10 @@ use leaselock::{ErrorKind, Store, StoreBuilder};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-/// An empty bucket of any cloud, which is also a proxy and a metadata service.
+/// A server that acts as an empty bucket for any cloud, and also as a proxy and a metadata service.
 struct Server {
     address: SocketAddr,
-    /// The lines of all requests, in lower case.
+    /// The lines of every request received, in lower case.
     seen: Arc<Mutex<String>>,
 }
 
@@ -62,7 +63,8 @@ fn given(url: &str, variables: &[(&str, &str)]) -> StoreBuilder {
     Store::builder(url).environment(variables.iter().copied())
 }
 
-/// A store of S3 at `endpoint`. The `variables` are added to those that it needs, or replace them.
+/// Returns a builder for an S3 store at `endpoint`. `variables` extend or override the required
+/// ones.
 fn amazon(endpoint: &str, variables: &[(&str, &str)]) -> StoreBuilder {
     let needed = [
         ("AWS_ENDPOINT_URL", endpoint),
@@ -88,14 +90,14 @@ fn write(path: &Path, content: &str) {
     fs::write(path, content).expect("writes");
 }
 
-/// Runs some tests of this program in another process.
+/// Runs some of this binary's tests in a child process, and asserts that they pass.
 fn assert_pass(tests: &mut Command) {
     let output = tests.output().expect("runs");
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && !printed.contains(" 0 passed"), "{printed}");
 }
 
-/// Runs the tests of [`variables`] again, in a process whose own variables would make them fail.
+/// Reruns the tests in [`variables`] in a process whose own environment would make them fail.
 #[test]
 fn variables_of_the_process_do_not_reach_a_store_that_has_its_own() {
     let home = tempfile::tempdir().expect("a temporary folder");
@@ -287,8 +289,8 @@ mod variables {
     #[tokio::test]
     async fn command_of_azure_is_found_in_the_path_and_yields_to_a_stronger_login() {
         let (server, folder) = (Server::start().await, tempfile::tempdir().expect("a folder"));
-        // A child writes the script. While we had it open, another thread could fork, and the copy of
-        // our descriptor would keep the script from being executed.
+        // Write the script from a child process. If we had it open while another thread forked, the
+        // inherited descriptor would prevent the script from being executed.
         let script = "#!/bin/sh\nprintf '{\"accessToken\":\"%s\"}' \"$2$SUFFIX\"";
         let mut shell = Command::new("sh");
         shell.args(["-c", "printf %s \"$0\" >az && chmod +x az", script]).current_dir(&folder);
@@ -327,8 +329,8 @@ async fn host_without_certificates_is_recognised_and_explained() {
     trusting.open().await.expect("needs none");
 }
 
-/// Makes the authorities `one` and `other` in subfolders of these names, and a server's certificate
-/// from `one`.
+/// Creates two certificate authorities in the subdirectories `one` and `other`, and a server
+/// certificate issued by `one`.
 #[cfg(target_os = "linux")]
 fn make_authorities() -> tempfile::TempDir {
     let script = "
@@ -345,7 +347,7 @@ fn make_authorities() -> tempfile::TempDir {
     folder
 }
 
-/// Starts a bucket that presents the certificate in the folder of `authorities`, and returns its URL.
+/// Starts a bucket that presents the server certificate from `authorities`, and returns its URL.
 #[cfg(target_os = "linux")]
 async fn start_with_tls(authorities: &Path) -> String {
     let relay = leaselock_test_support::relay::Relay::start(Server::start().await.address).await;
@@ -363,7 +365,8 @@ async fn given_certificates_are_trusted_beside_those_that_the_variables_name() {
     let url = start_with_tls(folder.path()).await;
     let system = |variable, name| amazon(&url, &[(variable, text(&file(name)))]);
 
-    // The caller's are enough, and the system's stay trusted beside them.
+    // The caller's certificates are enough on their own, and the system's remain trusted alongside
+    // them.
     for name in ["other/ca.pem", "missing"] {
         let builder = system("SSL_CERT_FILE", name);
         assert_eq!(builder.lacks_root_certificates(), name == "missing");
@@ -375,18 +378,19 @@ async fn given_certificates_are_trusted_beside_those_that_the_variables_name() {
         read(builder.root_certificates(authority("other"))).await.expect(name);
     }
 
-    // Only its certificates tell this store from the first, whose client it must not get.
+    // This store differs from the first only in its certificates, and must not share that store's
+    // client.
     let stranger = system("SSL_CERT_FILE", "other/ca.pem").root_certificates(authority("other"));
     let error = read(stranger).await.expect_err("trusts another authority");
     assert!(error.message().contains("is not trusted"), "{error}");
 
-    // Plain HTTP is allowed, so the certificates are only loaded for the first request.
+    // When plain HTTP is allowed, the certificates aren't loaded until the first request.
     let late = amazon(&url, &[("AWS_ALLOW_HTTP", "true")]).root_certificates(authority("one"));
     read(late).await.expect("reads");
 }
 
-/// The test runs itself again, in a namespace with another `/etc/ssl/certs`. There, the process also
-/// has a variable that names the wrong authority, which the store must not see.
+/// The test reruns itself in a mount namespace with a different `/etc/ssl/certs`. That process also
+/// has an environment variable that names the wrong authority, which the store must not see.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "needs a PID namespace"]

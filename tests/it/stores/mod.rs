@@ -1,4 +1,4 @@
-//! The stores: their checks, dialects, permissions and clients.
+//! Tests the stores: their checks, dialects, permissions and clients.
 
 mod changed_bucket;
 mod check_cache;

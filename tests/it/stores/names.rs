@@ -1,4 +1,5 @@
-//! A name is either refused before any request, or works on every store, also when somebody waits.
+//! Tests that a name is either rejected before any request, or works on every store, even with
+//! waiters.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
@@ -19,7 +20,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use proto::record::Kind;
 
-/// Says which store would refuse or change `key`. This includes kinds of stores that have no profile.
+/// Returns which store would reject or alter `key`, and why. This includes kinds of store that have
+/// no profile.
 fn trouble_with(key: &str) -> Option<&'static str> {
     let parts: Vec<_> = key.split('/').collect();
     let folder_bytes = key.rfind('/').map_or(0, |slash| slash + 1);
@@ -37,7 +39,7 @@ fn trouble_with(key: &str) -> Option<&'static str> {
     rules.into_iter().find(|(is_broken, _)| *is_broken).map(|(_, rule)| rule)
 }
 
-/// Notes the key of every later request.
+/// Logs the key of every request from now on.
 fn note_keys(bucket: &Bucket) -> Arc<Mutex<Vec<String>>> {
     let keys = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&keys);
@@ -52,7 +54,7 @@ async fn open_below(world: &World, prefix: &str) -> Result<Store, Error> {
     world.builder().prefix(prefix).open().await
 }
 
-/// A fair lock whose ticket gets as long a name as a ticket can have.
+/// Returns a fair lock whose ticket gets the longest possible name.
 fn with_longest_ticket(store: &Store, name: &str) -> Lock {
     store.lock(name).fair().owner("o".repeat(128)).note("n".repeat(1024))
 }
@@ -61,7 +63,8 @@ async fn listed(store: &Store, start: &str) -> Result<Vec<String>, Error> {
     store.listing(start).names().map_ok(|listed| listed.name).try_collect().await
 }
 
-/// Uses `name` in all the ways that make keys. Returns false if the prefix or the name is refused.
+/// Uses `name` in every way that generates a key. Returns false if the prefix or the name is
+/// rejected.
 async fn is_used_without_trouble(cloud: Cloud, prefix: &str, name: &str) -> bool {
     let world = World::new();
     world.bucket.imitate(cloud);
@@ -102,7 +105,8 @@ async fn is_used_without_trouble(cloud: Cloud, prefix: &str, name: &str) -> bool
     true
 }
 
-/// A text of a few runs of one piece each, so that it is often long, deep or both.
+/// Generates text from a few runs of repeated pieces, so that it's often long, deeply nested or
+/// both.
 fn text(most_runs: usize) -> impl Strategy<Value = String> {
     let plain = prop::sample::select(&["a", "ab", "語", "é", "%", "🦀", "a/", "a.b/", "語語/"][..]);
     let odd = prop::sample::select(
@@ -117,7 +121,8 @@ fn text(most_runs: usize) -> impl Strategy<Value = String> {
     prop::collection::vec(run, 0..=most_runs).prop_map(|runs| runs.concat())
 }
 
-/// The longest beginning of `text` that is a name below `prefix`. Faults hide at that limit.
+/// Returns the longest start of `text` that is a valid name under `prefix`. Bugs tend to hide at
+/// that limit.
 fn longest_name<'a>(prefix: &Path, text: &'a str) -> &'a str {
     let ends = (0..=text.len().min(1024)).rev();
     let mut beginnings = ends.filter_map(|end| text.get(..end));
@@ -154,7 +159,7 @@ fn every_name_is_refused_at_once_or_fits_every_store_in_a_queue() {
     assert!(longest.get() > 450, "the longest key had {longest:?} bytes");
 }
 
-/// A store refuses such a prefix when it is opened, but the fuzz targets pass any.
+/// Opening a store rejects such a prefix, but the fuzz targets can pass any prefix.
 #[test]
 fn prefix_beyond_the_limits_of_a_key_is_refused() {
     for (prefix, reason) in [("p".repeat(600), "600 bytes"), ("p/".repeat(60), "60 parts")] {
@@ -208,7 +213,8 @@ fn assert_refused(error: Option<Error>, kind: ErrorKind, reason: &str) {
     assert!(error.hint().is_some(), "{error:?}");
 }
 
-/// Azure would store `Acme Inc./7` as `Acme Inc/7`, and `x.lock.` over the record of `x`.
+/// Azure would store `Acme Inc./7` as `Acme Inc/7`, and `x.lock.` would overwrite the record of
+/// `x`.
 ///
 /// Hazard H49.
 #[tokio::test(start_paused = true)]
@@ -299,7 +305,7 @@ async fn name_without_room_for_a_ticket_is_refused_with_the_numbers() {
     assert_refused(error, ErrorKind::InvalidName, reason);
 }
 
-/// With only two usable members, the quorum would not survive the failure of one.
+/// With only two usable members, the quorum couldn't survive losing one of them.
 #[tokio::test]
 async fn quorum_refuses_a_name_that_is_too_long_for_any_member() {
     let mut stores = Vec::new();

@@ -1,5 +1,6 @@
-//! A client of the user's own runs the sequential steps of the check in every process, and the races
-//! only if no earlier process has saved a pass (hazard H52).
+//! Tests the store check with a user-supplied client. Every process runs the check's sequential
+//! steps, but only runs the races if no earlier process has saved a passing result, or *pass*
+//! (hazard H52).
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,9 +31,9 @@ on_every_http_store!(test_store => test_store;
     client_inside_a_prefix_store_saves_its_pass,
 );
 
-/// How the key of a saved result begins.
+/// The key prefix of saved check results.
 const SAVED: &str = ".leaselock/checked-1-";
-/// The writes of the races of one check.
+/// The number of writes in one check's races.
 const RACING_WRITES: u64 = 2 * 20 * 16;
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -230,7 +231,8 @@ async fn only_a_diagnosis_on_the_same_client_withdraws_the_pass() {
     let world = checked_world().await;
     set_racy(&world.bucket, true);
 
-    // `leaselock doctor` diagnoses the bucket at a URL, whose results are in another object.
+    // `leaselock doctor` opens the bucket by URL, and results for that are saved in a different
+    // object.
     let by_url = world.builder().check_preconditions(true).simulate_bucket().open().await;
     assert!(!by_url.expect("opens").diagnose().await.expect("is open").is_fit());
     assert!(!has_to_race(&world).await);
@@ -319,7 +321,7 @@ async fn removal_of_leftovers_and_pruning_spare_the_pass() {
     assert!(!has_to_race(&world).await);
 }
 
-/// Nobody moves the manual clock, so any delay of the library would last forever.
+/// Nothing advances the manual clock, so any delay in the library would last forever.
 #[tokio::test(start_paused = true)]
 async fn test_of_a_user_on_a_manual_clock_does_not_wait() {
     for fault in [Fate::Plain, Fate::THROTTLED, Fate::Fails(FailKind::BeforeGeneric)] {
@@ -375,11 +377,11 @@ async fn assert_saves_its_pass(client: Arc<dyn ObjectStore>, prefix: &str) {
     }
 
     println!("requests: {}", counted.counts().total());
-    // A busy host can cause some retries.
+    // Allow for some retries on a busy host.
     assert!(counted.counts().total() < 50, "{:?}", counted.counts());
 }
 
-/// A world in which an earlier process has checked the bucket through its own client.
+/// Returns a world in which an earlier process has checked the bucket through its own client.
 async fn checked_world() -> World {
     let world = World::new();
     assert!(has_to_race(&world).await);
@@ -392,7 +394,7 @@ async fn process(world: &World, client: Arc<dyn ObjectStore>) -> Store {
     builder.runtime(leaselock::TaskRuntime::Current).open().await.expect("opens")
 }
 
-/// Lets a new process commit, and returns whether it has run the races.
+/// Commits from a new process, and returns whether that process ran the races.
 async fn has_to_race(world: &World) -> bool {
     world.bucket.reset();
     commit(&process(world, world.bucket.as_store()).await).await.expect("commits");
@@ -440,7 +442,7 @@ fn assert_unfit(result: leaselock::Result<()>) {
     assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
 }
 
-/// Changes the options of each write, and has the same name as the client that it wraps.
+/// A client that modifies each write's options, but displays the same name as the client it wraps.
 #[derive(Debug)]
 struct Wrapper {
     inner: Bucket,

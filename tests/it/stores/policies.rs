@@ -1,5 +1,6 @@
-//! The access policies of `docs/policies/`. Each role works on a bucket that grants exactly what its
-//! policy says, and needs all of it. `./test permissions` does the like over HTTP, with real programs.
+//! Tests the access policies in `docs/policies/`. Each role runs against a bucket that grants
+//! exactly what its policy says, and must need every permission granted. `./test permissions` does
+//! the equivalent over HTTP, with real programs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use tokio::task::JoinHandle;
 use crate::crowd::under_ticket;
 
 const PREFIX: &str = "PREFIX";
-/// An identity on S3 that may do everything.
+/// An S3 policy that allows everything.
 const ADMINISTRATOR: &str =
     r#"{ "Statement": [{ "Effect": "Allow", "Action": "s3:*", "Resource": "*" }] }"#;
 
@@ -34,12 +35,12 @@ fn policy_of(cloud: Cloud, role: &str) -> Policy {
     Policy::of_role(cloud, role, PREFIX, &["APP"])
 }
 
-/// The policies of a role on each cloud, by a name for messages.
+/// Returns `role`'s policy on each cloud, with a label for failure messages.
 fn policies_of(role: &str) -> Vec<(String, Policy)> {
     Cloud::ALL.map(|cloud| (format!("{role} on {cloud:?}"), policy_of(cloud, role))).into()
 }
 
-/// Amazon's policy for `role`, without the statements that `is_unwanted` selects.
+/// Returns the AWS policy for `role`, minus the statements that match `is_unwanted`.
 fn aws_without(role: &str, is_unwanted: impl Fn(&Value) -> bool) -> Policy {
     let mut policy = json(&format!("aws/{role}.json"));
     let statements = policy["Statement"].as_array_mut().expect("has statements");
@@ -77,7 +78,8 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// Another process with the same rights joins the queue of a lock that `store` holds.
+/// Acquires a lock through `store`, and has another process with the same permissions join its
+/// queue.
 async fn join_queue(
     store: &Store,
     objects: &Bucket,
@@ -104,7 +106,7 @@ async fn work_as_waiter(objects: &Bucket) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// The requests of `ls`, `show`, `history` and `status`.
+/// Sends the requests that `ls`, `show`, `history` and `status` would.
 async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     let locks: Vec<_> = store.listing("").records().try_collect().await?;
     assert!(locks.len() > 5, "there are locks to see: {}", locks.len());
@@ -120,13 +122,13 @@ async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// The requests of `break` and `doctor`.
+/// Sends the requests that `break` and `doctor` would.
 async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()> {
     work_as_observer(store).await?;
     let held = holder.lock("APP/nightly").acquire().await?;
     let order = Break::expecting(held.token()).reason("hangs");
     store.lock("APP/nightly").break_lease(order).await?;
-    // This holder is under a ticket, which a break writes as well.
+    // This holder is under a ticket, so the break has to write the ticket too.
     let held = under_ticket(holder.rwlock("APP/table").reader()).await;
     store.lock("APP/table").break_lease(Break::force()).await?;
     drop(held);
@@ -137,7 +139,7 @@ async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()
     Ok(())
 }
 
-/// A bucket with the records of `work_as_holder`, and a holder on it without restrictions.
+/// Returns a bucket with the records that `work_as_holder` leaves, and an unrestricted store on it.
 async fn bucket_with_locks() -> (Bucket, Store) {
     let bucket = Bucket::in_memory();
     work_as_holder(&open(&bucket).await).await.expect("holds");
@@ -145,7 +147,7 @@ async fn bucket_with_locks() -> (Bucket, Store) {
     (bucket, store)
 }
 
-/// Seven readers come and go. The record still names those that have stayed under their tickets.
+/// Acquires and releases seven readers. Those that stayed under their tickets remain in the record.
 async fn leave_a_crowd_behind(bucket: &Bucket) {
     let mut guards = Vec::new();
     for _ in 0..7 {
@@ -157,9 +159,9 @@ async fn leave_a_crowd_behind(bucket: &Bucket) {
     }
 }
 
-/// Fails if the policy denied a request, or grants a permission that no request needed.
+/// Asserts that the policy denied no request, and grants no permission that went unused.
 fn assert_exact(what: &str, policy: &Policy) {
-    // A diagnosis asks for this record in order to learn whether that is denied.
+    // A diagnosis requests this record on purpose, to find out whether that is denied.
     let mut denied = policy.denied();
     denied.retain(|(_, key)| !key.starts_with("PREFIX/leaselock-check-"));
     assert_eq!(denied, [], "{what}: denied");
@@ -256,7 +258,7 @@ async fn pruner_policy_grants_exactly_what_pruners_need() {
         holder.once("APP/close").forget(forget).await.expect("has a result");
         let store = open(&policy.connect(&bucket)).await;
 
-        // Even without a least age, a record has to be older than the margin of the store's clock.
+        // Even with no minimum age, a record has to be older than the store clock's margin.
         let options = PruneOptions::new().allow_any_age().older_than(Duration::ZERO);
         let has_pruned_all = async || {
             let PruneReport { unfit, .. } = store.prune("", &options).await.expect("is permitted");
@@ -275,7 +277,7 @@ async fn pruner_policy_grants_exactly_what_pruners_need() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diagnosis_says_what_each_role_can_do() {
     use Status::{Fails, Limited, Works};
-    // Plain locks, queues, retention and pruning.
+    // The expected statuses are for plain locks, queues, retention and pruning, in that order.
     for (cloud, role, expected) in [
         (Cloud::S3, "holder", [Limited, Limited, Limited, Fails]),
         (Cloud::S3, "holder-prefix", [Limited, Limited, Limited, Fails]),
@@ -326,7 +328,7 @@ async fn bucket_policy_refuses_to_delete_or_overwrite_records() {
 fn only_the_pruner_deletes_records_and_only_on_a_condition() {
     let aws = |role: &str| Policy::new(Cloud::S3, &[shipped(&format!("aws/{role}.json"))]);
     let bucket = Policy::new(Cloud::S3, &[ADMINISTRATOR.to_owned(), shipped("aws/bucket.json")]);
-    // Google is missing, because there every role that may replace an object may also delete it.
+    // Google is left out, because there any role that can replace an object can also delete it.
     let roles = [
         ("aws pruner", aws("pruner"), true),
         ("aws bucket", bucket, true),
@@ -400,7 +402,7 @@ async fn diagnosis_says_that_google_needs_the_permission_to_delete() {
     assert!(problem.hint().is_some_and(|it| it.contains("storage.objects.delete")), "{problem:?}");
 }
 
-/// Google warns that conditions on the prefix of a listing fail unexpectedly in a role's binding.
+/// Google warns that conditions on a listing's prefix fail unexpectedly in a role binding.
 #[test]
 fn every_guide_checks_listings_and_googles_needs_no_condition() {
     for guide in ["aws", "azure", "google-cloud"] {
@@ -464,7 +466,7 @@ fn assert_well_formed(cloud: &str, file: &str) {
     }
 }
 
-/// The actions on objects that the three clouds have.
+/// Returns the object actions that exist on the three clouds.
 fn known_actions() -> BTreeSet<String> {
     use Operation::{Create, Delete, DeleteVersion, List, Read};
     let needed = Cloud::ALL.into_iter().flat_map(|cloud| {
@@ -473,12 +475,12 @@ fn known_actions() -> BTreeSet<String> {
     needed.flatten().map(|permission| permission.action).collect()
 }
 
-/// Whether a file names a placeholder, and not a real bucket or subscription.
+/// Returns whether `text` names a placeholder rather than a real bucket or subscription.
 fn has_placeholders(text: &str) -> bool {
     ["BUCKET", "PREFIX", "SUBSCRIPTION"].iter().any(|name| text.contains(name))
 }
 
-/// Fails if a lifecycle rule expires more than old versions: it would delete records.
+/// Asserts that a lifecycle rule expires only old versions. Anything more would delete records.
 fn assert_only_old_versions_expire(file: &str) {
     let rules = json(file);
     let body = rules.to_string();

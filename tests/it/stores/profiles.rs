@@ -1,5 +1,5 @@
-//! Ordinary use of a healthy store that behaves like a real cloud logs no warning, and sends the
-//! requests that `docs/reference/requests.md` names.
+//! Tests ordinary use of a healthy store that behaves like a real cloud. It must log no warnings,
+//! and send the requests listed in `docs/reference/requests.md`.
 
 #![allow(clippy::disallowed_methods, reason = "the store's clock runs in real time")]
 
@@ -21,11 +21,12 @@ use leaselock_test_support::timing::SHORT_TTL;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// So long that no renewal comes into the counts.
+/// Long enough that no renewal shows up in the request counts.
 const TTL: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Makes a test of each function for each cloud, on its emulator and on a bucket in memory.
+/// Generates a test from each function for each cloud, both on its emulator and on an in-memory
+/// bucket.
 macro_rules! on_every_profile {
     ($($body:ident),* $(,)?) => {
         on_every_profile!(@ ministack CloudStore::emulator(Backend::Ministack);
@@ -98,7 +99,7 @@ async fn fair_waiter_costs_the_documented_writes(cloud: &CloudStore) {
 }
 
 async fn forty_new_keys_cost_three_requests_each(cloud: &CloudStore) {
-    // The first lock checks the store, which gets many errors from it.
+    // The first lock runs the store check, which provokes many error responses.
     let store = cloud.process(Check::Yes).await;
     release(store.lock("first").acquire().await.expect("acquires")).await;
     cloud.take_requests();
@@ -113,14 +114,15 @@ async fn forty_new_keys_cost_three_requests_each(cloud: &CloudStore) {
 
 async fn retention_ends_and_expired_lease_is_taken_at_once(cloud: &CloudStore) {
     let crashed = cloud.process(Check::No).await;
-    // We detach the lease, because its guard would warn when it ends.
+    // Detach the lease, because its guard would log a warning when the lease ends.
     let lock = crashed.lock("crashed").ttl(SHORT_TTL).auto_renew(false);
     lock.acquire().await.expect("acquires").detach().await.expect("detaches");
     let store = cloud.busy_process().await;
     let (began, retention) = (Instant::now(), Duration::from_secs(2));
     assert!(runs(&store, "report", Some(retention)).await);
 
-    // Each attempt is the first of its process, which therefore has only the store's clock to go by.
+    // Each attempt comes from a process that hasn't seen this record, and so has only the store's
+    // clock to go by.
     eventually_async("the retention ends", async || {
         tokio::time::sleep(PAUSE).await;
         runs(&cloud.busy_process().await, "report", Some(retention)).await
@@ -147,7 +149,7 @@ async fn old_records_are_listed_and_pruned(cloud: &CloudStore) {
     assert_eq!(listed.len(), 5);
     assert_eq!(cloud.take_requests(), Requests { reads: 1 + 5, writes: 0 });
 
-    // A record stays until the store's time has passed its first token.
+    // A record is kept until the store's time has passed the record's first token.
     let any_age = PruneOptions::new().allow_any_age().older_than(Duration::ZERO);
     let (began, mut deleted) = (Instant::now(), 0);
     while deleted < 5 {
@@ -159,7 +161,7 @@ async fn old_records_are_listed_and_pruned(cloud: &CloudStore) {
     }
 }
 
-/// Without this, the tests above could pass by seeing no warning at all.
+/// Without this test, the tests above could pass because no warnings are being collected at all.
 #[tokio::test]
 async fn warnings_of_the_library_are_collected() {
     collect_warnings();
@@ -169,7 +171,7 @@ async fn warnings_of_the_library_are_collected() {
     assert!(WARNINGS.take().iter().any(|warning| warning.contains("broke a lease")));
 }
 
-/// The proxy has to sign such a request again.
+/// The proxy has to re-sign such a request.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn azurite_drops_dots_behind_the_proxy() {
@@ -178,11 +180,11 @@ async fn azurite_drops_dots_behind_the_proxy() {
     assert_eq!(test_store.get("Acme Inc/7").await, b"one object");
 }
 
-/// Azure sends such pages now and then, which no profile does.
+/// Azure occasionally returns empty pages, which none of our profiles imitates.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn listing_on_azurite_goes_on_after_an_empty_page() {
-    // Azurite continues with the keys that sort after the marker, which all do.
+    // Azurite continues with the keys that sort after the marker, and every key sorts after `0`.
     const EMPTY_PAGE: &str =
         "<EnumerationResults><Blobs /><NextMarker>0</NextMarker></EnumerationResults>";
     let url = Backend::Azurite.fresh_url();
@@ -205,7 +207,7 @@ async fn release(guard: LockGuard) {
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
-/// Whether `once` runs the work.
+/// Calls `once` on `key`, and returns whether this call ran the work.
 async fn runs(store: &Store, key: &str, retention: Option<Duration>) -> bool {
     let mut once = store.once(key).ttl(TTL);
     if let Some(retention) = retention {
@@ -215,20 +217,20 @@ async fn runs(store: &Store, key: &str, retention: Option<Duration>) -> bool {
     matches!(outcome, Outcome::Ran(_))
 }
 
-/// A new store with the profile of a cloud.
+/// A new store with a cloud's profile.
 enum CloudStore {
     Emulator(TestUrl),
     InMemory(Bucket),
 }
 
-/// Whether a process wants the store to be checked, which takes hundreds of requests.
+/// Whether a process runs the store check, which takes hundreds of requests.
 #[derive(PartialEq)]
 enum Check {
     Yes,
     No,
 }
 
-/// Listings count as reads, and deletions as writes.
+/// Request counts. Listings count as reads, and deletions as writes.
 #[derive(Debug, PartialEq)]
 struct Requests {
     reads: u64,
@@ -241,7 +243,8 @@ impl CloudStore {
     }
 
     fn in_memory(cloud: Cloud) -> Self {
-        // A cloud tells its time for free, whereas a store of the user's needs probes.
+        // Ignore clock probes. A user-supplied store needs them, but a cloud reports its time for
+        // free.
         let bucket = Bucket::in_memory().ignoring(".leaselock/time");
         bucket.imitate(cloud);
         Self::InMemory(bucket)
@@ -258,7 +261,8 @@ impl CloudStore {
         builder.runtime(TaskRuntime::Current).open().await.expect("opens")
     }
 
-    /// A process that has already had both successes and errors from the store, with their dates.
+    /// Returns a process that has already seen the dates of both successful and error responses
+    /// from the store.
     async fn busy_process(&self) -> Store {
         let store = self.process(Check::No).await;
         let lock = store.lock(format!("earlier/{}", random_hex()));
@@ -268,7 +272,7 @@ impl CloudStore {
         store
     }
 
-    /// The requests that were answered since the last call.
+    /// Returns the counts of requests answered since the last call.
     fn take_requests(&self) -> Requests {
         match self {
             Self::Emulator(url) => {
@@ -288,14 +292,14 @@ impl CloudStore {
 }
 
 thread_local! {
-    /// The warnings and errors that were logged on this thread, which is that of one test.
+    /// The warnings and errors logged on this thread. Each test has its own thread.
     static WARNINGS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A subscriber for one thread could miss an event that a test on another thread has met first,
-/// because `tracing` remembers which events nobody wants.
+/// Installs the collector globally. A per-thread subscriber could miss an event that a test on
+/// another thread hit first, because `tracing` caches which events have no subscriber.
 fn collect_warnings() {
-    // It fails if another test of this process has done it.
+    // This fails harmlessly if another test in this process has already installed it.
     let _ = tracing::subscriber::set_global_default(WarningCollector);
     WARNINGS.take();
 }
@@ -308,7 +312,7 @@ impl Subscriber for WarningCollector {
     }
 
     fn event(&self, event: &Event<'_>) {
-        // A thread that is ending may have dropped its list already.
+        // An exiting thread may already have dropped its list.
         let _ = WARNINGS.try_with(|warnings| warnings.borrow_mut().push(format!("{event:?}")));
     }
 

@@ -1,5 +1,6 @@
-//! A store that was seen to let two writers win stays refused, although its next check would pass
-//! (hazard H14). All of it runs in virtual time.
+//! Tests, in virtual time, that a store stays rejected once it has been seen to let two writers
+//! win, even though its next check would pass (hazard H14). Such an observation is called a
+//! *proof*.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,19 +32,20 @@ async fn process_on(world: &World, line: &Bucket) -> Store {
     builder.check_preconditions(true).simulate_bucket().open().await.expect("opens")
 }
 
-/// A way to the bucket whose requests the test can treat apart from all others.
+/// Returns a connection to the bucket whose requests the test can handle separately from all
+/// others.
 fn line(world: &World) -> Bucket {
     Bucket::new(world.bucket.as_store())
 }
 
-/// A way to the bucket on which its rare fault shows.
+/// Returns a connection on which the bucket's rare fault shows up.
 fn faulty_line(world: &World) -> Bucket {
     let line = line(world);
     line.configure(|profile| profile.has_racy_writes = true);
     line
 }
 
-/// Lets a diagnosis in another process see two writers win.
+/// Runs a diagnosis in another process that sees two writers win.
 async fn prove_unfit(world: &World) {
     let store = process_on(world, &faulty_line(world)).await;
     assert!(!store.diagnose().await.expect("is open").is_fit());
@@ -60,7 +62,7 @@ fn assert_refused(result: leaselock::Result<()>) {
     assert!(error.hint().is_some_and(|hint| hint.contains("doctor --force")), "{error:?}");
 }
 
-/// Asserts that the store has passed every step of this diagnosis, and is refused all the same.
+/// Asserts that the store passed every step of this diagnosis, but is still rejected.
 #[track_caller]
 fn assert_only_the_proof_fails(diagnosis: leaselock::Result<Diagnosis>) {
     let diagnosis = diagnosis.expect("is open");
@@ -76,8 +78,9 @@ fn is_for_cache(request: &Request, verb: Verb) -> bool {
     request.verb == verb && request.key.as_ref() == CACHE
 }
 
-/// Lets the first request for which `is_meant` holds arrive after a diagnosis elsewhere has ended, but
-/// before it would time out. The returned flag says whether it has been sent.
+/// Delays the first request that matches `is_meant`, long enough for a diagnosis elsewhere to
+/// finish but not long enough to time out. The returned flag is set once that request has been
+/// sent.
 fn delay_first(line: &Bucket, is_meant: fn(&Request) -> bool) -> Arc<AtomicBool> {
     let is_sent = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_sent);
@@ -216,7 +219,8 @@ async fn proof_is_written_again_if_the_store_lets_a_pass_overwrite_it() {
         while cache(&world).await == pass {
             world.clock.pass(SECOND / 100).await;
         }
-        // A read right after the write would still find the proof.
+        // Wait before overwriting the proof, so that a read right after its write would still find
+        // it.
         world.clock.pass(SECOND / 2).await;
         world.raw.put(&Path::from(CACHE), pass.clone().into()).await.expect("writes");
     });
@@ -262,7 +266,7 @@ async fn proof_that_cannot_be_saved_still_stops_its_own_process() {
     use_lock(&process(&world).await).await.expect("passes by luck");
     let line = faulty_line(&world);
     line.on_request(|it| if is_for_cache(it, Verb::Put) { Fate::DENIED } else { Fate::Plain });
-    // The second is a program's own `ObjectStore`, which no saved proof refuses.
+    // The second store is a user-supplied `ObjectStore`, which no saved proof rejects.
     let own = world.builder_on(&line).check_preconditions(true).open().await.expect("opens");
 
     for store in [process_on(&world, &line).await, own] {
@@ -281,7 +285,7 @@ async fn process_with_an_aged_pass_learns_of_a_proof_instead_of_repeating_the_ch
     let world = new_world();
     use_lock(&process(&world).await).await.expect("passes by luck");
     world.clock.pass(31 * DAY).await;
-    // Another process has the claim, so ours tries again after ten minutes.
+    // Another process holds the claim, so ours retries after ten minutes.
     let claim = r#"{"checker": "another", "nonce": 1}"#;
     world.bucket.put(&Path::from(".leaselock/checking"), claim.into()).await.expect("writes");
     let store = process(&world).await;

@@ -1,4 +1,4 @@
-//! More requests at once than a store may have in flight.
+//! Tests sending more concurrent requests than a store allows in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 
-/// How many writes may be in flight beside those of holders, as `limits.md` describes it.
+/// Returns how many writes may be in flight, not counting holders' writes, as described in
+/// `limits.md`.
 fn max_writes() -> usize {
     #[cfg(unix)]
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
@@ -59,7 +60,8 @@ async fn crowd_of_writes_waits_without_timing_out_and_delays_no_renewal_or_check
         }
         assert_eq!(proxy.held_responses(), wave, "the other writes wait");
 
-        // Each wave takes 4 s, so the second ends after the 5 s for which one request may wait.
+        // Each wave takes 4 s, so the second wave finishes later than a single request's 5 s
+        // timeout.
         clock.advance(Duration::from_secs(4));
         proxy.release_responses();
         let is_second_wave_held = || answered("/crowd/") == wave && proxy.held_responses() == 20;

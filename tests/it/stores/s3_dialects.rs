@@ -1,4 +1,4 @@
-//! Differences between S3 servers, which a proxy in front of an emulator reproduces.
+//! Tests differences between S3 servers, reproduced by a proxy in front of an emulator.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView};
 use leaselock_test_support::test_store::TestStore;
 
-/// The emulator behind a proxy with these faults.
+/// Puts the emulator behind a proxy that injects `faults`.
 fn server_with(faults: fn(&RequestView) -> Fault) -> (FaultProxy, String) {
     let test_store = TestStore::on(Backend::Ministack);
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
@@ -35,7 +35,7 @@ async fn server_that_compares_etags_without_quotes_holds_locks() {
     fence.put_fenced("table", "[1]").await.expect("writes");
     fence.put_fenced("table", "[2]").await.expect("writes over it");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    // The check cache tells the next process that the server wants no quotes.
+    // The check cache tells the next process that this server wants unquoted ETags.
     let second = Store::builder(url).open().await.expect("opens");
     let guard = second.lock("x").acquire().await.expect("acquires");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -53,7 +53,7 @@ async fn diagnosis_reports_etags_without_quotes() {
     assert!(update.verdict == Verdict::Passed && update.seen.contains("quotes"), "{update:?}");
 }
 
-/// OpenStack Swift and Backblaze B2 answer like this.
+/// OpenStack Swift and Backblaze B2 respond like this.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn server_without_conditional_writes_is_refused_after_few_requests() {
@@ -69,7 +69,8 @@ async fn server_without_conditional_writes_is_refused_after_few_requests() {
     assert!(tried <= 8, "{tried} conditional writes");
 }
 
-/// Locks work without the first two headers, and not without ETags. Both ways to ask give the same answer.
+/// Locks work without `Date` or `Last-Modified`, but not without ETags. `diagnose` and `acquire`
+/// must agree on that.
 #[tokio::test]
 #[ignore = "slow, and needs an emulator"]
 async fn diagnosis_and_acquire_agree_on_missing_headers() {
@@ -91,7 +92,7 @@ async fn diagnosis_and_acquire_agree_on_missing_headers() {
     }
 }
 
-/// moto lets two writers win sometimes, too rarely for the race before the first write to find it.
+/// moto sometimes lets two writers win, but too rarely for the store check's races to catch it.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn moto_server_is_refused_by_its_name() {

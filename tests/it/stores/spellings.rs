@@ -1,6 +1,8 @@
-//! All spellings of one store lead to one record, and a spelling that could mean two places is refused.
+//! Tests that every spelling of a store's URL leads to the same record, and that an ambiguous
+//! spelling is rejected.
 //!
-//! The tests look at the request that is really sent, and work out its bucket and key as the server would.
+//! The tests inspect the request that is actually sent, and derive its bucket and key as the server
+//! would.
 
 use leaselock::inspect::LockState;
 use leaselock::quorum::Quorum;
@@ -11,14 +13,15 @@ use url::Url;
 
 use crate::crowd::under_ticket;
 
-/// Prefixes as the store has them, without any encoding.
+/// Prefixes as the store sees them, unencoded.
 const PREFIXES: [&str; 9] =
     ["", "prod", "a/b/c", "s3", "lake/lake", "a.b/.c", "100%/a%2Fb", "a b+c&d/year=2027", "é?#@:"];
 
 const S3_BUCKETS: [&str; 7] =
     ["lake", "s3-team", "s3team", "my.lake", "s3.lake.s3", "dualstack", "0-9"];
 
-/// How a server reads a request. Each entry is the beginning of the URLs of a bucket, which `{b}` stands for.
+/// The URL forms that the server maps to a bucket. Each entry is a URL prefix, with `{b}` standing
+/// for the bucket.
 const AMAZON: &[&str] = &[
     "https://s3.us-east-1.amazonaws.com/{b}/",
     "https://{b}.s3.us-east-1.amazonaws.com/",
@@ -26,14 +29,14 @@ const AMAZON: &[&str] = &[
     "https://{b}.s3.dualstack.us-east-1.amazonaws.com/",
 ];
 
-/// A store whose requests end at the proxy, and need no credentials.
+/// Returns a builder for a store whose requests stop at the proxy and need no credentials.
 fn builder(proxy: &RecordingProxy, url: &str) -> StoreBuilder {
-    // The late copy of one request could be taken for the next.
+    // Disable hedging, because a late copy of one request could be mistaken for the next request.
     let builder = Store::builder(url).without_hedging();
     builder.options(proxy.options()).option("skip_signature", "true")
 }
 
-/// The decoded URL from which a store reads the record of the lock `x`.
+/// Returns the decoded URL from which `store` reads the record of the lock `x`.
 async fn requested(proxy: &RecordingProxy, store: StoreBuilder) -> Result<String, Error> {
     let refused = store.open().await?.lock("x").try_inspect().await.expect_err("is refused");
     let urls = proxy.take_urls();
@@ -41,11 +44,11 @@ async fn requested(proxy: &RecordingProxy, store: StoreBuilder) -> Result<String
     Ok(percent_decode_str(url).decode_utf8().expect("is UTF-8").into_owned())
 }
 
-/// Checks that each spelling leads to the `server`'s object for the bucket and the prefix. In a spelling, `{b}` stands
-/// for the bucket and `{p}` for the path of the prefix.
+/// Checks that each spelling leads to `server`'s object for the bucket and prefix. In a spelling,
+/// `{b}` stands for the bucket and `{p}` for the prefix's path.
 async fn assert_one_record(spellings: &[&str], buckets: &[&str], server: &[&str]) {
     let proxy = RecordingProxy::start().await;
-    // Buckets and prefixes are parsed independently, so each needs only a few partners.
+    // Buckets and prefixes are parsed independently, so we don't need every combination.
     let of_buckets = buckets.iter().flat_map(|bucket| [(*bucket, "prod"), (*bucket, "a/b")]);
     let of_prefixes = PREFIXES.map(|prefix| (buckets[0], prefix));
     let mut faults = Vec::new();
@@ -103,7 +106,7 @@ async fn spellings_of_a_bucket_at_an_endpoint_lead_to_one_record() {
     assert_one_record(&spellings, &S3_BUCKETS, &server).await;
 }
 
-/// An IP address has no subdomains, and a host name has neither capitals nor underscores.
+/// An IP address can't have subdomains, and a host name can't contain capitals or underscores.
 #[tokio::test]
 #[ignore = "needs openssl"]
 async fn bucket_stays_in_the_path_if_the_host_cannot_have_it() {
@@ -196,7 +199,7 @@ async fn spellings_of_a_bucket_at_google_lead_to_one_record() {
 #[tokio::test]
 #[cfg(unix)]
 async fn spellings_of_a_directory_lead_to_one_record() {
-    // A directory store keeps `#` for its own files.
+    // A directory store reserves `#` for its own files.
     for prefix in PREFIXES.map(|prefix| prefix.replace('#', "")) {
         let root = tempfile::tempdir().expect("a temporary directory");
         let directory = root.path().join("store").join(&prefix);
@@ -327,7 +330,7 @@ async fn user_or_password_in_an_endpoint_is_refused_and_not_shown() {
         ("gs://lake", "GOOGLE_SERVICE_ACCOUNT_KEY", KEY, &[]),
         ("az://lake?account_name=team&skip_signature=true", "AZURE_STORAGE_ENDPOINT", "URL", &[]),
         ("az://lake?use_emulator=true", "AZURITE_BLOB_STORAGE_URL", "URL", &[]),
-        // These are the endpoints of logins.
+        // The rest are credential endpoints.
         (s3, "AWS_ENDPOINT_URL_STS", "URL", &role),
         (s3, "AWS_EC2_METADATA_SERVICE_ENDPOINT", "URL", &[]),
         (google, "GCE_METADATA_HOST", "USER@127.0.0.1:9", &[]),
@@ -361,7 +364,7 @@ async fn tab_or_line_break_is_refused_within_a_location_but_not_after_it() {
     leaselock::open("memory:///a\r\n").await.expect("opens");
 }
 
-/// Such a quorum would seem to survive the failure of one store, and would not.
+/// Such a quorum would appear to tolerate the failure of one store, but wouldn't.
 #[tokio::test]
 #[cfg(unix)]
 #[ignore = "needs openssl"]
@@ -419,18 +422,18 @@ async fn nested_prefixes_never_give_one_record_two_holders() {
         let error = second.try_acquire().await.expect_err("is held");
         assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
         assert!(error.without_hint().contains("another prefix"), "{error:#}");
-        // A break would replace a record that is sound and held.
+        // The hint must not suggest a break, which would replace a record that is intact and held.
         assert!(error.hint().is_some_and(|hint| !hint.contains("break")), "{error:?}");
         guard.confirm().await.expect("was not touched");
         guard.release().await.expect("releases");
 
-        // Without a ticket, both names mean the same lock.
+        // Without a ticket, both names refer to the same lock.
         let guard = first.writer().acquire().await.expect("is free");
         assert_eq!(second.try_acquire().await.expect_err("is held").kind(), ErrorKind::Busy);
         guard.release().await.expect("releases");
     }
 
-    // While the crowd lasts, a contender looks for its tickets by a listing.
+    // While there is a crowd, a contender looks up the holders' tickets with a listing.
     let mut readers = Vec::new();
     for _ in 0..6 {
         readers.push(outer.rwlock("a/table").reader().acquire().await.expect("has room"));
@@ -459,7 +462,7 @@ async fn links_never_give_one_record_two_holders() {
     for (one, other) in [
         (("inner", "v2/x"), ("inner", "v1/x")),
         (("", "v2/x"), ("", "current/x")),
-        // Even the names are equal here, but each store has its own tickets.
+        // Here even the names are equal, but each store has its own tickets.
         (("", "v2/x"), ("inner", "v2/x")),
     ] {
         for (holder, contender) in [(one, other), (other, one)] {

@@ -1,4 +1,4 @@
-//! The check of a store before its first write, the store's clock, and listings.
+//! Tests the store check that precedes the first write, the store's clock, and listings.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +32,8 @@ fn on(objects: &Bucket, clock: &ManualClock) -> StoreBuilder {
         .runtime(TaskRuntime::Current)
 }
 
-/// A manual clock that starts at the time by which a store in memory dates its objects.
+/// Returns a manual clock that starts at the system time, which an in-memory store uses to
+/// timestamp its objects.
 fn clock_like_the_stores() -> ManualClock {
     let clock = ManualClock::new();
     clock.move_wall(SystemClock.now().wall.micros() - clock.now().wall.micros());
@@ -67,7 +68,7 @@ async fn unfit_store_gets_no_record() {
     let store = on(&objects, &clock).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("is not atomic");
     assert_eq!(error.kind(), ErrorKind::UnfitStore);
-    // A break admits no holder, so its check has no races.
+    // A break admits no holder, so its store check skips the races.
     let order = leaselock::Break::force();
     let error = store.lock("x").break_lease(order).await.expect_err("has no record");
     assert_eq!(error.kind(), ErrorKind::NotHeld);
@@ -106,8 +107,8 @@ async fn inspect_costs_one_request() {
     drop(guard);
 }
 
-/// The store's clock and the contender's disagree, so that the store-clock rule is off. A new lock
-/// still needs a first token.
+/// When the store's clock and the contender's disagree, the store-clock rule is disabled. But a new
+/// lock still needs a first token.
 #[tokio::test]
 async fn first_token_comes_from_the_store_if_clocks_disagree() {
     let (objects, clock) = (Bucket::in_memory(), clock_like_the_stores());
@@ -154,14 +155,14 @@ async fn listing_returns_the_locks_below_a_prefix() {
     assert_eq!(objects.counts().reads(), before);
 }
 
-/// Deviations of some servers from their protocol.
+/// Ways in which some servers deviate from their protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Quirk {
-    /// Answers a conditional read in full, whatever the condition.
+    /// Returns the full object for a conditional read, ignoring the condition.
     IgnoresIfNoneMatch,
     /// Reports "not modified" as a failed precondition, as `object_store_opendal` 0.60.5 does.
     PollFailsPrecondition,
-    /// Denies every conditional read, as behind a proxy that drops a signed header.
+    /// Denies every conditional read, as happens behind a proxy that drops a signed header.
     DeniesPolls,
     /// Fails every conditional read with a server error.
     FailsPolls,
@@ -453,7 +454,7 @@ fn error_kind<T>(item: leaselock::Result<T>) -> Option<ErrorKind> {
     item.err().map(|error| error.kind())
 }
 
-/// The reader pauses for longer than any request may take.
+/// The consumer pauses for longer than any request timeout.
 #[tokio::test]
 async fn listing_continues_after_a_pause_of_its_reader() {
     let (objects, clock) = (Bucket::in_memory(), ManualClock::new());

@@ -1,23 +1,23 @@
-//! Short ways for tests to tell a busy lock from other errors.
+//! Test helpers for distinguishing a busy lock from other errors.
 
 use leaselock::inspect::LockInfo;
 use leaselock::{ErrorKind, Result};
 
-/// The result of a call that does not wait forever.
+/// Extension methods for the result of a call that doesn't wait forever.
 pub trait BusyResult<G> {
-    /// The guard, or `None` if the lock was busy. Other errors stay errors.
+    /// Returns the guard, or `None` if the lock was busy.
     ///
     /// # Errors
-    /// The call failed for another reason.
+    /// Passes on any other error.
     fn unless_busy(self) -> Result<Option<G>>;
 
-    /// The guard, or `None` if the lock was busy. Any other error fails the test.
+    /// Returns the guard, or `None` if the lock was busy. Panics on any other error.
     fn acquired(self) -> Option<G>;
 
-    /// Whether the lock was busy. Any other error fails the test.
+    /// Returns whether the lock was busy. Panics on any other error.
     fn is_busy(&self) -> bool;
 
-    /// The record of the busy lock. Anything else fails the test.
+    /// Returns the busy lock's record. Panics on any other result.
     fn expect_busy(self) -> LockInfo;
 }
 

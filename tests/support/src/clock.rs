@@ -1,5 +1,8 @@
-//! The three clocks of the tests. A [`VirtualClock`] moves when all tasks wait, a [`ManualClock`] when
-//! the test says so, and a [`HookedClock`] changes the readings of another clock.
+//! Three clocks for tests:
+//!
+//! - [`VirtualClock`] advances whenever all tasks are waiting.
+//! - [`ManualClock`] advances only when the test tells it to.
+//! - [`HookedClock`] alters the readings of another clock.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,58 +17,62 @@ use leaselock::{Store, StoreBuilder, TaskRuntime};
 use object_store::ObjectStore;
 use tokio::time::Instant;
 
-/// How long the host has been running when a test begins.
+/// The host's uptime at the start of a test.
 const UPTIME: Duration = Duration::from_secs(3600);
 
-/// The wall clock when a test begins, in microseconds since 1970. It is in November 2026.
+/// The wall time at the start of a test, in microseconds since 1970. This is in November 2026.
 const START_MICROS: i64 = 1_795_000_000_000_000;
 
-/// A [`Clock`] on tokio's paused time, which jumps to the next timer whenever all tasks wait. Timers
-/// are rounded up to whole milliseconds. Clones share the time.
+/// A [`Clock`] based on tokio's paused time, which jumps to the next timer whenever all tasks are
+/// waiting.
+///
+/// Timers are rounded up to whole milliseconds. Clones share the same time.
 #[derive(Clone, Debug)]
 pub struct VirtualClock {
     start: Instant,
     wall_at_start: WallTime,
-    /// How many of tokio's seconds make one of ours.
+    /// The number of tokio seconds per second of this clock.
     scale: u32,
 }
 
 #[allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
 impl VirtualClock {
-    /// A clock in the year 2026, on a host that started an hour ago.
+    /// Creates a clock that starts in 2026, on a host that booted an hour ago.
     ///
     /// # Panics
-    /// Outside a test with `#[tokio::test(start_paused = true)]`.
+    /// Panics unless the test uses `#[tokio::test(start_paused = true)]`.
     #[allow(clippy::new_without_default, reason = "it depends on the runtime")]
     pub fn new() -> Self {
         Self::starting_at(WallTime::from_micros(START_MICROS))
     }
 
-    /// Like [`new`](Self::new), with a wall clock that shows `wall` now.
+    /// Like [`new`](Self::new), but the wall clock starts at `wall`.
     pub fn starting_at(wall: WallTime) -> Self {
         let start = Instant::now();
-        // Otherwise the test would wait in real time, perhaps for a year.
+        // If time weren't paused, the test would wait in real time, perhaps for a year.
         assert!(start.elapsed().is_zero(), "this test needs #[tokio::test(start_paused = true)]");
         Self { start, wall_at_start: wall, scale: 1 }
     }
 
-    /// Like [`new`](Self::new), with timers that are exact to the microsecond. It runs a thousand
-    /// times slower than tokio's clock, so the test must not use tokio's timers itself.
+    /// Like [`new`](Self::new), but timers are accurate to the microsecond.
+    ///
+    /// This clock runs a thousand times slower than tokio's, so the test must not use tokio's
+    /// timers directly.
     pub fn precise() -> Self {
         Self { scale: 1000, ..Self::new() }
     }
 
-    /// The time since the clock was made.
+    /// Returns the time since the clock was created.
     pub fn elapsed(&self) -> Duration {
         self.start.elapsed() / self.scale
     }
 
-    /// Lets `time` pass. All tasks of this thread run when they are due.
+    /// Sleeps for `time`. Meanwhile, all tasks on this thread run as they become due.
     pub async fn pass(&self, time: Duration) {
         self.pass_until(self.elapsed() + time).await;
     }
 
-    /// Lets time pass until the clock is this old.
+    /// Sleeps until `elapsed` has passed since the clock was created.
     pub async fn pass_until(&self, elapsed: Duration) {
         self.sleep_until(BootTime::new(UPTIME + elapsed)).await;
     }
@@ -75,10 +82,10 @@ impl VirtualClock {
         tokio::time::timeout(limit * self.scale, work).await.ok()
     }
 
-    /// Awaits `work`.
+    /// Awaits `work` with a timeout.
     ///
     /// # Panics
-    /// When that takes longer than `limit`.
+    /// Panics if `work` takes longer than `limit`.
     #[track_caller]
     pub fn within<T>(
         &self,
@@ -86,7 +93,8 @@ impl VirtualClock {
         work: impl Future<Output = T>,
     ) -> impl Future<Output = T> {
         let caller = std::panic::Location::caller();
-        // Each layer of futures would otherwise hold a copy of large work, and overflow the stack.
+        // Without the box, each layer of futures would hold its own copy of `work`, and a large one
+        // would overflow the stack.
         let work = Box::pin(work);
         async move {
             let output = self.timeout(limit, work).await;
@@ -94,7 +102,7 @@ impl VirtualClock {
         }
     }
 
-    /// Awaits `work`, and also returns how long that took.
+    /// Awaits `work`, and returns its output and how long it took.
     pub async fn timed<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
         let began = self.elapsed();
         let output = work.await;
@@ -115,13 +123,13 @@ impl Clock for VirtualClock {
         let since_start = until.since_origin().saturating_sub(UPTIME).saturating_mul(self.scale);
         match self.start.checked_add(since_start) {
             Some(deadline) => Box::pin(tokio::time::sleep_until(deadline)),
-            // The library sleeps "for ever" until a time that no `Instant` can hold.
+            // To sleep forever, the library passes a deadline that doesn't fit in an `Instant`.
             None => Box::pin(std::future::pending()),
         }
     }
 }
 
-/// A [`Clock`] that stops until a test moves it. Clones share the time.
+/// A [`Clock`] that stands still until the test advances it. Clones share the same time.
 #[derive(Clone, Debug, Default)]
 pub struct ManualClock(Arc<Mutex<State>>);
 
@@ -135,7 +143,7 @@ struct State {
 }
 
 impl ManualClock {
-    /// A clock in the year 2026, on a host that started an hour ago.
+    /// Creates a clock that starts in 2026, on a host that booted an hour ago.
     pub fn new() -> Self {
         let clock = Self::default();
         clock.state().boot = UPTIME;
@@ -143,20 +151,21 @@ impl ManualClock {
         clock
     }
 
-    /// A builder of a process with this clock, on objects that are no part of a
+    /// Returns a builder for a process that uses this clock, for `objects` that aren't part of a
     /// [`World`](crate::world::World).
     pub fn process(&self, objects: Arc<dyn ObjectStore>) -> StoreBuilder {
-        // Equal seeds would give equal ids, so these stay clear of the small ones of a world.
+        // Equal seeds would produce equal ids, so start well above the small seeds that a `World`
+        // uses.
         static NEXT_SEED: AtomicU64 = AtomicU64::new(1 << 32);
         process_builder(self, objects, NEXT_SEED.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Moves both clocks forward and wakes the sleepers that are due.
+    /// Advances both the boot and wall clocks, and wakes any sleepers that are due.
     pub fn advance(&self, by: Duration) {
         self.advance_and_wake(by);
     }
 
-    /// Like [`advance`](Self::advance). Returns whether a sleeper was due.
+    /// Like [`advance`](Self::advance), but returns whether any sleeper was due.
     fn advance_and_wake(&self, by: Duration) -> bool {
         self.move_wall(i64::try_from(by.as_micros()).unwrap_or(i64::MAX));
         self.state().boot += by;
@@ -168,21 +177,21 @@ impl ManualClock {
         self.state().wall += micros;
     }
 
-    /// Lets `time` pass in small steps. All tasks of this thread run when they are due.
+    /// Advances by `time` in small steps. All tasks on this thread run as they become due.
     pub async fn pass(&self, time: Duration) {
         run_ready_tasks().await;
         let mut left = time;
         while !left.is_zero() {
             let step = left.min(Duration::from_millis(250));
             left -= step;
-            // No task is ready unless a sleeper was woken.
+            // Tasks can only have become ready if a sleeper was woken.
             if self.advance_and_wake(step) {
                 run_ready_tasks().await;
             }
         }
     }
 
-    /// Lets time pass until `work` is done, in steps of 0.1 s. Every sleep ends up to one step late.
+    /// Advances in steps of 0.1 s until `work` completes. Each sleep may end up to one step late.
     pub async fn passing<T>(&self, work: impl Future<Output = T>) -> T {
         let step = Duration::from_millis(100);
         let mut work = std::pin::pin!(work);
@@ -201,7 +210,7 @@ impl ManualClock {
         }
     }
 
-    /// The number of tasks that sleep.
+    /// Returns the number of sleeping tasks.
     fn sleepers(&self) -> usize {
         self.state().sleepers.len()
     }
@@ -266,8 +275,10 @@ impl Drop for Sleep {
     }
 }
 
-/// A [`Clock`] that passes each reading of another clock through a hook, which may falsify it or
-/// cause a fault at that moment. Each sleep begins with a reading too.
+/// A [`Clock`] that passes each reading of another clock through a hook.
+///
+/// The hook can falsify the reading, or inject a fault at that moment. Starting a sleep also takes
+/// a reading.
 #[derive(Clone)]
 pub struct HookedClock {
     inner: Arc<dyn Clock>,
@@ -275,7 +286,7 @@ pub struct HookedClock {
 }
 
 impl HookedClock {
-    /// A clock that shows what `hook` makes of each reading of `inner`.
+    /// Creates a clock that applies `hook` to each reading of `inner`.
     pub fn new(
         inner: &(impl Clock + Clone),
         hook: impl Fn(ClockReading) -> ClockReading + Send + Sync + 'static,
@@ -283,7 +294,8 @@ impl HookedClock {
         Self { inner: Arc::new(inner.clone()), hook: Arc::new(hook) }
     }
 
-    /// A clock whose wall time is this many `seconds` ahead of `inner`, or behind if that is negative.
+    /// Creates a clock whose wall time is `seconds` ahead of `inner`, or behind if `seconds` is
+    /// negative.
     pub fn skewed(inner: &(impl Clock + Clone), seconds: i64) -> Self {
         Self::new(inner, move |reading| ClockReading {
             wall: WallTime::from_micros(reading.wall.micros() + seconds * 1_000_000),
@@ -310,10 +322,10 @@ impl fmt::Debug for HookedClock {
     }
 }
 
-/// A store builder for one simulated process, which runs on the test's own runtime.
+/// Returns a store builder for one simulated process, which runs on the test's own runtime.
 ///
-/// The `seed` gives it the same jitter in each run. Otherwise a bound on times or requests could fail
-/// once in a thousand runs, and never again.
+/// `seed` makes the jitter the same on every run. Otherwise a bound on time or requests could fail
+/// once in a thousand runs, and be impossible to reproduce.
 pub(crate) fn process_builder(
     clock: &(impl Clock + Clone),
     objects: Arc<dyn ObjectStore>,
@@ -326,7 +338,7 @@ pub(crate) fn process_builder(
         .clock(Arc::new(clock.clone()))
 }
 
-/// Lets all ready tasks of this thread run.
+/// Yields so that all ready tasks on this thread can run.
 pub async fn run_ready_tasks() {
     for _ in 0..150 {
         tokio::task::yield_now().await;
@@ -336,7 +348,7 @@ pub async fn run_ready_tasks() {
 /// Waits in real time until `condition` holds.
 ///
 /// # Panics
-/// When the condition does not hold within 30 s.
+/// Panics if the condition doesn't hold within 30 s.
 #[allow(clippy::disallowed_methods, reason = "waits in real time for other threads")]
 pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..6000 {
@@ -348,10 +360,10 @@ pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     panic!("not within 30 s: {what}");
 }
 
-/// Like [`eventually`], for a condition that is awaited.
+/// Like [`eventually`], but for an async condition.
 ///
 /// # Panics
-/// When the condition does not hold within 60 s.
+/// Panics if the condition doesn't hold within 60 s.
 #[allow(clippy::disallowed_methods, reason = "waits in real time for other threads")]
 pub async fn eventually_async(what: &str, condition: impl AsyncFn() -> bool) {
     let wait = async {

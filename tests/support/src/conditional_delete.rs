@@ -1,5 +1,7 @@
-//! Lets the library prune a [`Bucket`]. This needs the library's internals, which the bucket's own
-//! files must not use.
+//! Implements conditional deletes for [`Bucket`], so that the library can prune it.
+//!
+//! This lives outside the `bucket` module because it needs the library's internals, which that
+//! module must not use.
 
 use async_trait::async_trait;
 use leaselock::internals::ConditionalDelete;

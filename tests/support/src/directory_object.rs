@@ -1,4 +1,4 @@
-//! Access to single objects of a directory store, without leaselock's own API for locks.
+//! Direct access to individual objects in a directory store, bypassing leaselock's lock API.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use leaselock_directory::DirectoryStore;
 use object_store::ObjectStoreExt;
 use object_store::path::Path as Key;
 
-/// The object at one key. It may not exist.
+/// A handle to the object at one key. The object doesn't have to exist.
 #[derive(Debug)]
 pub struct DirectoryObject {
     store: DirectoryStore,
@@ -15,18 +15,18 @@ pub struct DirectoryObject {
 }
 
 impl DirectoryObject {
-    /// The object at `key` in the store `root`.
+    /// Returns a handle to the object at `key` in the store at `root`.
     ///
     /// # Panics
-    /// When `root` cannot be opened.
+    /// Panics if `root` can't be opened.
     pub fn at(root: &Path, key: &str) -> Self {
         Self { store: DirectoryStore::open(root).expect("is a store"), key: Key::from(key) }
     }
 
-    /// The object's content.
+    /// Returns the object's contents.
     ///
     /// # Panics
-    /// When there is no object, or when it is not UTF-8.
+    /// Panics if the object doesn't exist or isn't UTF-8.
     pub fn text(&self) -> String {
         let body = async { self.store.get(&self.key).await?.bytes().await };
         let body = block_on(body).unwrap_or_else(|error| panic!("{error}"));
@@ -41,7 +41,7 @@ impl DirectoryObject {
     /// Creates or replaces the object.
     ///
     /// # Panics
-    /// When the directory cannot be written.
+    /// Panics if the directory isn't writable.
     pub fn write(&self, text: impl Into<String>) {
         block_on(self.store.put(&self.key, text.into().into())).expect("is written");
     }
@@ -49,7 +49,7 @@ impl DirectoryObject {
     /// Deletes the object.
     ///
     /// # Panics
-    /// When there is no object.
+    /// Panics if the object doesn't exist.
     pub fn remove(&self) {
         block_on(self.store.delete(&self.key)).expect("is deleted");
     }

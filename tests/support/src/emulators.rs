@@ -1,9 +1,11 @@
 //! The stores to test against, and their URLs.
 //!
-//! An environment variable holds the complete URL of each store outside the test process, with its options.
-//! `localstack/up.sh` starts these stores, and `localstack/env.sh` prints the variables.
+//! Each store outside the test process has an environment variable that holds its complete URL,
+//! including options. `localstack/up.sh` starts these stores, and `localstack/env.sh` prints the
+//! variables.
 //!
-//! A test that uses such a store has `#[ignore = "needs an emulator"]`, and fails if it is run without it.
+//! Tests that use such a store are marked `#[ignore = "needs an emulator"]`, and fail if they're
+//! run without it.
 
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -20,24 +22,24 @@ pub enum Backend {
     Memory,
     /// `file://` in a new directory.
     File,
-    /// An emulator of Amazon S3.
+    /// An Amazon S3 emulator.
     Ministack,
     /// MinIO, a real S3 store.
     Minio,
-    /// Microsoft's emulator of Azure Blob Storage.
+    /// Microsoft's Azure Blob Storage emulator.
     Azurite,
-    /// An emulator of Google Cloud Storage (fake-gcs-server).
+    /// A Google Cloud Storage emulator (fake-gcs-server).
     Gcs,
-    /// The bucket of `./test bucket`. It may be in a real cloud, so no other test uses it.
+    /// The bucket given to `./test bucket`. It may be in a real cloud, so no other test uses it.
     Bucket,
 }
 
 impl Backend {
-    /// The stores that need no account in a cloud.
+    /// All stores that don't need a cloud account.
     pub const ALL: [Self; 6] =
         [Self::Memory, Self::File, Self::Ministack, Self::Minio, Self::Azurite, Self::Gcs];
 
-    /// The name in lower case.
+    /// Returns the backend's name in lower case.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -50,7 +52,8 @@ impl Backend {
         }
     }
 
-    /// The environment variable that holds the store's URL. `None` for a store inside the process.
+    /// Returns the environment variable that holds the store's URL, or `None` for an in-process
+    /// store.
     pub fn variable(&self) -> Option<&'static str> {
         match self {
             Self::Memory | Self::File => None,
@@ -62,7 +65,7 @@ impl Backend {
         }
     }
 
-    /// The cloud that this store stands in for.
+    /// Returns the cloud that this store stands in for.
     pub fn cloud(&self) -> Option<Cloud> {
         match self {
             Self::Ministack | Self::Minio => Some(Cloud::S3),
@@ -77,8 +80,10 @@ impl Backend {
         self.variable().is_some()
     }
 
-    /// The store's URL from the environment. `None` when the variable is not set or empty, and for
-    /// [`Backend::File`], which only has URLs of new directories.
+    /// Returns the store's URL from the environment.
+    ///
+    /// Returns `None` if the variable is unset or empty, and for [`Backend::File`], which has no
+    /// fixed URL because each test gets a new directory.
     pub fn url(&self) -> Option<String> {
         match self.variable() {
             None if *self == Self::Memory => Some("memory:///".into()),
@@ -87,10 +92,11 @@ impl Backend {
         }
     }
 
-    /// A URL for one test: a new prefix in the bucket, a new directory, or an empty memory.
+    /// Returns a URL for one test: a new prefix in the bucket, a new directory, or an empty
+    /// in-memory store.
     ///
     /// # Panics
-    /// When the store's variable is not set, or when no temporary directory can be made.
+    /// Panics if the store's variable isn't set, or if a temporary directory can't be created.
     #[track_caller]
     pub fn fresh_url(&self) -> TestUrl {
         let mut dir = None;
@@ -130,8 +136,10 @@ impl fmt::Display for Backend {
     }
 }
 
-/// A store URL for one test. Dropping it deletes its temporary directory, if it has one. Objects that a test
-/// leaves in a bucket stay there.
+/// A store URL for one test.
+///
+/// Dropping it deletes its temporary directory, if it has one. Objects left in a bucket aren't
+/// deleted.
 #[derive(Debug)]
 pub struct TestUrl {
     url: String,
@@ -141,23 +149,23 @@ pub struct TestUrl {
 }
 
 impl TestUrl {
-    /// The URL.
+    /// Returns the URL as a string.
     pub fn as_str(&self) -> &str {
         &self.url
     }
 
-    /// The store that the URL points to.
+    /// Returns the store that the URL points to.
     pub fn backend(&self) -> Backend {
         self.backend
     }
 
-    /// The directory behind a `file://` URL.
+    /// Returns the directory behind a `file://` URL.
     pub fn dir(&self) -> Option<&std::path::Path> {
         self.dir.as_ref().map(TempDir::path)
     }
 
-    /// Puts an emulator behind a proxy with the profile of its cloud, which runs until the result is
-    /// dropped. Other stores stay as they are.
+    /// Puts an emulator behind a proxy that imitates the emulator's cloud. The proxy runs until the
+    /// returned value is dropped. Has no effect on other stores.
     #[must_use]
     pub fn like_its_cloud(self) -> Self {
         let Some(cloud) = self.backend.cloud() else { return self };
@@ -166,15 +174,16 @@ impl TestUrl {
         Self { url, proxy: Some(proxy), ..self }
     }
 
-    /// The proxy of [`like_its_cloud`](Self::like_its_cloud).
+    /// Returns the proxy that [`like_its_cloud`](Self::like_its_cloud) started, if any.
     pub fn cloud_proxy(&self) -> Option<&FaultProxy> {
         self.proxy.as_ref()
     }
 
-    /// A new proxy in front of this store, and this URL through the proxy.
+    /// Starts a new proxy in front of this store. Returns the proxy, and this URL rewritten to use
+    /// it.
     ///
     /// # Panics
-    /// When this store is not on a loopback address.
+    /// Panics if the store isn't on a loopback address.
     #[track_caller]
     pub fn proxied(&self) -> (FaultProxy, String) {
         FaultProxy::in_front_of(&self.url)
@@ -199,14 +208,14 @@ impl From<&TestUrl> for String {
     }
 }
 
-/// Sixteen random hexadecimal digits.
+/// Returns sixteen random hex digits.
 pub fn random_hex() -> String {
     let mut hasher = RandomState::new().build_hasher();
     hasher.write_u32(std::process::id());
     format!("{:016x}", hasher.finish())
 }
 
-/// The URL with one more segment at the end of its path.
+/// Appends `prefix` to the URL's path as a new segment.
 fn with_prefix(url: &str, prefix: &str) -> String {
     let (base, query) = match url.find('?') {
         Some(at) => url.split_at(at),
@@ -226,7 +235,7 @@ mod tests {
         assert_eq!(with_prefix("gs://locks/base/?a=b", "t"), "gs://locks/base/t?a=b");
     }
 
-    /// No suite that runs this test names a bucket.
+    /// Relies on the bucket's variable being unset in every suite that runs this test.
     #[test]
     #[should_panic(expected = "this test needs bucket, but LEASELOCK_TEST_BUCKET is not set")]
     fn missing_store_fails_the_test() {

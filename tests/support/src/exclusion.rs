@@ -1,18 +1,18 @@
-//! Checks that a critical section has one holder at a time, and that fencing tokens rise.
+//! Checks that a critical section has one holder at a time, and that fencing tokens increase.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The observations of an [`ExclusionChecker`].
+/// What an [`ExclusionChecker`] has observed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The number of times that a holder entered.
     pub entries: u64,
     /// The largest number of holders that were inside at once.
     pub most_inside: usize,
-    /// The highest token. `None` before the first holder.
+    /// The highest token so far, or `None` before the first holder.
     pub last_token: Option<u64>,
-    /// The violations in the order in which they happened.
+    /// The violations, in the order that they happened.
     pub violations: Vec<String>,
 }
 
@@ -50,22 +50,22 @@ impl Default for ExclusionChecker {
 }
 
 impl ExclusionChecker {
-    /// A checker that records violations and panics at the first one.
+    /// Creates a checker that records violations and panics on the first one.
     pub fn new() -> Self {
         Self { state: Arc::default(), panics: true }
     }
 
-    /// A checker that only records violations, for [`ExclusionChecker::summary`] and
-    /// [`ExclusionChecker::assert_clean`].
+    /// Creates a checker that records violations without panicking. Check for them with
+    /// [`ExclusionChecker::summary`] or [`ExclusionChecker::assert_clean`].
     pub fn recording() -> Self {
         Self { state: Arc::default(), panics: false }
     }
 
-    /// Enters with this fencing token, until the returned value is dropped.
+    /// Enters the section with the given fencing token. Drop the returned value to leave.
     ///
     /// # Panics
-    /// When another holder is inside, or when the token does not exceed every earlier one. A checker made by
-    /// [`recording`](Self::recording) never panics here.
+    /// Panics if another holder is inside, or if the token isn't greater than every earlier one. A
+    /// checker created by [`recording`](Self::recording) never panics here.
     #[track_caller]
     pub fn enter(&self, token: u64) -> Inside {
         let mut state = self.lock();
@@ -89,20 +89,20 @@ impl ExclusionChecker {
         inside
     }
 
-    /// The number of holders that are inside now.
+    /// Returns the number of holders currently inside.
     pub fn inside(&self) -> usize {
         self.lock().inside.len()
     }
 
-    /// The observations so far.
+    /// Returns the observations so far.
     pub fn summary(&self) -> Summary {
         self.lock().summary.clone()
     }
 
-    /// The observations so far, of a section without violations.
+    /// Asserts that there were no violations, and returns the observations so far.
     ///
     /// # Panics
-    /// When there was a violation.
+    /// Panics if there was a violation.
     #[track_caller]
     pub fn assert_clean(&self) -> Summary {
         let summary = self.summary();
@@ -124,7 +124,7 @@ pub struct Inside {
 }
 
 impl Inside {
-    /// The token with which the holder entered.
+    /// Returns the token that the holder entered with.
     pub fn token(&self) -> u64 {
         self.token
     }

@@ -1,22 +1,23 @@
-//! Reads from a crate's sources which of its files import which, for the tests of its layers.
+//! Builds a crate's import graph from its sources, for the tests that check its layering.
 //!
-//! This only looks at text. It follows paths that begin with `crate::`, `super::`, `self::` or the
-//! name of a child module, which is how all files of this repository import.
+//! This is a purely textual scan. It follows paths that start with `crate::`, `super::`, `self::`
+//! or the name of a child module, which covers how all files in this repository import.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// For each module of a crate, the other modules that it imports. A module is named by a path such
-/// as `config/keys`, and the crate's root by the empty path.
+/// Maps each module of a crate to the other modules that it imports.
+///
+/// Modules are named by paths such as `config/keys`. The crate root is the empty path.
 #[derive(Debug)]
 pub struct Imports(BTreeMap<String, BTreeSet<String>>);
 
 impl Imports {
-    /// Reads the crate whose sources are in the folder `src`.
+    /// Scans the crate whose sources are in the directory `src`.
     ///
     /// # Panics
-    /// When a file cannot be read, or no imports are found at all.
+    /// Panics if a file can't be read, or if no imports are found at all.
     pub fn read(src: &Path) -> Self {
         let sources = sources(src);
         let mut imports = BTreeMap::new();
@@ -30,12 +31,14 @@ impl Imports {
         Self(imports)
     }
 
-    /// The imports that go against the order of `layers`, which names the folders and files of the
-    /// crate's root from the top. Each may import only itself and those after it. A path such as
-    /// `locks/state` makes a layer of a folder further down.
+    /// Returns the imports that violate the order of `layers`.
+    ///
+    /// `layers` lists the directories and files in the crate root, top layer first. Each layer may
+    /// import only from itself and the layers after it. A path such as `locks/state` makes a nested
+    /// directory a layer of its own.
     ///
     /// # Panics
-    /// When a folder or file is missing from `layers`.
+    /// Panics if a directory or file is missing from `layers`.
     pub fn upward(&self, layers: &[&str]) -> Vec<String> {
         let depth = |module: &str| {
             let mut folder = module;
@@ -58,7 +61,7 @@ impl Imports {
         upward
     }
 
-    /// The modules that import themselves, by way of others.
+    /// Returns the modules that are part of an import cycle.
     pub fn in_circles(&self) -> Vec<&str> {
         let modules = self.0.keys().map(String::as_str);
         modules.filter(|module| self.reachable_from(module).contains(module)).collect()
@@ -76,7 +79,7 @@ impl Imports {
     }
 }
 
-/// The code of each module, without comments and unit tests.
+/// Each module's code, with comments and unit tests removed.
 type Sources = BTreeMap<String, String>;
 
 fn sources(src: &Path) -> Sources {
@@ -115,7 +118,8 @@ fn is_path_character(character: char) -> bool {
     character.is_alphanumeric() || "_:".contains(character)
 }
 
-/// The paths that `text` begins with: `a::b` gives `a/b`, and `a::{b, c}` gives `a/b` and `a/c`.
+/// Parses the paths at the start of `text`: `a::b` gives `a/b`, and `a::{b, c}` gives `a/b` and
+/// `a/c`.
 fn leading_paths(text: &str) -> Vec<String> {
     let end = text.find(|character| !is_path_character(character)).unwrap_or(text.len());
     let (path, rest) = text.split_at(end);
@@ -127,8 +131,8 @@ fn leading_paths(text: &str) -> Vec<String> {
     members.map(|member| format!("{path}{member}")).collect()
 }
 
-/// The paths that the code of `module` names. A declaration `mod child;` names none, but a use of
-/// `child::Item` does.
+/// Returns the paths that `module`'s code refers to. Declaring `mod child;` doesn't count, but
+/// using `child::Item` does.
 fn paths_named_in(module: &str, code: &str) -> Vec<String> {
     let parent = module.rsplit_once('/').map_or("", |(parent, _)| parent);
     let mut paths: Vec<_> = code.split("crate::").skip(1).flat_map(leading_paths).collect();
@@ -145,11 +149,11 @@ fn paths_named_in(module: &str, code: &str) -> Vec<String> {
             paths.push(format!("{module}/{child}"));
         }
     }
-    // The children of the crate's root have no prefix.
+    // Children of the crate root have an empty prefix, so strip their leading slash.
     paths.iter().map(|path| path.trim_start_matches('/').to_owned()).collect()
 }
 
-/// The module in which an item is found: `config/keys/Key` is in `config/keys`.
+/// Returns the module that contains `item`. For example, `config/keys/Key` is in `config/keys`.
 fn defining_module(sources: &Sources, item: &str) -> String {
     let mut path = item;
     while !sources.contains_key(path) {

@@ -1,5 +1,5 @@
-//! Helpers that the tests of leaselock share: stores to test against, a bucket and a proxy that fail on
-//! command, a [`world`] in virtual time, and a checker of mutual exclusion.
+//! Shared helpers for leaselock's tests: stores to test against, a bucket and a proxy with fault
+//! injection, a [`world`] in virtual time, and a mutual exclusion checker.
 
 pub mod bucket;
 pub mod busy;

@@ -1,13 +1,13 @@
-//! Finds out whether a lease was lost, and why.
+//! Helpers for checking whether a lease was lost, and why.
 
 use std::fmt::Debug;
 
 use leaselock::{ErrorKind, LeasePhase, LockGuard, LossReason, Result};
 
-/// The reason of the loss for which a call, such as a release, has failed.
+/// Returns the loss reason from a call, such as a release, that failed because the lease was lost.
 ///
 /// # Panics
-/// The call has succeeded, or has failed for another reason.
+/// Panics if the call succeeded, or failed for another reason.
 #[track_caller]
 pub fn loss_of(result: Result<impl Debug>) -> LossReason {
     let error = result.expect_err("the lease was lost");
@@ -15,7 +15,7 @@ pub fn loss_of(result: Result<impl Debug>) -> LossReason {
     error.loss_reason().expect("a loss has a reason").clone()
 }
 
-/// Waits while the lease is overdue, and returns whether it is held then.
+/// Waits until the lease is no longer overdue, and returns whether it's held.
 pub async fn is_held_after_pause(guard: &LockGuard) -> bool {
     let mut watch = guard.watch();
     while watch.status().phase == LeasePhase::Overdue {

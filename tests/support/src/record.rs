@@ -1,4 +1,4 @@
-//! Reads records and tickets of a store in memory, without the library's client.
+//! Reads records and tickets directly from an in-memory store, bypassing the library's client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,21 +10,21 @@ use proto::record::{Record, Ticket};
 
 use crate::bucket::Bucket;
 
-/// The record at `key`. `None` when there is no object.
+/// Returns the record at `key`, or `None` if the object doesn't exist.
 ///
 /// # Panics
-/// When the object is not a record.
+/// Panics if the object isn't a record.
 pub fn record_in(raw: &InMemory, key: &str) -> Option<Record> {
-    // A store in memory responds at once.
+    // An in-memory store responds immediately.
     let object = raw.get(&key.into()).now_or_never().expect("at once").ok()?;
     let bytes = object.bytes().now_or_never().expect("at once").expect("is readable");
     Some(Record::decode(&bytes).expect("is a record"))
 }
 
-/// The tickets of all locks, in the order of their places.
+/// Returns the tickets of all locks, sorted by their place in the queue.
 ///
 /// # Panics
-/// When an object in a queue is not a ticket.
+/// Panics if an object in a queue isn't a ticket.
 pub fn tickets_in(raw: &InMemory) -> Vec<Ticket> {
     let listing = raw.list(Some(&".leaselock/queue".into())).try_collect::<Vec<_>>();
     let objects = listing.now_or_never().expect("at once").expect("lists");
@@ -37,7 +37,7 @@ pub fn tickets_in(raw: &InMemory) -> Vec<Ticket> {
     tickets
 }
 
-/// Counts the later writes of the object at `key` that are sent on this `connection`.
+/// Returns a counter of the writes to `key` that are sent on `connection` from now on.
 pub fn count_writes(connection: &Bucket, key: &'static str) -> Arc<AtomicU64> {
     let writes = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&writes);

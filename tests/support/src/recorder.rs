@@ -1,7 +1,7 @@
-//! A web proxy that forwards nothing. It notes the URL of each request, and answers with 403.
+//! A web proxy that records each request's URL and responds with 403, without forwarding anything.
 //!
-//! It also ends the TLS of `https://` requests. So a test can see which object a client asks of Amazon or Azure,
-//! although no packet leaves the host.
+//! It also terminates TLS for `https://` requests. A test can therefore see which object a client
+//! requests from Amazon or Azure, without any packet leaving the host.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 
 type Urls = Arc<Mutex<Vec<String>>>;
 
-/// The proxy, on a free loopback port. It ends with the runtime that started it.
+/// The proxy, listening on a free loopback port. It stops with the runtime that started it.
 #[derive(Debug)]
 pub struct RecordingProxy {
     address: SocketAddr,
@@ -27,7 +27,7 @@ impl RecordingProxy {
     /// Starts the proxy.
     ///
     /// # Panics
-    /// When no port is free, or `openssl` cannot make a certificate.
+    /// Panics if no port is free, or if `openssl` can't create a certificate.
     pub async fn start() -> Self {
         let tls = acceptor();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
@@ -43,7 +43,7 @@ impl RecordingProxy {
         Self { address, urls }
     }
 
-    /// The options of a store that send all its requests here.
+    /// Returns the store options that route all of a store's requests through this proxy.
     pub fn options(&self) -> [(&'static str, String); 3] {
         [
             ("proxy_url", format!("http://{}", self.address)),
@@ -52,7 +52,7 @@ impl RecordingProxy {
         ]
     }
 
-    /// The URLs of the requests since the last call, as they were sent.
+    /// Returns the URLs requested since the last call, exactly as they were sent.
     pub fn take_urls(&self) -> Vec<String> {
         std::mem::take(&mut *self.urls.lock().expect("is not poisoned"))
     }
@@ -62,7 +62,7 @@ async fn serve(mut client: TcpStream, tls: TlsAcceptor, urls: Urls) -> io::Resul
     client.set_nodelay(true)?;
     let (method, target) = request_line(&mut client).await?;
     if method != "CONNECT" {
-        // A plain request to a proxy has the whole URL as its target.
+        // A plain HTTP request to a proxy has the full URL as its target.
         return refuse(client, target, &urls).await;
     }
 
@@ -73,7 +73,7 @@ async fn serve(mut client: TcpStream, tls: TlsAcceptor, urls: Urls) -> io::Resul
     refuse(client, format!("https://{host}{path}"), &urls).await
 }
 
-/// Reads the head of a request, and returns its method and its target.
+/// Reads a request head, and returns the method and target.
 async fn request_line(client: &mut (impl AsyncRead + Unpin)) -> io::Result<(String, String)> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -90,7 +90,7 @@ async fn refuse(mut client: impl AsyncWrite + Unpin, url: String, urls: &Urls) -
     client.shutdown().await
 }
 
-/// Ends TLS with a new, self-signed certificate.
+/// Returns a TLS acceptor with a new self-signed certificate.
 fn acceptor() -> TlsAcceptor {
     let arguments = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=proxy \
                      -keyout key.pem -out certificate.pem";

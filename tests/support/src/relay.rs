@@ -1,5 +1,5 @@
-//! A relay of TCP connections that can forget them, like a NAT or a balancer. It can also end TLS,
-//! and be slow.
+//! A TCP relay that can silently forget its connections, like a NAT or a load balancer. It can also
+//! terminate TLS and simulate a slow link.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -14,10 +14,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-/// A relay on a free loopback port. It ends with the runtime that started it.
+/// A relay listening on a free loopback port. It stops with the runtime that started it.
 #[derive(Clone, Debug)]
 pub struct Relay {
-    /// The address on which it listens.
+    /// The address that the relay listens on.
     pub address: SocketAddr,
     forgotten: watch::Sender<()>,
     tls: Arc<Mutex<Option<Arc<rustls::ServerConfig>>>>,
@@ -61,14 +61,15 @@ impl Relay {
         relay
     }
 
-    /// Stops forwarding on all current connections, and leaves them open. Returns their number.
+    /// Stops forwarding on all current connections, but leaves them open. Returns how many there
+    /// were.
     pub fn forget(&self) -> usize {
         let connections = self.forgotten.receiver_count();
         self.forgotten.send_replace(());
         connections
     }
 
-    /// New connections speak TLS, with the certificate and the key in these PEM files.
+    /// Makes new connections use TLS, with the certificate and key from these PEM files.
     pub fn present(&self, certificate: &Path, key: &Path) {
         crate::test_store::install_crypto_provider();
         let chain = vec![CertificateDer::from_pem_file(certificate).expect("is a certificate")];
@@ -77,17 +78,17 @@ impl Relay {
         *self.tls.lock().expect("is not poisoned") = Some(Arc::new(tls.expect("they match")));
     }
 
-    /// Lets each later handshake of TLS take this much longer.
+    /// Adds `delay` to every later TLS handshake.
     pub fn delay_handshakes(&self, delay: Duration) {
         self.link().handshake_delay = delay;
     }
 
-    /// Limits each direction of each connection.
+    /// Limits the bandwidth of each connection, separately in each direction.
     pub fn limit_rate(&self, bytes_per_second: u32) {
         self.link().time_per_byte = Duration::from_secs(1) / bytes_per_second;
     }
 
-    /// The bytes that it has forwarded, in both directions.
+    /// Returns the total bytes forwarded, in both directions.
     pub fn traffic(&self) -> usize {
         self.link().traffic
     }

@@ -1,4 +1,4 @@
-//! A part of one store, for the locks of one test.
+//! Gives each test its own part of a store to keep its locks in.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::clock::ManualClock;
 use crate::emulators::{Backend, TestUrl};
 use crate::timing::{EXPIRING_TTL, FAST_RENEWAL, SHORT_TTL, STALL};
 
-/// A new prefix on a backend. Every [`open`](Self::open) acts like another process.
+/// A fresh prefix on a backend. Each handle from [`open`](Self::open) acts like a separate process.
 #[derive(Debug)]
 pub struct TestStore {
     backend: Backend,
@@ -26,40 +26,44 @@ pub struct TestStore {
 }
 
 impl TestStore {
-    /// A new prefix on this backend.
+    /// Creates a fresh prefix on `backend`.
     ///
     /// # Panics
-    /// When its emulator does not run.
+    /// Panics if the backend's emulator isn't running.
     #[track_caller]
     pub fn on(backend: Backend) -> Self {
         let url = if backend == Backend::Memory { None } else { Some(backend.fresh_url()) };
         Self { backend, url, memory: Arc::new(InMemory::new()) }
     }
 
-    /// Gives an emulator the profile of its cloud: see [`TestUrl::like_its_cloud`].
+    /// Makes an emulator imitate its cloud. See [`TestUrl::like_its_cloud`].
     #[must_use]
     pub fn like_its_cloud(self) -> Self {
         Self { url: self.url.map(TestUrl::like_its_cloud), ..self }
     }
 
-    /// The backend of the prefix.
+    /// Returns the backend that the prefix is on.
     pub fn backend(&self) -> Backend {
         self.backend
     }
 
-    /// The URL. A store in memory has none.
+    /// Returns the URL, or `None` for an in-memory store.
     pub fn url(&self) -> Option<&TestUrl> {
         self.url.as_ref()
     }
 
-    /// [`EXPIRING_TTL`], or more for a server. That TTL leaves a request a third of a second, which
-    /// is too little for a real bucket, and for an emulator on a busy host.
+    /// Returns [`EXPIRING_TTL`], or a longer TTL if the store is a server.
+    ///
+    /// `EXPIRING_TTL` gives each request only a third of a second, which isn't enough for a real
+    /// bucket, or for an emulator on a busy host.
     pub fn expiring_ttl(&self) -> Duration {
         if self.is_server() { SHORT_TTL } else { EXPIRING_TTL }
     }
 
-    /// [`FAST_RENEWAL`], or more for a server. Whoever breaks a lease has to read and write between
-    /// two renewals, although requests may be slow, and the store may limit the rate of writes.
+    /// Returns [`FAST_RENEWAL`], or a longer interval if the store is a server.
+    ///
+    /// Breaking a lease takes a read and a write between two renewals. Both must fit even if
+    /// requests are slow, or the store rate-limits writes.
     pub fn fast_renewal(&self) -> Duration {
         if self.is_server() { STALL.max(3 * self.write_interval()) } else { FAST_RENEWAL }
     }
@@ -68,8 +72,8 @@ impl TestStore {
         !matches!(self.backend, Backend::Memory | Backend::File)
     }
 
-    /// The time between two writes of one object that the store sustains. For a real bucket, we
-    /// expect the worst.
+    /// Returns the interval between writes to one object that the store can sustain. For a real
+    /// bucket, we assume the worst.
     pub fn write_interval(&self) -> Duration {
         let is_imitation = self.url.as_ref().is_some_and(|url| url.cloud_proxy().is_some());
         match self.backend.cloud() {
@@ -79,36 +83,36 @@ impl TestStore {
         }
     }
 
-    /// Writes an object below the prefix, without the library's client.
+    /// Writes an object under the prefix, bypassing the library's client.
     ///
     /// # Panics
-    /// When it cannot be written.
+    /// Panics if the write fails.
     pub async fn put(&self, key: &str, body: &[u8]) {
         let (objects, path) = self.objects(key);
         let put = || objects.put(&path, body.to_vec().into());
         self.with_retries(put).await.expect("the test's object is written");
     }
 
-    /// Reads an object below the prefix, without the library's client.
+    /// Reads an object under the prefix, bypassing the library's client.
     ///
     /// # Panics
-    /// When it cannot be read.
+    /// Panics if the read fails.
     pub async fn get(&self, key: &str) -> Vec<u8> {
         let (objects, path) = self.objects(key);
         let object = objects.get(&path).await.expect("the test's object is there");
         object.bytes().await.expect("the test's object is read").to_vec()
     }
 
-    /// Deletes an object below the prefix, without the library's client.
+    /// Deletes an object under the prefix, bypassing the library's client.
     ///
     /// # Panics
-    /// When it cannot be deleted.
+    /// Panics if the delete fails.
     pub async fn delete(&self, key: &str) {
         let (objects, path) = self.objects(key);
         self.with_retries(|| objects.delete(&path)).await.expect("the test's object is deleted");
     }
 
-    /// Repeats a write that a cloud has refused, which it may do right after another write.
+    /// Retries a refused write. A cloud may throttle a write that closely follows another.
     #[allow(clippy::disallowed_methods, reason = "a bucket throttles in real time")]
     async fn with_retries<T, F>(&self, write: impl Fn() -> F) -> object_store::Result<T>
     where
@@ -124,10 +128,11 @@ impl TestStore {
         write().await
     }
 
-    /// Whether an update of a missing object creates it, as in MinIO before the release of 2025-09-07.
+    /// Returns whether updating a missing object creates it, as in MinIO before its 2025-09-07
+    /// release.
     ///
     /// # Panics
-    /// When the new object cannot be deleted.
+    /// Panics if the object that this creates can't be deleted.
     pub async fn recreates(&self) -> bool {
         let (objects, path) = self.objects("missing");
         let version = UpdateVersion { e_tag: Some("\"0\"".to_owned()), version: None };
@@ -140,23 +145,23 @@ impl TestStore {
         is_new
     }
 
-    /// The path of `key` from the root of the store.
+    /// Returns the path of `key` relative to the store's root.
     pub fn path(&self, key: &str) -> Path {
         self.objects(key).1
     }
 
-    /// A client of the store that is not the library's.
+    /// Returns a client for the store that is separate from the library's.
     pub fn object_store(&self) -> Arc<dyn ObjectStore> {
         self.objects("").0
     }
 
-    /// A client of the store, and the path of `key` from the root of the store.
+    /// Returns a client for the store, and the path of `key` relative to the store's root.
     fn objects(&self, key: &str) -> (Arc<dyn ObjectStore>, Path) {
         let Some(url) = &self.url else {
             return (Arc::clone(&self.memory) as _, Path::from(key));
         };
         if self.backend == Backend::Bucket {
-            // Only the library knows all the logins that a user may have.
+            // Only the library supports every kind of credentials that a user might have.
             let (objects, prefix) = leaselock::internals::raw_client(url.as_str()).expect("opens");
             return (objects, prefix.parts().chain(Path::from(key).parts()).collect());
         }
@@ -175,42 +180,45 @@ impl TestStore {
         (objects.into(), prefix.parts().chain(Path::from(key).parts()).collect())
     }
 
-    /// A builder for a new handle that shares no records or tickets with earlier handles.
+    /// Returns a builder for a new handle, which shares no in-process state for records or tickets
+    /// with earlier handles.
     pub fn builder(&self) -> StoreBuilder {
         match &self.url {
-            // Each test has a new prefix, whose check would cost hundreds of requests.
+            // Skip the store check. Each test has a new prefix, and checking it would cost hundreds
+            // of requests.
             Some(url) => Store::builder(url.as_str()).check_preconditions(false),
             None => Store::from_object_store(Arc::clone(&self.memory) as _),
         }
     }
 
-    /// A new handle that shares no records or tickets with earlier handles.
+    /// Opens a new handle, which shares no in-process state for records or tickets with earlier
+    /// handles.
     ///
     /// # Panics
-    /// When it cannot be opened.
+    /// Panics if the store can't be opened.
     pub async fn open(&self) -> Store {
         self.builder().open().await.expect("the test's store opens")
     }
 
-    /// Like [`open`](Self::open), but the handle's clock stands still. So it waits for every answer,
-    /// however late, but it never polls, renews or backs off.
+    /// Like [`open`](Self::open), but the handle's clock is stopped. The handle waits indefinitely
+    /// for every response, and never polls, renews or backs off.
     ///
     /// # Panics
-    /// When it cannot be opened.
+    /// Panics if the store can't be opened.
     pub async fn open_without_timers(&self) -> Store {
         let builder = self.builder().clock(Arc::new(ManualClock::new()));
         builder.check_preconditions(false).open().await.expect("the test's store opens")
     }
 }
 
-/// Installs a provider of cryptography for this process. A client of `object_store` needs it unless the
-/// library builds that client.
+/// Installs a process-wide crypto provider. `object_store` clients need one, unless the library
+/// builds them.
 pub fn install_crypto_provider() {
-    // It fails when the process has a provider already, which is fine.
+    // This fails if the process already has a provider, which is fine.
     let _ = crypto_provider().install_default();
 }
 
-/// The configuration of a TLS server, which still lacks its certificate.
+/// Returns a TLS server config builder that still needs a certificate.
 pub(crate) fn tls_server() -> ConfigBuilder<ServerConfig, WantsServerCert> {
     ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
@@ -223,11 +231,13 @@ fn crypto_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// Makes a test of each async function on every store, in a module named after the store. Those on emulators are
-/// ignored unless they are asked for. Windows has no directory store.
+/// Generates a test for each async function on every store, in a module named after the store.
 ///
-/// With `as_in_clouds:` before the functions, each emulator has the profile of its cloud, and there is also a
-/// module `bucket` for a real one. Its tests may cost money, so only `./test bucket` runs them.
+/// Tests on emulators are ignored by default. There is no directory store on Windows.
+///
+/// With `as_in_clouds:` before the functions, each emulator imitates its cloud, and there is also a
+/// `bucket` module for a real bucket. That module's tests may cost money, so only `./test bucket`
+/// runs them.
 #[macro_export]
 macro_rules! on_every_store {
     (as_in_clouds: $($body:ident),* $(,)?) => {
@@ -246,8 +256,8 @@ macro_rules! on_every_store {
     };
 }
 
-/// Like `on_every_store`, for the stores behind HTTP. The expression converts the `TestStore` to the argument
-/// of the functions.
+/// Like `on_every_store`, but only for the HTTP stores. The expression converts the `TestStore`
+/// into the functions' argument.
 #[macro_export]
 macro_rules! on_every_http_store {
     ($test_store:ident => $argument:expr; $($body:ident),* $(,)?) => {
@@ -262,7 +272,7 @@ macro_rules! on_every_http_store {
     };
 }
 
-/// Makes the module of one store, for the macros above.
+/// Generates the module for one store. Used by the macros above.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! on_store {

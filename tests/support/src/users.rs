@@ -1,4 +1,4 @@
-//! Tasks that take turns at one lock in virtual time, and the log of their turns.
+//! Tasks that take turns at one lock in virtual time, and a log of their turns.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -8,11 +8,12 @@ use tokio::task::JoinSet;
 
 use crate::clock::VirtualClock;
 
-/// The users of one exclusive lock. The test gives each a number, which several tasks may share.
+/// The users of one exclusive lock. The test identifies each user by a number, which several tasks
+/// may share.
 ///
 /// # Panics
-/// When it is dropped, if two guards have overlapped, a token has not risen, or a call has failed.
-/// A panic in one of its tasks would not fail the test by itself.
+/// Panics on drop if two guards overlapped, a token didn't increase, or a call failed. The check
+/// happens on drop because a panic in a spawned task wouldn't fail the test by itself.
 #[derive(Debug)]
 pub struct Users {
     shared: Arc<Shared>,
@@ -23,33 +24,33 @@ pub struct Users {
 /// One acquisition.
 #[derive(Clone, Copy, Debug)]
 pub struct Turn {
-    /// Who got the lock.
+    /// The user that got the lock.
     pub user: usize,
-    /// When that was, by [`VirtualClock::elapsed`].
+    /// When the user got the lock, according to [`VirtualClock::elapsed`].
     pub at: Duration,
     token: FencingToken,
 }
 
 impl Users {
-    /// Users whose calls may find the lock busy, but must not fail otherwise.
+    /// Creates users whose calls may find the lock busy, but must not fail in any other way.
     pub fn new(clock: &VirtualClock) -> Self {
         let shared = Arc::new(Shared { clock: clock.clone(), state: Mutex::default() });
         Self { shared, tasks: Mutex::default(), allows_errors: false }
     }
 
-    /// Lets calls fail, for a test with faults. A user tries again a second later.
+    /// Allows calls to fail, for tests that inject faults. A user retries a second later.
     #[must_use]
     pub fn allowing_errors(mut self) -> Self {
         self.allows_errors = true;
         self
     }
 
-    /// Starts a task that acquires `lock` again and again, and keeps it for `hold` each time.
+    /// Starts a task that repeatedly acquires `lock`, and keeps it for `hold` each time.
     pub fn start(&self, user: usize, lock: Lock, hold: Duration) {
         self.start_calls(user, lock, hold, std::iter::repeat(None));
     }
 
-    /// Like [`start`](Self::start), with one call for each of these `timeouts`.
+    /// Like [`start`](Self::start), but makes one acquire call for each item in `timeouts`.
     pub fn start_calls(
         &self,
         user: usize,
@@ -75,22 +76,23 @@ impl Users {
         });
     }
 
-    /// Lets each task end after its current call and turn.
+    /// Tells each task to exit after its current call and turn.
     pub fn stop(&self) {
         self.shared.state().is_stopping = true;
     }
 
-    /// Counts a turn with a guard that the test has acquired, and releases it after `time`.
+    /// Records a turn for a guard that the test acquired itself, and releases the guard after
+    /// `time`.
     pub async fn hold(&self, user: usize, guard: LockGuard, time: Duration) {
         self.shared.hold(user, guard, time).await;
     }
 
-    /// All turns so far.
+    /// Returns all turns so far.
     pub fn turns(&self) -> Vec<Turn> {
         self.shared.state().turns.clone()
     }
 
-    /// Lets `time` pass, and returns the user of each turn in it.
+    /// Advances the clock by `time`, and returns the user of each turn in that period.
     pub async fn turns_in(&self, time: Duration) -> Vec<usize> {
         let before = self.shared.state().turns.len();
         self.shared.clock.pass(time).await;
@@ -112,15 +114,16 @@ impl Drop for Users {
     }
 }
 
-/// How many of these `turns` each of the first `users` has had.
+/// Counts how many of `turns` went to each user in `0..users`.
 pub fn turns_of_each(users: usize, turns: &[usize]) -> Vec<usize> {
     (0..users).map(|user| turns.iter().filter(|turn| **turn == user).count()).collect()
 }
 
-/// The time from the end of a `hold` until `waiter`, which has waited all along, has the lock.
+/// Has `holder` hold the lock for `hold` while `waiter` waits. Returns the time from the end of the
+/// hold until `waiter` has the lock.
 ///
 /// # Panics
-/// When a call fails.
+/// Panics if a call fails.
 pub async fn gap_after_hold(
     clock: &VirtualClock,
     holder: &Lock,
@@ -176,16 +179,20 @@ impl Shared {
     }
 }
 
-/// Asserts the bounds on a lock whose users always want it and release it at once, however many they are.
-/// It has had `turns` turns and `writes` writes of its record in the time of `round_trips` requests.
+/// Asserts the throughput bounds for a lock whose users, however many, always want it and release
+/// it immediately.
+///
+/// `turns` and `writes` are the numbers of turns and record writes during a period of `round_trips`
+/// round trips.
 ///
 /// # Panics
-/// When a bound is exceeded.
+/// Panics if a bound is violated.
 #[track_caller]
 pub fn assert_queue_keeps_pace(turns: u64, writes: u64, round_trips: u64) {
-    // No turn can be shorter than the round trip of its release, and we allow as much again.
+    // A turn takes at least the round trip of its release, and we allow twice that.
     assert!(turns * 2 >= round_trips, "{turns} turns in {round_trips} round trips");
-    // A release also admits the next waiter. If the queue ran dry, the waiters would race to write.
+    // One write should both release and admit the next waiter. If the queue ran dry, the waiters
+    // would race to write.
     assert!(writes <= turns * 5 / 4, "{writes} writes for {turns} turns");
 }
 

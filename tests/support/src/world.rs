@@ -1,8 +1,9 @@
-//! The setting of a test in virtual time: one bucket, one clock, and processes that share them.
+//! A fixture for tests in virtual time: one bucket, one clock, and simulated processes that share
+//! them.
 //!
-//! A *process* is a [`Store`] that shares nothing with the others but the bucket. All of them run on
-//! the test's own thread, so the result does not depend on the load of the host. They skip the check
-//! of the store, which would take hundreds of requests.
+//! A *process* is a [`Store`] that shares only the bucket with other processes. They all run on the
+//! test's own thread, so results don't depend on the host's load. They skip the store check, which
+//! would take hundreds of requests.
 //!
 //! ```
 //! # use std::time::Duration;
@@ -23,15 +24,18 @@
 //! # }
 //! ```
 //!
-//! In [`World::new`], time jumps to the next timer whenever all tasks wait, so the default TTL of 30
-//! seconds passes at once. `clock.pass` waits, and `clock.within` fails a call that takes too long.
+//! With [`World::new`], time jumps to the next timer whenever all tasks are waiting, so the default
+//! TTL of 30 seconds passes instantly. Use `clock.pass` to wait, and `clock.within` to fail the
+//! test if a call takes too long.
 //!
-//! In [`World::manual`], time stands still until the test moves it: at one jump with `clock.advance`,
-//! or until a call ends with `clock.passing`. Choose that to freeze a process, to hold up a request
-//! without its timing out, or to show that a call needs no timer.
+//! With [`World::manual`], time stands still until the test advances it, either in one jump with
+//! `clock.advance`, or until a call completes with `clock.passing`. Use this to freeze a process,
+//! to hold up a request without it timing out, or to show that a call needs no timer.
 //!
-//! A [`Bucket`] value is one *connection* to the bucket, and counts, delays and fails the requests that
-//! pass through it. What only one file needs is a plain function in that file, which takes the world.
+//! A [`Bucket`] value is one *connection* to the bucket, and can count, delay and fail the requests
+//! that pass through it.
+//!
+//! If only one file needs a helper, make it a plain function in that file that takes the world.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,25 +50,25 @@ use crate::bucket::{Bucket, Request, Verb};
 use crate::clock::{ManualClock, VirtualClock, process_builder};
 use crate::record::{record_in, tickets_in};
 
-/// A bucket in memory, and the clock by which it dates its objects. Clones share both.
+/// An in-memory bucket, and the clock that timestamps its objects. Clones share both.
 #[derive(Clone, Debug)]
 pub struct World<C = VirtualClock> {
-    /// The clock of the bucket, and of each process that is not given another one.
+    /// The bucket's clock, which is also the default clock for processes.
     pub clock: C,
-    /// The connection that processes share, unless they have one of their own.
+    /// The connection that processes share, unless they have their own.
     pub bucket: Bucket,
-    /// The objects behind the bucket. Requests to them are not counted, delayed or failed, and
-    /// a write to them is not dated by our clock.
+    /// The objects behind the bucket. Direct requests aren't counted, delayed or failed, and direct
+    /// writes aren't timestamped by `clock`.
     pub raw: Arc<InMemory>,
-    /// Each process gets another seed, because equal seeds would give equal ids.
+    /// Each process gets a different seed, because equal seeds would produce equal ids.
     next_seed: Arc<AtomicU64>,
 }
 
 impl World {
-    /// A world in which time passes whenever all tasks wait.
+    /// Creates a world in which time advances whenever all tasks are waiting.
     ///
     /// # Panics
-    /// Outside a test with `#[tokio::test(start_paused = true)]`.
+    /// Panics unless the test uses `#[tokio::test(start_paused = true)]`.
     #[allow(clippy::new_without_default, reason = "it depends on the runtime")]
     pub fn new() -> Self {
         Self::with_clock(VirtualClock::new())
@@ -72,14 +76,14 @@ impl World {
 }
 
 impl World<ManualClock> {
-    /// A world in which time stands still until the test moves its clock.
+    /// Creates a world in which time stands still until the test advances its clock.
     pub fn manual() -> Self {
         Self::with_clock(ManualClock::new())
     }
 }
 
 impl<C: Clock + Clone> World<C> {
-    /// A world with this clock, such as one that starts on a certain day.
+    /// Creates a world with the given clock, such as one that starts on a particular day.
     pub fn with_clock(clock: C) -> Self {
         let raw = Arc::new(InMemory::new());
         let bucket = Bucket::new(Arc::clone(&raw) as _);
@@ -87,92 +91,99 @@ impl<C: Clock + Clone> World<C> {
         Self { clock, bucket, raw, next_seed: Arc::default() }
     }
 
-    /// A new world with the same clock and an empty, plain bucket, such as the next member of a quorum.
+    /// Creates a world with the same clock and an empty bucket with default settings, for example
+    /// as the next member of a quorum.
     #[must_use]
     pub fn with_another_bucket(&self) -> Self {
         Self { next_seed: Arc::clone(&self.next_seed), ..Self::with_clock(self.clock.clone()) }
     }
 
-    /// Gives all objects the same date. No lease then looks old by the store's clock, so a waiter
-    /// has to watch it for a whole TTL before a takeover.
+    /// Gives all objects the same timestamp. Leases then never look old by the store's clock, so a
+    /// waiter has to watch a lease for a whole TTL before taking over.
     #[must_use]
     pub fn with_stopped_store_clock(self) -> Self {
         self.bucket.stamp_by(&ManualClock::new());
         self
     }
 
-    /// Gives the processes other random numbers, for a test that repeats itself with several seeds.
+    /// Changes the processes' random seeds, for a test that runs with several seeds.
     #[must_use]
     pub fn seeded(self, seed: u64) -> Self {
-        // Each process takes the next number, so this leaves room for a thousand of them.
+        // Each process takes the next number, so this leaves space for a thousand processes per
+        // seed.
         self.next_seed.store(seed * 1000, Ordering::Relaxed);
         self
     }
 
-    /// Lets each request on the shared connection take this long.
+    /// Makes each request on the shared connection take `time`.
     #[must_use]
     pub fn with_round_trip(self, time: Duration) -> Self {
         self.bucket.answer_after(&self.clock, time);
         self
     }
 
-    /// Leaves the keys that contain `text` out of the counts and faults of the shared connection.
-    /// Tickets and probes are below `".leaselock"`, so that leaves only the records of locks.
-    /// See [`Bucket::ignoring`].
+    /// Excludes keys that contain `text` from the shared connection's counts and faults.
+    ///
+    /// Tickets and probes are stored under `".leaselock"`, so ignoring that leaves only the lock
+    /// records. See [`Bucket::ignoring`].
     #[must_use]
     pub fn ignoring(self, text: &str) -> Self {
         Self { bucket: self.bucket.ignoring(text), ..self }
     }
 
-    /// A new process on the shared connection.
+    /// Starts a new process on the shared connection.
     pub async fn process(&self) -> Store {
         self.process_on(&self.bucket).await
     }
 
-    /// A new process, and a connection that counts and fails only its requests. They do not pass
-    /// through the shared connection, so its round trip and its ignored keys do not apply.
+    /// Starts a new process with its own connection, which counts and fails only that process's
+    /// requests.
+    ///
+    /// These requests bypass the shared connection, so its round trip and ignored keys don't apply.
     pub async fn process_with_connection(&self) -> (Store, Bucket) {
         let connection = self.bucket.connect();
         (self.process_on(&connection).await, connection)
     }
 
-    /// A new process on a connection that the test has prepared.
+    /// Starts a new process on a connection that the test has prepared.
     pub async fn process_on(&self, connection: &Bucket) -> Store {
         self.builder_on(connection).open().await.expect("opens")
     }
 
-    /// A new process on the shared connection, with a clock of its own.
+    /// Starts a new process on the shared connection, with its own clock.
     pub async fn process_with_clock(&self, clock: &(impl Clock + Clone)) -> Store {
         self.builder().clock(Arc::new(clock.clone())).open().await.expect("opens")
     }
 
-    /// The builder behind [`process`](Self::process), for a process with other options.
+    /// Returns the builder that [`process`](Self::process) uses, so that a test can change its
+    /// options.
     pub fn builder(&self) -> StoreBuilder {
         self.builder_on(&self.bucket)
     }
 
-    /// The builder behind [`process_on`](Self::process_on).
+    /// Returns the builder that [`process_on`](Self::process_on) uses.
     pub fn builder_on(&self, connection: &Bucket) -> StoreBuilder {
         let seed = self.next_seed.fetch_add(1, Ordering::Relaxed);
         process_builder(&self.clock, connection.as_store(), seed)
     }
 
-    /// The record of the lock `name`, read without a request.
+    /// Returns the record of the lock `name`, without sending a request.
     ///
     /// # Panics
-    /// When there is none.
+    /// Panics if the record doesn't exist.
     pub fn record(&self, name: &str) -> Record {
         record_in(&self.raw, &format!("{name}.lock")).expect("has a record")
     }
 
-    /// The tickets of all locks in the order of their places, read without a request.
+    /// Returns the tickets of all locks, sorted by their place in the queue, without sending a
+    /// request.
     pub fn tickets(&self) -> Vec<Ticket> {
         tickets_in(&self.raw)
     }
 }
 
-/// The time of a request to a typical cloud, or of its answer back, for [`Bucket::delay_each_way`].
-/// A whole read takes 25 ms, and any other request 60 ms.
+/// Returns the one-way latency to a typical cloud, for [`Bucket::delay_each_way`]. The full round
+/// trip is 25 ms for a read, and 60 ms for any other request.
 pub fn one_way_to_a_cloud(request: &Request) -> Duration {
     match request.verb {
         Verb::Get => Duration::from_millis(25) / 2,

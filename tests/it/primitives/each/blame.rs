@@ -1,11 +1,12 @@
-//! A failure is booked to its cause: a broken worker, or the one item that kills a whole call.
+//! Tests that a failure is attributed to its real cause: a broken worker, or a single item that
+//! kills a whole call.
 
 use leaselock::once::Start;
 
 use super::*;
 
-/// Runs 60 items on three healthy workers, which begin after `delay`, and `broken` ones that fail at once.
-/// Returns the reports of the healthy ones.
+/// Runs 60 items on three healthy workers, which start after `delay`, and on `broken` workers that
+/// fail every item immediately. Returns the healthy workers' reports.
 async fn beside_broken_workers(
     fleet: &Fleet,
     broken: usize,
@@ -99,7 +100,8 @@ async fn worker_tries_what_it_has_given_up_before_its_first_success() {
     fleet.workers(1, |each| each, &items[4..], |_| End::Fails).await;
     fleet.world.clock.pass(SECOND).await;
 
-    // While the sound worker is at its one bad item, a broken one fails all that are new.
+    // While the healthy worker is busy with its one bad item, a broken worker fails all the untried
+    // items.
     let mut sound = fleet.process().await.store.each("job").start(&items).expect("is valid");
     let bad = sound.next().await.expect("the store works").expect("is free");
     fleet.workers(1, |each| each, &items[1..4], |_| End::Fails).await;
@@ -187,7 +189,7 @@ async fn fail_every_attempt(workers: usize) {
         assert!(report.failures.iter().map(|it| it.attempts).eq([3; 40]), "{report:?}");
     }
     assert_eq!(fleet.take_attempts().len(), 120);
-    // The requests alone take a third of this.
+    // The requests alone account for a third of this limit.
     let time = fleet.world.clock.now().since(start);
     assert!(time < 50 * SECOND, "{workers} workers: {time:?}");
 }
@@ -196,7 +198,8 @@ async fn fail_every_attempt(workers: usize) {
 async fn workers_share_the_retries_after_an_outage_of_their_work() {
     let fleet = Fleet::new();
     let start = fleet.world.clock.now();
-    // The first attempts take 32 s. Workers that then see nobody for 5 s may take the last ones.
+    // The first attempts take 32 s. After that, a worker that sees no other worker for 5 s may take
+    // the final attempts.
     let end = |_: &str| match fleet.world.clock.now().since(start) < 36 * SECOND {
         true => End::Fails,
         false => End::Succeeds,
@@ -208,7 +211,7 @@ async fn workers_share_the_retries_after_an_outage_of_their_work() {
 
 #[tokio::test(start_paused = true)]
 async fn item_that_kills_a_whole_call_takes_no_other_with_it() {
-    // Which attempts overlap depends on the timing, so one place in the list could pass by luck.
+    // Timing decides which attempts overlap, so testing a single list position could pass by luck.
     let mut has_endangered_another = false;
     for deadly in ["f0000", "f0005", "f0012", "f0023", "f0034", "f0039"] {
         let fleet = Fleet::new();
@@ -219,7 +222,7 @@ async fn item_that_kills_a_whole_call_takes_no_other_with_it() {
     assert!(has_endangered_another, "no neighbour died twice");
 }
 
-/// Repeats a call that the item `deadly` kills, and checks that all other items get done.
+/// Restarts a call each time the item `deadly` kills it, and checks that all other items get done.
 async fn repeat_until_given_up(fleet: &Fleet, deadly: &str) {
     let mut deaths = 0;
     let report = loop {
@@ -258,7 +261,7 @@ async fn call_halts_at_its_limit_on_failures() {
         let fleet = Fleet::new();
         let each = fleet.process().await.store.each("job").max_failures(3);
         let (begun, ended) = (Cell::new(0), Cell::new(0));
-        // The items end one after the other, and every second one fails.
+        // The items finish one after another, and every second one fails.
         let work = async |_: &str, _: &_| {
             let number = begun.replace(begun.get() + 1);
             assert!(ended.get() < 6, "an item has begun after the third failure");

@@ -1,4 +1,4 @@
-//! Workers that share a list of items, in simulated time.
+//! Tests `each`, where workers share a list of items, in simulated time.
 
 mod blame;
 mod no_wait;
@@ -30,13 +30,13 @@ use crate::process::Process;
 const SECOND: Duration = Duration::from_secs(1);
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
-/// The workers of a test, and the log of their requests and attempts.
+/// A test's workers, with a log of their requests and attempts.
 struct Fleet {
     world: World,
     connections: RefCell<Vec<Bucket>>,
-    /// The item and the number of each attempt that has begun.
+    /// The item and attempt number of every attempt started so far.
     attempts: RefCell<Vec<(String, u32)>>,
-    /// How long the work of an item takes.
+    /// How long each item takes to process.
     work_time: Duration,
 }
 
@@ -58,19 +58,20 @@ impl Fleet {
     }
 
     async fn process(&self) -> Process {
-        // Each process reads the store's time from an object. Real stores send it with each response.
+        // Ignore the object from which each process reads the store's time. Real stores send their
+        // time with every response.
         let connection = self.world.bucket.connect().ignoring(".leaselock/time");
         connection.answer_after(&self.world.clock, ROUND_TRIP);
         self.connections.borrow_mut().push(connection.clone());
         Process { store: self.world.process_on(&connection).await, connection }
     }
 
-    /// Awaits `work`, and fails if that takes hours.
+    /// Awaits `work`, failing the test if it takes hours.
     async fn run<T>(&self, work: impl Future<Output = T>) -> T {
         self.world.clock.within(SECOND * 3 * 3600, work).await
     }
 
-    /// A worker in `process`. It has no report if it is killed.
+    /// Runs a worker in `process`. Returns its report, or `None` if it is killed.
     async fn worker(
         &self,
         process: &Process,
@@ -100,7 +101,7 @@ impl Fleet {
         }
     }
 
-    /// Runs `count` new workers together, and returns the reports of those that survive.
+    /// Runs `count` new workers concurrently, and returns the survivors' reports.
     async fn workers(
         &self,
         count: usize,
@@ -115,7 +116,7 @@ impl Fleet {
         self.run(join_all(workers)).await.into_iter().flatten().collect()
     }
 
-    /// Runs `count` workers whose work succeeds, and returns the items that they have run, sorted.
+    /// Runs `count` workers whose work always succeeds, and returns the items they ran, sorted.
     async fn complete(&self, count: usize, items: &[String]) -> Vec<String> {
         self.take_attempts();
         let reports = self.workers(count, |each| each, items, |_| End::Succeeds).await;
@@ -134,7 +135,7 @@ impl Fleet {
         self.run(once.forget(Forget::force())).await.expect("has a result");
     }
 
-    /// The items of the attempts since the last call, sorted.
+    /// Returns the item of each attempt since the last call, sorted.
     fn take_attempts(&self) -> Vec<String> {
         let mut items: Vec<_> = self.attempts.take().into_iter().map(|(item, _)| item).collect();
         items.sort();
@@ -145,7 +146,7 @@ impl Fleet {
         self.attempts.borrow().iter().filter(|(it, _)| it == item).map(|(_, it)| *it).collect()
     }
 
-    /// The requests of all processes since the last call.
+    /// Returns how many requests all processes have sent since the last call.
     fn take_requests(&self) -> u64 {
         let mut total = 0;
         for connection in &*self.connections.borrow() {
@@ -155,7 +156,7 @@ impl Fleet {
         total
     }
 
-    /// The same, for each of `items`.
+    /// Like `take_requests`, but averaged over `items`.
     fn take_requests_for_each(&self, items: &[String]) -> f64 {
         self.take_requests() as f64 / items.len() as f64
     }
@@ -169,7 +170,7 @@ fn ends_if(bad: &'static str, end: End) -> impl Fn(&str) -> End {
     move |item| if item == bad { end } else { End::Succeeds }
 }
 
-/// The report of a call, which is in its error if items have failed. Any other error fails the test.
+/// Returns a call's report, taking it from the error if items failed. Panics on any other error.
 #[track_caller]
 fn report_of(result: leaselock::Result<Report>) -> Report {
     match result {
@@ -186,18 +187,18 @@ fn report_of(result: leaselock::Result<Report>) -> Report {
     }
 }
 
-/// The item and the attempts of each failure.
+/// Returns each failed item with its number of attempts.
 fn failures(report: &Report) -> Vec<(&str, u32)> {
     report.failures.iter().map(|failure| (failure.item.as_str(), failure.attempts)).collect()
 }
 
-/// Runs 2,000 items on `count` workers. Two are killed, one early and one near the end, and are
-/// replaced. Returns the requests for an item.
+/// Runs 2,000 items on `count` workers, and returns the number of requests per item. Two workers
+/// are killed and replaced, one early and one near the end.
 async fn requests_with_killed_workers(count: usize) -> f64 {
     let fleet = Fleet::new();
     let items = files(2000);
     let worker = async |number: usize| {
-        // Real processes do not start in the same instant.
+        // Stagger the starts, because real processes don't start at the same instant.
         fleet.world.clock.pass(SECOND / 16 * number as u32).await;
         let mut left = [Some(5), Some(1900 / count)].get(number).copied().flatten();
         let mut end = |_: &str| {
@@ -248,7 +249,7 @@ async fn one_worker_keeps_the_order_and_needs_three_requests_for_an_item() {
     assert_eq!((reports[0].done, reports[0].ran_here), (100, 100));
     assert!(fleet.attempts.borrow().iter().map(|(item, _)| item).eq(&items));
     let requests = fleet.take_requests();
-    // The batch's own record and one listing cost the same for a list of any length.
+    // The fixed overhead, whatever the list's length, is the batch's own record and one listing.
     assert!(requests <= 3 * 100 + 11, "{requests}");
 
     let fleet = Fleet::new();
@@ -265,7 +266,7 @@ async fn six_workers_take_a_fifth_of_the_time() {
         let start = fleet.world.clock.now();
         assert_eq!(fleet.complete(count, &items).await, items);
         times.push(fleet.world.clock.now().since(start));
-        // In so short a list, the collisions and the wait at the end weigh more than in a long one.
+        // Collisions and the final wait count for more in a list this short.
         let requests = fleet.take_requests_for_each(&items);
         assert!(requests <= 6.0, "{requests}");
     }
@@ -299,7 +300,7 @@ async fn repetition_after_an_interruption_runs_the_rest() {
     let begun = fleet.take_attempts().len();
     assert!((30..50).contains(&begun), "{begun}");
 
-    // The last one that was begun was cut off.
+    // The last item that started was interrupted, so it runs again.
     assert_eq!(fleet.complete(3, &items).await, items[begun - 1..]);
 }
 
@@ -323,12 +324,13 @@ async fn survey_of_another_list_hides_no_open_item() {
     fleet.complete(1, &all[..120]).await;
     fleet.forget("f0100").await;
 
-    // The lists are equally long, and the second has an open item where the first has none.
+    // The first two lists have the same length, and the second has an open item at a position where
+    // the first doesn't.
     let reversed: Vec<_> = all[60..120].iter().rev().cloned().collect();
     let lists = [&all[..60], &all[60..120], &reversed[..], &all[..]];
     let workers = lists.into_iter().enumerate().map(async |(number, items)| {
         let process = fleet.process().await;
-        // The first worker is the quickest, so the others find its survey.
+        // The first worker is the fastest, so the other workers find its survey.
         process.connection.answer_after(&fleet.world.clock, ROUND_TRIP * (1 + 3 * number as u32));
         let report = fleet.worker(&process, process.store.each("job"), items, |_| End::Succeeds);
         assert_eq!(report.await.expect("survives").done, items.len());
@@ -360,13 +362,13 @@ async fn failing_item_is_given_up_until_the_limit_is_higher() {
 async fn without_a_limit_a_failing_item_gets_one_attempt_from_each_worker_whose_items_succeed() {
     let fleet = Fleet::new();
     let items = files(60);
-    // In the second call no worker has a success, so two failures are enough.
+    // No worker has a success in the second call, so that call stops after two failures.
     for attempts in [6, 8] {
         let reports = fleet.workers(6, |each| each, &items, ends_if("f0003", End::Fails)).await;
         assert!(reports.iter().all(|report| report.failures.len() == 1), "{reports:?}");
         assert_eq!(fleet.attempts_of("f0003"), Vec::from_iter(1..=attempts));
 
-        // Only the worker that has run it last knows the text of the last error.
+        // Only the worker that made the last attempt knows that attempt's error message.
         let knows_text = |report: &&Report| {
             report.failures[0].attempts == attempts && report.failures[0].reason == "bad input"
         };
@@ -448,8 +450,8 @@ async fn repetition_after_a_mass_failure_is_shared() {
         "{reports:?}"
     );
     assert_eq!(fleet.take_attempts(), items);
-    // Beside the three of a run, there is a survey before and one after. Each worker also looks at
-    // some items in the hope of a new one, and reads the batch's record.
+    // On top of the three requests for a run, there is one survey before and one after. Each worker
+    // also probes some items looking for an untried one, and reads the batch's record.
     let requests = fleet.take_requests_for_each(&items);
     assert!(requests <= 6.3, "{requests}");
 }
@@ -459,7 +461,7 @@ async fn idle_workers_poll_slowly_beside_long_items() {
     let fleet = Fleet { work_time: SECOND * 900, ..Fleet::new() };
     let items = files(4);
     assert_eq!(fleet.complete(8, &items).await, items);
-    // An item is renewed every 10 s, and an idle worker reads one key every 5 s.
+    // A running item is renewed every 10 s, and an idle worker reads one key every 5 s.
     let requests = fleet.take_requests_for_each(&items);
     assert!(requests <= 1.4 * (90.0 + 180.0), "{requests}");
 }
@@ -581,7 +583,8 @@ async fn cancelled_calls_of_next_lose_no_item() {
     let mut batch = process.store.each("job").max_attempts(1).start(&items).expect("is valid");
     let mut cancellations = 0;
     let working = async {
-        // The limits fall into every part of a claim, and at last let a survey end.
+        // The timeouts cancel a claim at every stage, and are eventually long enough for a survey
+        // to finish.
         for limit in (1..20).map(|half_trips| ROUND_TRIP / 2 * half_trips).cycle() {
             tokio::select! {
                 biased;
@@ -606,7 +609,7 @@ async fn slow_start_hands_out_no_lost_lease() {
     let mut batch = process.store.each("job").start(["a"]).expect("is valid");
     let mut next = Box::pin(batch.next());
 
-    // The lease is granted in the background, while the worker's task does not get to run.
+    // The lease is granted in the background, while the worker's task isn't being polled.
     let key = fleet.process().await.store.once("job/a");
     while key.inspect().await.expect("reads").state != LockState::Held {
         assert!((&mut next).now_or_never().is_none(), "it has not waited for the store");

@@ -1,10 +1,10 @@
-//! Workers that leave when others are running all remaining items.
+//! Tests `wait(false)`, where a worker exits once all remaining items are running on other workers.
 
 use leaselock::each::{Batch, Claim};
 
 use super::*;
 
-/// Lets another process begin the item `slow`, which runs for as long as the result is kept.
+/// Starts the item `slow` in another process. It keeps running until the return value is dropped.
 async fn begin_slow_item(fleet: &Fleet) -> (Process, Batch, Claim) {
     let process = fleet.process().await;
     let mut batch = process.store.each("job").start(["slow"]).expect("is valid");
@@ -22,7 +22,7 @@ async fn call_reports_what_has_failed_and_what_other_calls_are_running() {
         let fleet = Fleet::new();
         let _other = begin_slow_item(&fleet).await;
         let each = fleet.process().await.store.each("job").wait(false);
-        // The other workers of the call leave while these two items are running.
+        // The call's other workers exit while the first two files are still running.
         let work = async |item: &str, _: &_| {
             fleet.world.clock.pass(if item < "f0002" { 10 * SECOND } else { SECOND }).await;
             if item == "f0000" { Err("bad input") } else { Ok(()) }
@@ -38,7 +38,7 @@ async fn call_reports_what_has_failed_and_what_other_calls_are_running() {
 async fn item_whose_holder_has_died_meanwhile_is_not_left() {
     let fleet = Fleet { work_time: 60 * SECOND, ..Fleet::new() };
     let (other, _batch, _claim) = begin_slow_item(&fleet).await;
-    // The second attempt runs after the worker has found the slow item held.
+    // The second attempt runs after the worker has seen that `slow` is held.
     let end = |_: &str| {
         other.connection.set_line(Line::Down);
         if fleet.attempts.borrow().len() == 1 { End::Fails } else { End::Succeeds }

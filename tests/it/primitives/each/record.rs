@@ -1,4 +1,5 @@
-//! What the records of a batch tell `inspect`, `history` and a dry run, and what `forget` must spare.
+//! Tests what `inspect`, `history` and a dry run report about a batch, and what `forget` must leave
+//! alone.
 
 use leaselock::each::Items;
 

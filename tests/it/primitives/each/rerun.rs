@@ -1,4 +1,5 @@
-//! What a repeated call costs, and which items it may skip without a read (hazard H80).
+//! Tests the cost of rerunning a batch, and which items a rerun may skip without reading them
+//! (hazard H80).
 
 use leaselock::Payload;
 use leaselock::each::Items;
@@ -9,11 +10,12 @@ use serde_json::json;
 
 use super::*;
 
-/// The requests of a call with nothing new, apart from its listing. They read the batch's record.
+/// Requests sent by a call with nothing new to do, not counting its listing. They read the batch's
+/// record.
 const OVERHEAD: u64 = 3;
 
-/// The requests of such a call with 20 items, if its listing is too long: two reads of the batch's record, two
-/// pages of the listing, and a read of each item.
+/// Requests sent by a call with 20 items and nothing new to do, if the listing is too long: two
+/// reads of the batch's record, two listing pages, and one read per item.
 const WITHOUT_LISTING: u64 = 2 + 2 + 20;
 
 fn key_of(item: &str) -> Path {
@@ -21,14 +23,15 @@ fn key_of(item: &str) -> Path {
 }
 
 impl Fleet {
-    /// A fleet whose `items` are done, and have been surveyed.
+    /// Returns a fleet in which `items` are done and have been surveyed.
     pub(super) async fn with_history(items: &[String]) -> Self {
         let fleet = Self::with_unsurveyed_history(items).await;
         assert_eq!(fleet.complete(1, items).await, [""; 0]);
         fleet
     }
 
-    /// Only the first item really runs. The others get a copy of its record, which is much quicker.
+    /// Returns a fleet in which `items` are done but not surveyed. For speed, only the first item
+    /// really runs, and the rest get a copy of its record.
     pub(super) async fn with_unsurveyed_history(items: &[String]) -> Self {
         let fleet = Self::new();
         let World { bucket, clock, .. } = &fleet.world;
@@ -45,14 +48,15 @@ impl Fleet {
         fleet
     }
 
-    /// The requests of one worker's call, which has to run exactly the `expected` items.
+    /// Runs one worker, asserts that it runs exactly the `expected` items, and returns its request
+    /// count.
     async fn requests_of_call(&self, items: &[String], expected: &[String]) -> u64 {
         self.take_requests();
         assert_eq!(self.complete(1, items).await, expected);
         self.take_requests()
     }
 
-    /// The items that a dry run would run. It must not write.
+    /// Returns the items that a dry run reports as pending, and asserts that it writes nothing.
     async fn pending(&self, items: &[String]) -> Vec<String> {
         let process = self.process().await;
         process.connection.on_request(|request| {
@@ -69,7 +73,8 @@ impl Fleet {
     }
 }
 
-/// The most requests that a call took: with nothing new, with ten new items, and with a forgotten one.
+/// Returns the most requests that a call needed with no new items, with ten new items, and with one
+/// forgotten item.
 async fn requests_after(done: usize) -> [u64; 3] {
     let items = files(done + 30);
     let fleet = Fleet::with_history(&items[..done]).await;
@@ -124,7 +129,8 @@ async fn short_list_does_not_pay_for_the_items_that_have_left_it() {
     let fleet = Fleet::with_unsurveyed_history(&items[..5000]).await;
     let list = &items[4990..];
 
-    // A new item takes its usual three requests, and a call that has run one writes the batch's record.
+    // Each new item costs the usual three requests, and a call that ran an item also writes the
+    // batch's record.
     let requests = fleet.requests_of_call(list, &items[5000..]).await;
     assert!(requests <= WITHOUT_LISTING + 3 * 10 + 6, "{requests}");
     assert_eq!(fleet.requests_of_call(list, &[]).await, WITHOUT_LISTING);
@@ -135,7 +141,7 @@ async fn forgotten_item_runs_again_if_the_listing_is_too_long() {
     let items = files(1500);
     let fleet = Fleet::with_history(&items).await;
 
-    // The listing is abandoned after it has shown the first list, and before it shows the second.
+    // The listing is abandoned at a point past the first list's items, but before the second's.
     for list in [&items[..20], &items[1480..]] {
         assert_eq!(fleet.requests_of_call(list, &[]).await, WITHOUT_LISTING);
         fleet.forget(&list[7]).await;
@@ -202,7 +208,8 @@ async fn jobs_of_one_call_begin_apart_if_the_listing_is_too_long() {
     assert_eq!(first_items, ["f1500", "f1505", "f1510", "f1515"]);
 }
 
-/// The seconds that `count` workers take for a first run of 200 short items, and their requests for an item.
+/// Runs 200 short items for the first time on `count` workers, next to `history` finished items.
+/// Returns the elapsed seconds and the requests per item.
 async fn first_run_beside(history: usize, count: usize) -> (f64, f64) {
     let items = files(history + 200);
     let (old, list) = items.split_at(history);
@@ -223,9 +230,9 @@ async fn workers_share_a_first_run_as_well_if_the_listing_is_too_long() {
     for count in [6, 32] {
         let (usual_seconds, _) = first_run_beside(1, count).await;
         let (seconds, requests) = first_run_beside(13_000, count).await;
-        // A worker that tried all 200 items one after the other would need over 3 s more.
+        // A worker that tried all 200 items in sequence would take over 3 s longer.
         assert!(seconds <= usual_seconds + 1.5, "{count}: {seconds} after {usual_seconds}");
-        // Each worker reads an item at its start, and about once more to see it done.
+        // Each worker reads every item on startup, and about once more to see that it's done.
         assert!(requests <= 3.0 + 2.5 * count as f64, "{count}: {requests}");
     }
 }
@@ -292,7 +299,7 @@ async fn item_that_has_never_succeeded_runs_whatever_listings_show() {
     let fleet = Fleet::with_history(&items[..60]).await;
     let fail = async |list| fleet.workers(1, |each| each, list, |_| End::Fails).await;
 
-    // Listings show the first new item, and miss the second. The third has no record at all.
+    // Listings will show the first new item but miss the second. The third has no record at all.
     fail(&items[..61]).await;
     fleet.world.bucket.freeze_listings().await;
     for _ in 0..2 {
@@ -394,7 +401,8 @@ async fn listings_of_the_store_show_what_has_changed(test_store: TestStore) {
         let each = test_store.open().await.each("job");
         each.run(&items, async |_, _| Ok::<_, String>(())).await.expect("succeeds").ran_here
     };
-    // A worker that has to read all these items takes the batch's record, which raises its token.
+    // A worker that has to read all these items acquires the batch's record, so the token shows
+    // whether there was a survey.
     let token = async || store.lock("job/=batch").inspect().await.expect("reads").token;
 
     assert_eq!(call().await, 20);

@@ -1,8 +1,8 @@
-//! The order and the time in which the items of a short list begin.
+//! Tests when, and in what order, the items of a short list start.
 
 use super::*;
 
-/// Runs 16 items of a second, and returns the time from the first start to the last.
+/// Runs 16 one-second items, and returns the time between the first and the last start.
 async fn time_between_starts(calls: usize, concurrency: usize) -> Duration {
     let fleet = Fleet::new();
     let starts = RefCell::new(Vec::new());
@@ -31,7 +31,7 @@ async fn workers_of_one_call_start_together() {
 #[tokio::test(start_paused = true)]
 async fn jobs_with_connections_of_their_own_waste_few_writes() {
     let fleet = Fleet::new();
-    // The jobs of the command are processes, whose races all reach the store.
+    // The CLI's jobs are separate processes, so every race between them reaches the store.
     let job = async |number| {
         let team = fleet.process().await.store.each("job").start_many(files(16), 16);
         let mut batch = team.expect("is valid").swap_remove(number);
@@ -49,7 +49,8 @@ async fn jobs_with_connections_of_their_own_waste_few_writes() {
 
 #[tokio::test(start_paused = true)]
 async fn workers_of_different_calls_do_not_race_for_every_item() {
-    // They jump at random, so we judge the mean. Racing for every item takes over 30 round trips.
+    // Workers jump to random positions, so check the mean. Racing for every item would take over 30
+    // round trips.
     let mut total = Duration::ZERO;
     for _ in 0..10 {
         total += time_between_starts(16, 1).await;

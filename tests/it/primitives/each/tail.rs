@@ -1,5 +1,5 @@
-//! When a worker that has waited for another worker's survey lists the batch again, and what that
-//! second listing may hide (hazard H80).
+//! Tests when a worker lists the batch again after waiting for another worker's survey, and what
+//! that second listing may hide (hazard H80).
 
 use leaselock::Payload;
 use leaselock_test_support::bucket::Verb;
@@ -7,13 +7,13 @@ use leaselock_test_support::bucket::Verb;
 use super::*;
 
 impl Fleet {
-    /// Takes listings back to the moment of the last `freeze_listings`, as a lagging replica would.
+    /// Rolls listings back to the last `freeze_listings`, as a lagging replica would.
     fn refreeze_listings(&self) {
         self.world.bucket.configure(|profile| profile.listing_age = SECOND * u32::MAX);
     }
 
-    /// A new process, and a log of its listings of the batch and its requests for items. The batch
-    /// must fit on one page of a listing.
+    /// Returns a new process, and a log of its batch listings and item requests. The batch must fit
+    /// on one listing page.
     async fn logged_process(&self) -> (Process, Arc<Mutex<Vec<Verb>>>) {
         let process = self.process().await;
         let requests = Arc::new(Mutex::new(Vec::new()));
@@ -27,7 +27,7 @@ impl Fleet {
         (process, requests)
     }
 
-    /// Reruns `list`, whose items are all done, and returns how often the worker has listed.
+    /// Reruns `list`, whose items are all done, and returns how many listings the worker made.
     async fn listings_of_rerun(&self, list: &[String]) -> usize {
         let (process, requests) = self.logged_process().await;
         let each = process.store.each("job");
@@ -50,10 +50,12 @@ impl Fleet {
         self.run(join_all(lists.iter().enumerate().map(call))).await
     }
 
-    /// Runs a worker on `items` while the batch's record is held and has no summaries, as during a
-    /// first survey. Once the worker has listed and is waiting, awaits `meanwhile`, and then ends
-    /// that survey with the summaries that the record had before. Checks that the worker lists
-    /// again at that point, and returns its report.
+    /// Runs a worker on `items` that has to wait for a survey, and returns its report.
+    ///
+    /// The batch's record starts out held and without summaries, as during a first survey. Once the
+    /// worker has listed and is waiting, this awaits `meanwhile`, and then ends the survey by
+    /// restoring the record's previous summaries. It asserts that the worker lists again at that
+    /// point.
     async fn wait_out_a_survey(
         &self,
         items: &[String],
@@ -80,12 +82,12 @@ impl Fleet {
     }
 }
 
-/// The time from the end of the last item to the exit of the last worker. Each of the `workers`
-/// starts `interval` after the previous one.
+/// Returns the time from the end of the last item until the last worker exits. The workers start
+/// `interval` apart.
 async fn tail(fleet: &Fleet, items: &[String], workers: u32, interval: Duration) -> Duration {
     let clock = &fleet.world.clock;
     let last_end = Cell::new(clock.now());
-    // Items take 0.5 to 1.5 s, so that the workers list at different moments.
+    // Items take 0.5 to 1.5 s, so that the workers list at different times.
     let work = async |item: &str, _: &_| {
         let number: u32 = item[1..].parse().expect("is a number");
         clock.pass(SECOND / 2 + SECOND / 100 * (number * 37 % 100)).await;
@@ -127,7 +129,7 @@ async fn first_rerun_lists_once_per_worker_however_the_list_is_sharded() {
     let items = files(400);
     let whole = vec![&items[..]; 8];
     let equal_shards = items.chunks(50).collect();
-    // The larger shard is most of the prefix, and has to wait for the survey of the smaller one.
+    // The larger shard covers most of the prefix, and has to wait for the smaller shard's survey.
     let unequal_shards = vec![&items[..150], &items[150..]];
 
     for lists in [whole, equal_shards, unequal_shards] {
@@ -163,7 +165,8 @@ async fn rerun_lists_once_per_worker_although_the_survey_is_interrupted() {
     let surveyor = fleet.process().await;
     let guard = fleet.run(surveyor.store.lock("job/=batch").acquire()).await.expect("is free");
 
-    // A surveyor that is cancelled, or whose reads fail, frees the record and leaves no summary.
+    // A surveyor that is cancelled, or whose reads fail, releases the record without leaving a
+    // summary.
     let interrupt = async {
         fleet.world.clock.pass(2 * SECOND).await;
         guard.release().await.expect("releases");
@@ -206,7 +209,7 @@ async fn staler_second_listing_hides_no_item_that_has_never_succeeded() {
     fleet.workers(1, |each| each.max_attempts(1), &items[60..], |_| End::Fails).await;
     fleet.take_attempts();
 
-    // The first listing shows the failed items. The second is from before they had records.
+    // The first listing shows the failed items. The second predates their records.
     let go_back = async { fleet.refreeze_listings() };
     let report = fleet.wait_out_a_survey(&items, go_back).await;
 
@@ -225,7 +228,8 @@ async fn staler_second_listing_hides_a_forget_only_while_it_lasts() {
     }
     fleet.take_attempts();
 
-    // The first listing shows the forgets. The second predates them, and matches the summaries.
+    // The first listing shows that the items were forgotten. The second predates that, and so
+    // matches the summaries.
     let go_back = async { fleet.refreeze_listings() };
     let report = fleet.wait_out_a_survey(&items, go_back).await;
     assert_eq!(report.done, 60);

@@ -1,4 +1,4 @@
-//! Hosts with clocks of their own around one bucket, in tokio's paused time.
+//! Simulated hosts that share one bucket but have their own clocks, in tokio's paused time.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use leaselock_test_support::bucket::Bucket;
 use leaselock_test_support::clock::{HookedClock, VirtualClock};
 use leaselock_test_support::world::World;
 
-/// One start of a job.
+/// One invocation of a job.
 pub(super) struct Process {
     pub(super) store: Store,
-    /// It counts and fails only the requests for records, unless its whole line is cut.
+    /// Counts and fails only requests for records. Cutting its line affects all requests.
     pub(super) connection: Bucket,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn time_of(world: &World) -> Timestamp {
     Timestamp::from_microsecond(world.clock.now().wall.micros()).expect("is a time")
 }
 
-/// The whole seconds that have passed since `start`.
+/// Returns the whole seconds elapsed since `start`.
 pub(super) fn seconds_since(world: &World, start: &str) -> u64 {
     time_of(world).duration_since(time(start)).unsigned_abs().as_secs()
 }
@@ -41,7 +41,7 @@ pub(super) async fn pass_until(world: &World, time: Timestamp) {
     world.clock.pass(wall.since(world.clock.now().wall)).await;
 }
 
-/// A new process on a host whose clock is this many seconds ahead.
+/// Returns a new process on a host whose clock is `ahead` seconds ahead.
 pub(super) async fn process_ahead(world: &World, ahead: i64) -> Process {
     let clock = HookedClock::skewed(&world.clock, ahead);
     let connection = world.bucket.connect().ignoring(".leaselock");
@@ -52,12 +52,12 @@ pub(super) async fn process_ahead(world: &World, ahead: i64) -> Process {
     Process { store: store.open().await.expect("opens"), connection }
 }
 
-/// A new process on a host whose clock is right.
+/// Returns a new process on a host whose clock is correct.
 pub(super) async fn new_process(world: &World) -> Process {
     process_ahead(world, 0).await
 }
 
-/// The job in such a process.
+/// Returns the job as seen from a new process with a correct clock.
 pub(super) async fn new_job(world: &World, schedule: &str) -> Once {
     new_process(world).await.job(schedule)
 }

@@ -1,8 +1,9 @@
-//! A monitor calls `status` every five minutes, while three hosts run four jobs. Its verdicts are compared
-//! with what has really happened, which the hosts note outside the store.
+//! Simulates a monitor that calls `status` every five minutes while three hosts run four jobs. Its
+//! verdicts are compared with the ground truth, which the hosts record outside the store.
 //!
-//! All is well although hosts start late, runs last into the next period, and the store answers one request
-//! in a hundred with 503. In between, each job has faults that last for three periods.
+//! A job must count as healthy even though hosts start late, runs spill into the next period, and
+//! the store fails one request in a hundred with a 503. Between healthy stretches, each job has
+//! faults that last for three periods.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -24,18 +25,18 @@ const HOSTS: usize = 3;
 const FAULTY_PERIODS: usize = 3;
 const FAULTS: [Fault; 4] = [Fault::Fails, Fault::Dies, Fault::Hangs, Fault::NotStarted];
 
-/// Its times are in minutes.
+/// A simulated job. All times are in minutes.
 struct Job {
     name: &'static str,
     schedule: &'static str,
-    /// What the documents give such a job by default.
+    /// The documented default grace for this schedule.
     grace: u32,
-    /// How late a host may start it.
+    /// How late a host may start the job.
     max_delay: u32,
     /// How long a call waits for another host's run.
     wait: u32,
     long_run: u32,
-    /// How many good periods lie between two faults.
+    /// The number of healthy periods between faults.
     good_periods: usize,
 }
 
@@ -55,21 +56,21 @@ enum Fault {
     NotStarted,
 }
 
-/// How a job is really doing.
+/// A job's true state.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Truth {
     NeverRun,
     Well,
-    /// After `report_by`, every verdict has to be an alarm.
+    /// Every verdict after `report_by` must be an alarm.
     Faulty {
         fault: Fault,
         report_by: SystemTime,
     },
-    /// The fault is over, but the job has not succeeded yet.
+    /// The fault is over, but the job hasn't succeeded again yet.
     Recovering,
 }
 
-/// The cases that have occurred.
+/// Tracks which interesting cases actually occurred.
 #[derive(Debug, Default)]
 struct Seen {
     calm_verdicts: u32,
@@ -82,7 +83,7 @@ struct Seen {
 struct Scene {
     world: World,
     rng: SeededRandomness,
-    /// In the order of [`JOBS`].
+    /// Indexed like [`JOBS`].
     truths: Mutex<[Truth; JOBS.len()]>,
     seen: Mutex<Seen>,
 }
@@ -97,13 +98,13 @@ async fn monitor_is_right_for_a_night() {
 #[ignore = "slow"]
 async fn monitor_is_right_for_a_month() {
     let seen = play(31 * DAY).await;
-    // The job for weekdays has too few periods for its last fault.
+    // The weekday job has too few periods to reach its last fault.
     assert_eq!(seen.reported.len(), JOBS.len() * FAULTS.len() - 1, "{seen:?}");
 }
 
 async fn play(length: Duration) -> Seen {
     let scene = Arc::new(Scene {
-        // Berlin's clocks go back in this month.
+        // Berlin's clocks go back during the simulated month.
         world: world_at("2026-09-30T22:59:00Z"),
         rng: SeededRandomness::new(1),
         truths: Mutex::new([Truth::NeverRun; JOBS.len()]),
@@ -137,7 +138,7 @@ impl Scene {
                 let verdict = overview.jobs.iter().find(|verdict| verdict.name == job.name);
                 let is_ok = verdict.map(|verdict| verdict.is_ok);
                 match truth {
-                    // It has changed during the call, so either verdict is right.
+                    // The true state changed during the call, so either verdict is acceptable.
                     _ if truth != before => {}
                     Truth::Well => {
                         assert_eq!(is_ok, Some(true), "false alarm at {time}: {verdict:#?}");
@@ -155,7 +156,7 @@ impl Scene {
         }
     }
 
-    /// Starts the job with this index on all hosts at each firing time.
+    /// Starts `JOBS[index]` on every host at each firing time.
     async fn cron(self: &Arc<Self>, index: usize) {
         let job = &JOBS[index];
         for fault in FAULTS.into_iter().cycle() {
@@ -198,7 +199,7 @@ impl Scene {
         let job = &JOBS[index];
         self.world.clock.pass(self.rng.up_to(job.max_delay * MINUTE)).await;
         let process = self.process(|_| {}).await;
-        // With the default TTL, the renewals of a month would take most of the test's time.
+        // With the default TTL, a month of renewals would dominate the test's run time.
         let once = process.store.once_per(job.name, job.schedule()).ttl(job.grace * MINUTE);
         let run = match once.start_timeout(job.wait * MINUTE).await {
             Ok(Start::Run(run)) => run,
@@ -228,7 +229,7 @@ impl Scene {
         }
     }
 
-    /// A process of which one request in a hundred is refused.
+    /// Returns a new process that has one request in a hundred throttled.
     async fn process(self: &Arc<Self>, on_refusal: fn(&mut Seen)) -> Process {
         let process = new_process(&self.world).await;
         let scene = Arc::clone(self);

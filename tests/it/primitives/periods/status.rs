@@ -1,4 +1,4 @@
-//! How `status` judges scheduled jobs, and which records it reads for that.
+//! Tests how `status` judges scheduled jobs, and which records it reads to do so.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -42,7 +42,7 @@ async fn verdict(world: &World) -> JobStatus {
     job
 }
 
-/// The health, whether it is fine, and a sign for each period.
+/// Returns the job's health, whether it is OK, and one symbol per period.
 async fn row(world: &World) -> (Health, bool, String) {
     let job = verdict(world).await;
     let signs = job.periods.iter().map(|period| match period.outcome {
@@ -56,7 +56,7 @@ async fn row(world: &World) -> (Health, bool, String) {
 
 #[tokio::test(start_paused = true)]
 async fn job_for_weekdays_is_quiet_at_the_weekend_and_a_missed_tuesday_is_noticed() {
-    // This is a Thursday.
+    // Start on a Thursday.
     let world = world_at("2026-10-01T06:00:05Z");
     let mut alarms = Vec::new();
     for _ in 0..10 * 24 {
@@ -287,7 +287,7 @@ async fn success_in_the_future_is_no_all_clear_after_a_later_write() {
     assert!(by_age.read().await.expect("reads").is_ok);
 }
 
-/// Writes the job's record again as it is, as a copy or a change of its encryption does.
+/// Rewrites the job's record unchanged, as copying or re-encrypting it would.
 async fn copy_record(world: &World) {
     let key = "job.lock".into();
     let body = world.bucket.get(&key).await.expect("exists").bytes().await.expect("reads");
@@ -312,7 +312,7 @@ async fn late_job_stays_late_when_its_record_is_copied() {
             let by_age = store.status().of(["job"]).succeeded_within(Duration::from_secs(10));
             assert!(!by_age.read().await.expect("reads").is_ok);
 
-            // The next writer saves the date of the copy in the record.
+            // The next writer saves the copy's timestamp in the record.
             store.lock("job").acquire().await.expect("is free").release().await.expect("releases");
             assert_eq!(verdict(&world).await.health, Health::Late);
         }
@@ -321,7 +321,8 @@ async fn late_job_stays_late_when_its_record_is_copied() {
 
 #[tokio::test(start_paused = true)]
 async fn clock_that_a_call_tolerates_does_not_move_the_deadline() {
-    // Each run ends so near to a firing that its host's clock is on the other side of it.
+    // Each run ends so close to a firing time that its host's clock is on the other side of that
+    // time.
     for (schedule, ahead, end, deadline) in [
         ("40s", -20, "2026-10-01T00:00:44Z", "2026-10-01T00:01:40Z"),
         ("40s", 20, "2026-10-01T00:00:36Z", "2026-10-01T00:01:00Z"),
@@ -343,7 +344,7 @@ async fn clock_that_a_call_tolerates_does_not_move_the_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn period_whose_success_a_backfill_has_pushed_out_is_left_out() {
-    // A sign is a run, as in the row. The backfill follows the runs of the first day.
+    // Each symbol is one run, written as in `row`. The backfill comes after the first day's runs.
     for (days, expected) in [
         (&["+", "+"][..], "+"),
         (&["x+", "+"], "+"),
@@ -379,7 +380,7 @@ async fn period_that_was_missed_is_shown_after_its_backfill() {
     assert_eq!(row(&world).await, (Health::Ok, true, ".+".into()));
 }
 
-/// Holds the job's name as a plain lock, more often than the history has room for.
+/// Holds the job's name as a plain lock, often enough to overflow the history.
 async fn backfill(world: &World) {
     for _ in 0..20 {
         world.clock.pass(MINUTE).await;
@@ -475,7 +476,7 @@ async fn firing_during_a_run_that_succeeds_is_not_owed() {
     pass_until(&world, time("2026-10-01T00:25:05Z")).await;
     assert_eq!(verdict(&world).await.why.as_deref(), Some("not started, 5m 5s late"));
 
-    // Nor does that firing turn the next accident into a lasting fault.
+    // The firing during the run also doesn't make a one-off failure look like a lasting fault.
     fail(&job).await;
     let _retry = start(&job).await;
     assert_eq!(row(&world).await, (Health::Running, true, "+.>".into()));
@@ -514,7 +515,7 @@ async fn reason_names_all_hosts_that_have_failed_in_the_period() {
     let world = world_at("2026-10-01T00:00:05Z");
     let fail_on = async |host: &str, reason: &str| {
         start(&new_job(&world, "@hourly").await).await.fail(reason).await.expect("releases");
-        // All processes of a test have the same host, so we change it in the record.
+        // All processes in a test share a host name, so patch it in the record.
         let mut record = serde_json::to_value(world.record("job")).expect("is JSON");
         let last = record["history"].as_array_mut().and_then(|holds| holds.last_mut());
         last.expect("has the run")["owner"]["host"] = host.into();

@@ -1,6 +1,6 @@
-//! Hosts with different rules for one time zone, from two real releases of the database.
+//! Tests hosts that disagree about a time zone's rules, using two real tzdb releases.
 //!
-//! `tests/zones/README.md` says how the releases differ.
+//! See `tests/zones/README.md` for how the releases differ.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -28,24 +28,24 @@ fn rules(zone: &str, release: &str) -> Vec<u8> {
     std::fs::read(file).expect("the zone is among the files")
 }
 
-/// The schedule as a host with this `release` reads it.
+/// Parses the schedule as a host with this tzdb `release` would.
 fn schedule(text: &str, zone: &str, release: &str) -> Schedule {
     Schedule::parse(text, Some(zone)).expect("is a schedule").with_zone_rules(&rules(zone, release))
 }
 
-/// The job in a new process.
+/// Returns the job as seen from a new process.
 async fn job(world: &World, schedule: &Schedule) -> Once {
     new_process(world).await.store.once_per("job", schedule.clone())
 }
 
-/// What a run is told.
+/// What a run is told about its period.
 #[derive(Debug, PartialEq)]
 struct Told {
     period: Period,
     missed: u32,
 }
 
-/// Calls the job, and lets its run succeed or fail. Returns `None` if it is skipped as done.
+/// Runs the job, which succeeds or fails as requested. Returns `None` if the job was already done.
 async fn call(world: &World, schedule: &Schedule, succeeds: bool) -> Option<Told> {
     let job = job(world, schedule).await;
     let Start::Run(run) = job.start().await.expect("starts") else { return None };
@@ -63,14 +63,14 @@ fn period_at(schedule: &Schedule, time: Timestamp) -> Period {
     schedule.period_at(time.try_into().expect("is a time")).expect("has a period")
 }
 
-/// When a scheduler with these rules next starts the job.
+/// Returns when a scheduler with these rules would next start the job.
 fn next_firing(schedule: &Schedule, after: Timestamp) -> Timestamp {
     period_at(schedule, after).end().try_into().expect("is a time")
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_hosts_run_each_period_once() {
-    // The releases begin to differ two days after these.
+    // The releases diverge two days after these dates.
     for (zone, day) in [(VANCOUVER, "10-30"), (HAVANA, "10-30"), (CASABLANCA, "09-18")] {
         for text in ["0 3 * * *", "30 4,16 * * *", "0 9 * * MON-FRI", "@weekly", "0 6 1 * *"] {
             let world = world_at(&format!("2026-{day}T12:00:00Z"));
@@ -118,7 +118,7 @@ async fn worker_whose_rules_fire_later_is_refused_once_the_recorded_period_is_ov
 
 #[tokio::test(start_paused = true)]
 async fn hosts_that_take_turns_every_hour_run_a_two_hourly_job_every_two_hours() {
-    // This is a firing time by the old rules.
+    // Start at a firing time under the old rules.
     let world = world_at("2027-01-04T10:00:00Z");
     let [old, new] = [OLD, NEW].map(|release| schedule("0 */2 * * *", VANCOUVER, release));
 
@@ -134,7 +134,7 @@ async fn hosts_that_take_turns_every_hour_run_a_two_hourly_job_every_two_hours()
 async fn retry_on_the_other_host_gets_the_period_that_has_failed() {
     // The new rules fire at 10:00 UTC, and the old ones at 11:00.
     for (first, fails_at, second, retries_at, start) in [
-        // By its own rules, the second host is still in the period of the day before.
+        // Under its own rules, the second host is still in the previous day's period.
         (NEW, "10:00", OLD, "10:30", "2027-01-04T03:00:00-07:00"),
         (NEW, "10:00", OLD, "11:00", "2027-01-04T03:00:00-07:00"),
         (OLD, "11:00", NEW, "11:30", "2027-01-04T03:00:00-08:00"),
@@ -235,8 +235,8 @@ async fn day_without_a_call_counts_as_missed_across_an_update() {
 
 #[tokio::test(start_paused = true)]
 async fn monitor_with_other_rules_expects_the_job_at_the_recorded_end() {
-    // The monitor looks the zone up on this machine. So the job names one with a fixed offset, which is
-    // that of Vancouver's winter in the other release.
+    // The monitor looks the zone up in this machine's database. So the job names a fixed-offset
+    // zone that matches Vancouver's winter offset in the other release.
     for (zone, release) in [("Etc/GMT+8", NEW), ("Etc/GMT+7", OLD)] {
         let host = Schedule::parse("0 3 * * *", Some(zone)).expect("is a schedule");
         let host = host.with_zone_rules(&rules(VANCOUVER, release));
@@ -255,7 +255,7 @@ async fn monitor_with_other_rules_expects_the_job_at_the_recorded_end() {
     }
 }
 
-/// The periods of a job as they would be if no rule allowed for differences between zones.
+/// A reference model of a job's periods, without any allowance for differing zone rules.
 #[derive(Default)]
 struct PlainRules {
     recorded: Option<Period>,
@@ -284,8 +284,8 @@ impl PlainRules {
     }
 }
 
-/// A property of random calls around real changes of the clocks. Callers with the same schedule have
-/// the same rules, and those with another schedule may have either release.
+/// A property test that makes random calls around real DST transitions. Callers with the same
+/// schedule use the same rules, while callers with different schedules may use either release.
 #[tokio::test(start_paused = true)]
 async fn nothing_changes_for_equal_rules_or_different_schedules() {
     const SCHEDULES: [&str; 12] = [

@@ -1,4 +1,4 @@
-//! Processes that can prune a bucket in memory, on a clock that the test moves.
+//! Helpers for pruning an in-memory bucket with a manual clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::world::World;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 
-/// A world that counts and holds only the requests for records.
+/// Returns a world that counts and holds back only requests for records.
 pub(super) fn new_world() -> World<ManualClock> {
     let mut world = World::manual();
-    // Without the dates of a listing, a pruner reads every object.
+    // If listings have no timestamps, `prune` reads every object.
     world.bucket.configure(|profile| profile.lists_only_keys = true);
     world.bucket = connect(&world.bucket);
     world
@@ -37,7 +37,7 @@ pub(super) async fn new_process(world: &World<ManualClock>) -> Store {
     builder.conditional_delete(Arc::new(world.bucket.clone())).open().await.expect("opens")
 }
 
-/// The same bucket at a later time, after all processes so far have crashed.
+/// Crashes all existing processes, and returns the same bucket as it is `time` later.
 pub(super) fn crash_and_wait(world: &World<ManualClock>, time: Duration) -> World<ManualClock> {
     world.bucket.set_line(Line::Hanging);
     let clock = ManualClock::new();
@@ -50,7 +50,7 @@ pub(super) fn crash_and_wait(world: &World<ManualClock>, time: Duration) -> Worl
     later
 }
 
-/// All objects with their versions, which change with every write.
+/// Lists all objects with their versions, which change on every write.
 pub(super) fn objects(world: &World<ManualClock>) -> Vec<ObjectMeta> {
     world.raw.list(None).try_collect().now_or_never().expect("never waits").expect("lists")
 }

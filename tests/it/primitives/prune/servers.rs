@@ -1,4 +1,4 @@
-//! Pruning on real stores, and through a faulty network.
+//! Tests pruning on real stores, and over a faulty network.
 
 #![allow(clippy::disallowed_methods, reason = "shifts the real time")]
 
@@ -25,10 +25,11 @@ on_every_http_store!(
     young_records_are_not_read,
 );
 
-/// Names that a URL has to encode, which a signature must get right too.
+/// Names that need URL encoding, which request signing has to get right too.
 const NAMES: [&str; 3] = ["pay/1", "pay/Zoë & 100% +x=y?", "pay/a#b[c]"];
 
-/// Opens the store a day later by both clocks. Requests for which `fault` has one get that instead.
+/// Opens the store with both our clock and the store's a day ahead. If `fault` returns a fault for
+/// a request, the proxy injects that fault instead of shifting the date.
 async fn open_tomorrow(
     test_store: &TestStore,
     fault: impl Fn(&RequestView) -> Option<Fault> + Send + Sync + 'static,
@@ -47,7 +48,7 @@ fn builder_for_tomorrow(
         match fault(request) {
             Some(fault) => fault,
             None if request.is_get() => Fault::AddResponseHeader("date", date),
-            // Dates that contradict each other would make the client distrust them all.
+            // Contradictory `Date` headers would make the client distrust all of them.
             None => Fault::StripResponseHeader("date"),
         }
     });
@@ -112,7 +113,7 @@ async fn free_records_in_memory_and_in_a_directory_go() {
         let token = use_lock(&store, "pay/1").await;
         let held = store.lock("pay/held").ttl(HOUR).acquire().await.expect("acquires");
 
-        // The record stays until the store's time has passed its first token.
+        // The record is kept until the store's time has passed the record's first token.
         let any_age = PruneOptions::new().allow_any_age().older_than(Duration::ZERO);
         eventually_async("the free record is deleted", async || {
             let report = store.prune("", &any_age).await.expect("prunes");
@@ -135,7 +136,7 @@ fn program_without_async_can_prune() {
     assert_eq!(report.kept, counts([(KeptReason::Recent, 1)]));
 }
 
-/// A store with `count` free locks.
+/// Returns a store with `count` free locks.
 async fn used_today(backend: Backend, count: usize) -> TestStore {
     let test_store = TestStore::on(backend);
     let store = test_store.open().await;
@@ -145,7 +146,7 @@ async fn used_today(backend: Backend, count: usize) -> TestStore {
     test_store
 }
 
-/// The second attempt finds no object, to which S3 answers 404 and Azure 412.
+/// The retry finds no object, which is a 404 on S3 and a 412 on Azure.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn delete_whose_answer_was_lost_counts_as_done() {
@@ -226,7 +227,7 @@ async fn delete_with_expired_credentials_is_sent_again_with_new_ones() {
     assert!(was_refused.load(Ordering::SeqCst));
 }
 
-/// LocalStack answers like this.
+/// LocalStack responds like this.
 #[tokio::test]
 #[ignore = "needs an emulator"]
 async fn server_that_knows_no_conditional_delete_is_unfit() {

@@ -1,7 +1,8 @@
-//! An HTTP proxy that puts latency, limits and faults in front of one store, for programs in any language.
+//! An HTTP proxy that adds latency, rate limits and faults to one store, for use by programs in any
+//! language.
 //!
-//! The proxy prints `listening on 127.0.0.1:PORT` and runs until its standard input closes. A background job
-//! of a shell has an empty standard input, so start it as `sleep 600 | fault-proxy … &`.
+//! The proxy prints `listening on 127.0.0.1:PORT` and runs until its standard input closes. A shell
+//! gives background jobs an empty standard input, so start it as `sleep 600 | fault-proxy … &`.
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -1,6 +1,7 @@
-//! The real clouds, whose behaviour the bucket and the proxy imitate.
+//! Profiles of the real clouds, which the bucket and the proxy imitate.
 //!
-//! `docs/internals/clouds.md` has the source of each fact, and says which ones are only assumed.
+//! `docs/internals/clouds.md` gives the source for each fact, and says which ones are only
+//! assumptions.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::profile::{Dates, Keys, Profile};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A provider of object storage.
+/// An object storage provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cloud {
     /// Amazon S3.
@@ -21,10 +22,10 @@ pub enum Cloud {
 }
 
 impl Cloud {
-    /// All of them, for tests that run once for each.
+    /// All the clouds, for tests that run once per cloud.
     pub const ALL: [Self; 3] = [Self::S3, Self::Azure, Self::Google];
 
-    /// How it behaves when it is healthy.
+    /// Returns how this cloud behaves when it's healthy.
     pub fn profile(self) -> Profile {
         match self {
             Self::S3 => Profile {

@@ -1,4 +1,4 @@
-//! The way of a request from one client to the server and back.
+//! Carries requests from one client to the server and back, applying delays and faults on the way.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,13 +17,13 @@ pub enum Line {
     /// Every request is sent.
     #[default]
     Up,
-    /// Every request fails and changes nothing.
+    /// Every request fails without any effect.
     Down,
     /// Every new request waits until the state changes.
     Hanging,
 }
 
-/// The points at which requests wait for the test.
+/// The points at which the test can hold up requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Gates {
     pub(super) line: Line,
@@ -38,22 +38,23 @@ type Authorizer = Arc<dyn Fn(&Request, bool) -> bool + Send + Sync>;
 #[derive(Default)]
 pub(super) struct State {
     pub(super) counts: Counts,
-    /// Measures delays. Without one they pass on the server's clock, or else in real time.
+    /// The clock for delays. If unset, we use the server's clock, or real time if the server has
+    /// none.
     pub(super) clock: Option<Arc<dyn Clock>>,
     pub(super) one_way_delay: Hook<Duration>,
     pub(super) on_request: Hook<Fate>,
     pub(super) on_applied: Hook<()>,
     pub(super) authorizer: Option<Authorizer>,
-    /// The kinds of requests that fail: how many more of them, and how.
+    /// Injected failures by request kind: how many more requests should fail, and in what way.
     pub(super) failures: BTreeMap<Verb, (u64, FailKind)>,
-    /// The held writes whose callers were dropped.
+    /// Held writes whose callers were dropped.
     pub(super) abandoned: Vec<Request>,
 }
 
 pub(super) struct Connection {
     pub(super) server: Arc<Server>,
     pub(super) gates: watch::Sender<Gates>,
-    /// The number of requests and answers that are held.
+    /// The number of requests and responses currently held.
     pub(super) held: watch::Sender<usize>,
     state: Mutex<State>,
 }
@@ -68,7 +69,7 @@ impl Connection {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits while the line hangs, and returns whether it is up.
+    /// Waits until the line is no longer hanging, and returns whether it's up.
     pub(super) async fn is_up(&self) -> bool {
         if self.gates.borrow().line == Line::Hanging {
             self.wait_while(|gates| gates.line == Line::Hanging).await;
@@ -76,7 +77,8 @@ impl Connection {
         self.gates.borrow().line != Line::Down
     }
 
-    /// Counts the request, and lets it meet its fate. `serve` is called for each copy that arrives.
+    /// Counts the request and carries out its [`Fate`]. Calls `serve` for each copy that reaches
+    /// the server.
     pub(super) async fn send<T, F>(
         self: &Arc<Self>,
         request: Request,
@@ -117,8 +119,9 @@ impl Connection {
         answer
     }
 
-    /// A failure that the test has ordered goes before the hook's choice, but the hook sees every
-    /// request. It runs without our mutex, so that it can order failures of later requests.
+    /// Chooses the request's fate. An injected failure overrides the hook's choice, but the hook
+    /// still sees every request. We call the hook without holding our mutex, so that it can inject
+    /// failures for later requests.
     fn decide(&self, request: &Request) -> Fate {
         let mut state = self.state();
         state.counts.add(request);
@@ -134,7 +137,8 @@ impl Connection {
         ordered.unwrap_or(chosen)
     }
 
-    /// Takes the request to the server, and returns the answer as it leaves the server.
+    /// Delivers the request to the server, and returns the response without the delay of the return
+    /// trip.
     async fn deliver<T>(
         self: Arc<Self>,
         request: Request,
@@ -174,7 +178,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Passes the time of one way, and `extra`.
+    /// Sleeps for the one-way delay plus `extra`.
     async fn travel(&self, request: &Request, extra: Duration) {
         let one_way_delay = self.state().one_way_delay.clone();
         let delay = extra + one_way_delay.map_or(Duration::ZERO, |delay| delay(request));
@@ -186,7 +190,7 @@ impl Connection {
         }
     }
 
-    /// Counts the caller as held until the gate opens.
+    /// Waits until the gate opens, counting the caller as held in the meantime.
     async fn hold_while(&self, is_closed: impl Fn(&Gates) -> bool) {
         if is_closed(&self.gates.borrow()) {
             let _held = Held::new(&self.held);
@@ -195,12 +199,12 @@ impl Connection {
     }
 
     async fn wait_while(&self, is_closed: impl Fn(&Gates) -> bool) {
-        // The sender lives as long as we do.
+        // This can't fail, because `self` owns the sender.
         let _ = self.gates.subscribe().wait_for(|gates| !is_closed(gates)).await;
     }
 }
 
-/// Counts a request as held while it lives.
+/// A guard that counts a request as held until it's dropped.
 struct Held<'a>(&'a watch::Sender<usize>);
 
 impl<'a> Held<'a> {
@@ -216,7 +220,7 @@ impl Drop for Held<'_> {
     }
 }
 
-/// Keeps a held write as abandoned when its caller is dropped.
+/// A guard that records a held write as abandoned if its caller is dropped.
 struct UnsentWrite<'a> {
     connection: &'a Connection,
     request: &'a Request,

@@ -1,5 +1,7 @@
-//! When a store answers "slow down". The bucket and the proxy both use this model, which rests
-//! mostly on the clouds' documents and on our assumptions: see `docs/internals/clouds.md`.
+//! A model of how stores throttle requests, shared by the bucket and the proxy.
+//!
+//! It's based mostly on the clouds' documentation and our own assumptions. See
+//! `docs/internals/clouds.md`.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -8,38 +10,38 @@ use leaselock::clock::BootTime;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// How many requests a store serves. Deletions count as writes, and listings as reads.
+/// A store's rate limits. Deletes count as writes, and listings count as reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The time between two writes of one object, at the highest rate that it sustains. Zero means
-    /// that there is no such limit.
+    /// The time between writes to one object, at the highest sustainable rate. Zero means no limit.
     pub write_interval: Duration,
-    /// The writes that an object takes at once after a rest, at least 1. [`Counted::All`] ignores it.
+    /// How many writes an idle object accepts in a burst. Must be at least 1. Ignored with
+    /// [`Counted::All`].
     pub burst: u32,
-    /// The writes that count against `write_interval`.
+    /// Which writes count against `write_interval`.
     pub counted: Counted,
-    /// The writes a second of all objects together. Those of a whole second may come at once.
+    /// The maximum writes per second across all objects. A full second's worth may arrive at once.
     pub total_writes: Option<u32>,
-    /// The same for reads.
+    /// Like `total_writes`, but for reads.
     pub total_reads: Option<u32>,
     /// The HTTP status of a throttled request: 429 or 503.
     pub status: u16,
 }
 
-/// The writes that count against the limit of an object.
+/// Which writes count against the per-object limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Counted {
-    /// Those that change it.
+    /// Only writes that change the object.
     Applied,
-    /// Also those whose condition fails.
+    /// Applied writes, plus those whose precondition fails.
     Served,
-    /// All of the last second, even throttled ones. A crowd that keeps trying thus gets no write
-    /// through. The interval must be at most a second.
+    /// All writes in the last second, even throttled ones. Many clients that keep retrying
+    /// therefore get no writes through. The write interval must be at most one second.
     All,
 }
 
 impl Limits {
-    /// Every request is served.
+    /// No limits: every request is served.
     pub const NONE: Self = Self {
         write_interval: Duration::ZERO,
         burst: 2,
@@ -48,7 +50,8 @@ impl Limits {
         total_reads: None,
         status: 429,
     };
-    /// Amazon documents the totals, for a prefix. We assume that an object takes 15 writes a second.
+    /// The totals are Amazon's documented limits per prefix. The 15 writes per second to one object
+    /// are our assumption.
     pub const S3: Self = Self {
         write_interval: Duration::from_nanos(1_000_000_000 / 15),
         burst: 2,
@@ -57,9 +60,10 @@ impl Limits {
         total_reads: Some(5500),
         status: 503,
     };
-    /// The worst case for S3. We do not know whether the real one counts refused writes.
+    /// The worst case for S3. We don't know whether the real S3 counts refused writes.
     pub const STRICT_S3: Self = Self { counted: Counted::All, ..Self::S3 };
-    /// What Microsoft documents for a blob and for an account, where reads count too.
+    /// Microsoft's documented limits for a blob and for an account. The account limit covers reads
+    /// too.
     pub const AZURE: Self = Self {
         write_interval: Duration::from_nanos(1_000_000_000 / 3000),
         burst: 3000,
@@ -68,7 +72,7 @@ impl Limits {
         total_reads: Some(20_000),
         status: 503,
     };
-    /// What Google documents for a new bucket.
+    /// Google's documented limits for a new bucket.
     pub const GCS: Self = Self {
         write_interval: SECOND,
         burst: 2,
@@ -85,13 +89,13 @@ impl Default for Limits {
     }
 }
 
-/// What a store remembers of recent requests, in order to enforce [`Limits`].
+/// Tracks recent requests in order to enforce [`Limits`].
 #[derive(Debug, Default)]
 pub struct Limiter {
     total_reads: LeakyBucket,
     total_writes: LeakyBucket,
     object_writes: HashMap<String, LeakyBucket>,
-    /// When each object got its writes of the last second, for [`Counted::All`].
+    /// The times of each object's writes in the last second, for [`Counted::All`].
     recent_writes: HashMap<String, VecDeque<BootTime>>,
 }
 
@@ -101,7 +105,7 @@ impl Limiter {
         self.total_reads.admit_rate(limits.total_reads, now)
     }
 
-    /// Counts a write of `object`, and returns whether the store serves it.
+    /// Counts a write to `object`, and returns whether the store serves it.
     pub fn admit_write(&mut self, limits: &Limits, object: &str, now: BootTime) -> bool {
         if !self.total_writes.admit_rate(limits.total_writes, now) {
             return false;
@@ -123,8 +127,8 @@ impl Limiter {
         self.object_writes.entry(object.to_owned()).or_default().admit(interval, ahead, now)
     }
 
-    /// Takes note that an admitted write has left `object` as it was. We count each write before we
-    /// know that, because concurrent writes would otherwise all find room.
+    /// Called when an admitted write turns out to have left `object` unchanged. We have to count
+    /// each write before we know its outcome, or concurrent writes would all be admitted.
     pub fn on_unchanged(&mut self, limits: &Limits, object: &str) {
         if limits.counted == Counted::Applied
             && let Some(writes) = self.object_writes.get_mut(object)
@@ -136,7 +140,7 @@ impl Limiter {
 
 #[derive(Debug, Default)]
 struct LeakyBucket {
-    /// When the full allowance is back, from the origin of the clock.
+    /// When the full allowance becomes available again, measured from the clock's origin.
     drained_at: Duration,
 }
 
@@ -145,7 +149,8 @@ impl LeakyBucket {
         per_second.is_none_or(|rate| self.admit(SECOND / rate, SECOND, now))
     }
 
-    /// `ahead` is how far the requests may run ahead of one for each interval.
+    /// Returns whether a request is admitted. `ahead` is how far requests may run ahead of the
+    /// steady rate of one per `interval`.
     fn admit(&mut self, interval: Duration, ahead: Duration, now: BootTime) -> bool {
         let now = now.since_origin();
         if self.drained_at > now + ahead {

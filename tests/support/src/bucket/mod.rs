@@ -1,14 +1,16 @@
-//! The bucket of the tests and benchmarks. It counts requests, delays, throttles and fails them.
+//! A fake bucket for tests and benchmarks, which can count, delay, throttle and fail requests.
 //!
-//! A [`Bucket`] is one *connection* to a *server*, and [`Bucket::connect`] makes another:
+//! A [`Bucket`] is one *connection* to a *server*, and [`Bucket::connect`] opens another:
 //!
-//! - The server keeps the objects in some other store, and dates them by its clock. Its [`Profile`]
-//!   says how it differs from an ideal store, for example by its [`Limits`]. Each [`Cloud`] has one.
-//! - Each connection has its own latency, counts and faults. A hook chooses the [`Fate`] of each of
-//!   its requests, and there are shorter ways to order the common faults.
+//! - The server keeps the objects in an underlying store, and timestamps them with its own clock.
+//!   Its [`Profile`] describes how it differs from an ideal store, for example in its [`Limits`].
+//!   Each [`Cloud`] has a profile.
+//! - Each connection has its own latency, request counts and faults. A hook chooses the [`Fate`] of
+//!   each request, and there are shortcuts for injecting the common faults.
 //!
-//! `benches/` includes this folder as a module, and builds it with the library of older commits. It
-//! must therefore use only the library's public API, and nothing else of this crate.
+//! `benches/` includes this directory as a module, and builds it against older commits of the
+//! library. This module must therefore use only the library's public API, and nothing else from
+//! this crate.
 
 mod cloud;
 mod connection;
@@ -44,9 +46,10 @@ use self::request::STORE;
 pub use self::request::{Counts, FailKind, Fate, Request, Verb};
 use self::server::Server;
 
-/// A connection to a server. Clones share it, so a test keeps one and passes another to the library.
+/// A connection to a server.
 ///
-/// All settings apply from the call on.
+/// Clones share the connection, so a test can keep one clone and pass another to the library. All
+/// settings take effect from the moment they're set.
 #[derive(Clone)]
 pub struct Bucket {
     connection: Arc<Connection>,
@@ -54,47 +57,50 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// A new server that keeps its objects in `objects`. If that is another bucket, each request
-    /// passes through both.
+    /// Creates a server that keeps its objects in `objects`. If `objects` is another bucket, each
+    /// request passes through both.
     pub fn new(objects: Arc<dyn ObjectStore>) -> Self {
         Self::connected_to(Arc::new(Server::new(objects)))
     }
 
-    /// A new server that keeps its objects in memory.
+    /// Creates a server that keeps its objects in memory.
     pub fn in_memory() -> Self {
         Self::new(Arc::new(InMemory::new()))
     }
 
-    /// Another connection to the same server, without latency and faults.
+    /// Opens another connection to the same server, with no latency or faults.
     #[must_use]
     pub fn connect(&self) -> Self {
         Self::connected_to(Arc::clone(&self.connection.server))
     }
 
-    /// Ignores keys that contain `text`: their requests are not counted, delayed, held, throttled or
-    /// shown to a hook, and fail only with the whole [`Line`]. Applies to this handle and its later
-    /// clones.
+    /// Ignores keys that contain `text`.
+    ///
+    /// Requests for those keys aren't counted, delayed, held, throttled or passed to hooks, and
+    /// fail only if the whole [`Line`] does. Applies to this handle and to clones made from it
+    /// later.
     #[must_use]
     pub fn ignoring(mut self, text: &str) -> Self {
         self.ignored = Some(text.into());
         self
     }
 
-    /// A handle as the library takes it.
+    /// Returns a clone of this handle as the trait object that the library takes.
     pub fn as_store(&self) -> Arc<dyn ObjectStore> {
         Arc::new(self.clone())
     }
 
-    /// The number of handles of this connection that still exist, including this one.
+    /// Returns the number of live handles to this connection, including this one.
     pub fn handles(&self) -> usize {
         Arc::strong_count(&self.connection)
     }
 
-    /// Deletes the object if it has this version. That is only atomic if the objects are in memory,
-    /// and one thread uses them.
+    /// Deletes the object if it has the given version.
+    ///
+    /// This is atomic only if the objects are in memory and are used by a single thread.
     ///
     /// # Errors
-    /// `Precondition` if the object has another version, or is absent.
+    /// Returns `Precondition` if the object has a different version or doesn't exist.
     pub async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()> {
         let request = Request { is_conditional: true, ..Request::new(Verb::Delete, key) };
         let serve = |server: Arc<Server>| {
@@ -105,43 +111,46 @@ impl Bucket {
     }
 }
 
-/// The server, which all connections share.
+/// Controls for the server, which all connections share.
 impl Bucket {
     /// Changes how the server behaves.
     pub fn configure(&self, change: impl FnOnce(&mut Profile)) {
         change(&mut self.server().state().profile);
     }
 
-    /// Gives the server the profile of this cloud. Call it before the first write.
+    /// Gives the server the profile of `cloud`. Must be called before the first write.
     ///
-    /// An `ObjectStore` does not show the `Date` of a response, so only the proxy has dates that lag.
+    /// An `ObjectStore` doesn't expose a response's `Date` header, so only the proxy imitates
+    /// lagging dates.
     pub fn imitate(&self, cloud: Cloud) {
         self.configure(|profile| *profile = cloud.profile());
     }
 
-    /// Gives the server this clock in place of the host's. It dates objects and measures limits by it.
+    /// Makes the server use `clock` instead of the host's clock for object timestamps and rate
+    /// limits.
     pub fn stamp_by(&self, clock: &(impl Clock + Clone)) {
         self.server().state().clock = Some(Arc::new(clock.clone()));
     }
 
-    /// Gives the server this clock, and sets its [`Limits::write_interval`].
+    /// Makes the server use `clock`, and sets its [`Limits::write_interval`].
     pub fn limit_writes(&self, clock: &(impl Clock + Clone), interval: Duration) {
         self.stamp_by(clock);
         self.configure(|profile| profile.limits.write_interval = interval);
     }
 
-    /// Lets all later listings show the objects as they are at this moment.
+    /// Makes all later listings show the objects as they are now.
     ///
     /// # Panics
-    /// When the objects cannot be listed.
+    /// Panics if the objects can't be listed.
     pub async fn freeze_listings(&self) {
         self.server().freeze_listings().await.expect("lists");
     }
 
-    /// Lets all reads of `key` return it as it is at this moment, until [`thaw_reads`](Self::thaw_reads).
+    /// Makes all reads of `key` return its current contents until [`thaw_reads`](Self::thaw_reads)
+    /// is called.
     ///
     /// # Panics
-    /// When the object cannot be read.
+    /// Panics if the object can't be read.
     pub async fn freeze_reads(&self, key: &Path) {
         let found = self.server().get(key, GetOptions::default()).await.expect("exists");
         let meta = found.meta.clone();
@@ -149,27 +158,27 @@ impl Bucket {
         self.server().state().frozen_reads.insert(key.clone(), (meta, body));
     }
 
-    /// Lets all reads return the current objects again.
+    /// Makes all reads return up-to-date objects again.
     pub fn thaw_reads(&self) {
         self.server().state().frozen_reads.clear();
     }
 
-    /// How often an old listing has shown an object that was deleted.
+    /// Returns how many times an out-of-date listing has shown a deleted object.
     pub fn listed_after_deletion(&self) -> usize {
         self.server().state().listed_after_deletion
     }
 }
 
-/// The latency, the counts and the hooks of this connection. A hook replaces the previous one, and
-/// must not block.
+/// Latency, request counts and hooks for this connection. Setting a hook replaces the previous one.
+/// Hooks must not block.
 impl Bucket {
-    /// Lets every request take `time` on `clock`. Half of it passes before the server acts.
+    /// Makes every request take `time` on `clock`. Half of that passes before the server acts.
     pub fn answer_after(&self, clock: &(impl Clock + Clone), time: Duration) {
         self.delay_each_way(clock, move |_| time / 2);
     }
 
-    /// Asks `delay` for the time on `clock` that a request takes to the server, and again for the time
-    /// that its answer takes back.
+    /// Sets the one-way latency, as measured on `clock`. `delay` is called once for the request's
+    /// trip to the server, and again for the response's trip back.
     pub fn delay_each_way(
         &self,
         clock: &(impl Clock + Clone),
@@ -180,23 +189,25 @@ impl Bucket {
         state.one_way_delay = Some(Arc::new(delay));
     }
 
-    /// The requests that were sent since the start or the last [`Bucket::reset`]. A write counts
-    /// before it is applied, so a test that needs its effect has to wait for the object instead.
+    /// Returns the counts of requests sent since the start or the last [`Bucket::reset`].
+    ///
+    /// A write is counted before it's applied, so a test that needs its effect must wait for the
+    /// object instead.
     pub fn counts(&self) -> Counts {
         self.connection.state().counts
     }
 
-    /// Sets the counts to zero.
+    /// Resets the counts to zero.
     pub fn reset(&self) {
         self.connection.state().counts = Counts::default();
     }
 
-    /// Lets `hook` choose the fate of each request as it is sent.
+    /// Calls `hook` to choose the fate of each request as it's sent.
     pub fn on_request(&self, hook: impl Fn(&Request) -> Fate + Send + Sync + 'static) {
         self.connection.state().on_request = Some(Arc::new(hook));
     }
 
-    /// Like [`Bucket::on_request`], for a hook that only watches writes.
+    /// Like [`Bucket::on_request`], but for a hook that only observes writes.
     pub fn on_put(&self, hook: impl Fn(&Path, &PutOptions, &[u8]) + Send + Sync + 'static) {
         self.on_request(move |request| {
             if request.verb == Verb::Put {
@@ -206,26 +217,28 @@ impl Bucket {
         });
     }
 
-    /// Denies the requests that `permits` does not. It is asked again, with `true`, before a read may
-    /// report that there is no object.
+    /// Denies any request for which `permits` returns `false`.
+    ///
+    /// If a read finds no object, `permits` is called again with `true` as its second argument, to
+    /// decide whether the caller may learn that.
     pub fn authorize(&self, permits: impl Fn(&Request, bool) -> bool + Send + Sync + 'static) {
         self.connection.state().authorizer = Some(Arc::new(permits));
     }
 
-    /// Calls `hook` as soon as the server has carried out a request, or a copy of one, with success.
+    /// Calls `hook` as soon as the server has successfully served a request, or a copy of one.
     pub fn on_applied(&self, hook: impl Fn(&Request) + Send + Sync + 'static) {
         self.connection.state().on_applied = Some(Arc::new(hook));
     }
 }
 
-/// The common faults of this connection.
+/// Shortcuts for injecting common faults into this connection.
 impl Bucket {
-    /// Cuts the connection, or restores it.
+    /// Cuts or restores the connection.
     pub fn set_line(&self, line: Line) {
         self.connection.gates.send_modify(|gates| gates.line = line);
     }
 
-    /// Lets the next `n` writes fail. Replaces the failures that are left from an earlier call.
+    /// Makes the next `n` writes fail. Replaces any failures left over from an earlier call.
     pub fn fail_next_puts(&self, n: u64, kind: FailKind) {
         self.fail_next(Verb::Put, n, kind);
     }
@@ -235,7 +248,7 @@ impl Bucket {
         self.fail_next(Verb::Get, if on { u64::MAX } else { 0 }, FailKind::BeforeGeneric);
     }
 
-    /// Denies all deletions.
+    /// Denies all deletes.
     pub fn deny_deletes(&self) {
         self.fail_next(Verb::Delete, u64::MAX, FailKind::BeforeDenied);
     }
@@ -245,18 +258,20 @@ impl Bucket {
         self.fail_next(Verb::List, u64::MAX, FailKind::BeforeDenied);
     }
 
-    /// Holds back every write until [`Bucket::release_puts`].
+    /// Holds every write until [`Bucket::release_puts`] is called.
     pub fn hold_puts(&self) {
         self.connection.gates.send_modify(|gates| gates.holds_puts = true);
     }
 
-    /// Lets the server apply every write, but holds back its answer until [`Bucket::release_puts`].
+    /// Lets the server apply every write, but holds the response until [`Bucket::release_puts`] is
+    /// called.
     pub fn hold_put_answers(&self) {
         self.connection.gates.send_modify(|gates| gates.holds_put_answers = true);
     }
 
-    /// Forwards every held write and answer, and holds no more. A write whose caller was dropped is
-    /// not forwarded: see [`Bucket::apply_abandoned`].
+    /// Forwards all held writes and responses, and stops holding new ones.
+    ///
+    /// A write whose caller was dropped isn't forwarded. See [`Bucket::apply_abandoned`].
     pub fn release_puts(&self) {
         self.connection.gates.send_modify(|gates| {
             gates.holds_puts = false;
@@ -264,29 +279,29 @@ impl Bucket {
         });
     }
 
-    /// While `on`, holds back every deletion.
+    /// While `on`, holds every delete.
     pub fn hold_deletes(&self, on: bool) {
         self.connection.gates.send_modify(|gates| gates.holds_deletes = on);
     }
 
-    /// The number of requests and answers that are held.
+    /// Returns the number of requests and responses currently held.
     pub fn held(&self) -> usize {
         *self.connection.held.borrow()
     }
 
-    /// Waits until at least `n` requests or answers are held.
+    /// Waits until at least `n` requests or responses are held.
     pub async fn wait_for_held(&self, n: usize) {
-        // The sender lives as long as this handle.
+        // This can't fail, because our handle keeps the sender alive.
         let _ = self.connection.held.subscribe().wait_for(|held| *held >= n).await;
     }
 
-    /// The number of held writes whose caller was dropped, and that have not been applied.
+    /// Returns the number of held writes whose callers were dropped, and that haven't been applied.
     pub fn abandoned(&self) -> usize {
         self.connection.state().abandoned.len()
     }
 
-    /// Forwards the held writes whose callers were dropped, in that order and with their conditions.
-    /// These are writes that are applied late.
+    /// Forwards the held writes whose callers were dropped, to simulate writes that are applied
+    /// late. They keep their preconditions, and are sent in the order in which they were dropped.
     pub async fn apply_abandoned(&self) -> Vec<Result<PutResult>> {
         let writes = std::mem::take(&mut self.connection.state().abandoned);
         let mut results = Vec::with_capacity(writes.len());
@@ -332,10 +347,10 @@ impl Bucket {
         self.connection.send(request, serve).await
     }
 
-    /// Sends one request for each page that the caller gets to.
+    /// Lists lazily, sending one request for each page that the caller reaches.
     fn list_after(&self, folder: Option<&Path>, after: Option<Path>) -> Listing {
         let (this, folder) = (self.clone(), folder.cloned().unwrap_or_default());
-        // The outer `None` follows the last page.
+        // The state is `Some(after)` while pages remain, and `None` after the last page.
         let pages = stream::try_unfold(Some(after), move |next| {
             let (this, folder) = (this.clone(), folder.clone());
             async move {

@@ -1,54 +1,57 @@
-//! How a server differs from an ideal one. The bucket and the proxy both follow this description.
+//! Server profiles, which tell both the bucket and the proxy what behaviour to imitate.
 
 use std::time::{Duration, SystemTime};
 
 use super::limits::Limits;
 
-/// How one kind of server differs from an ideal one, which is the default.
+/// Describes how one kind of server differs from an ideal one. The default is the ideal server.
 ///
-/// The proxy applies `limits`, `dates` and `keys`, and leaves the rest to the emulator behind it.
+/// The proxy applies only `limits`, `dates` and `keys`, and leaves the rest to the emulator behind
+/// it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Profile {
-    /// How many requests it serves.
+    /// The server's rate limits.
     pub limits: Limits,
-    /// How it dates objects and responses. `None` means as exactly as it can.
+    /// How the server dates objects and responses. `None` means as precisely as possible.
     pub dates: Option<Dates>,
-    /// Which keys it changes or refuses. `None` means that it takes each as it is.
+    /// Which keys the server changes or rejects. `None` means that it accepts every key unchanged.
     pub keys: Option<Keys>,
-    /// The ETag of an object is a digest of its body, as on S3, so it can come back. Set this before
-    /// the first write.
+    /// An object's ETag is a digest of its body, as on S3, so an earlier ETag can recur. Set this
+    /// before the first write.
     pub versions_are_digests: bool,
-    /// Each write gets a new number, and the conditions of writes and deletions compare that instead
-    /// of the ETag. Set this before the first write.
+    /// Each write gets a new generation number, which conditional writes and deletes compare
+    /// instead of the ETag. Set this before the first write.
     pub has_generations: bool,
-    /// The most objects that one request lists. Objects must then be kept in a store that lists them
-    /// in order.
+    /// The maximum number of objects per list request. If set, the underlying store must list its
+    /// objects in order.
     pub page_size: Option<usize>,
     /// Listings show the objects as they were this long ago. Set this before the first write.
     pub listing_age: Duration,
-    /// Listings have no sizes, versions and dates, like those of a `ConditionalStore`.
+    /// Listings omit sizes, versions and dates, like those of a `ConditionalStore`.
     pub lists_only_keys: bool,
-    /// Listings show an ETag without the quotes that it has in other responses.
+    /// Listings show ETags without the quotes that they have in other responses.
     pub lists_bare_etags: bool,
-    /// The deletion of a missing object fails with "not found".
+    /// Deleting a missing object fails with "not found".
     pub deletes_only_existing: bool,
-    /// The condition of a write is checked first, and the object is written a little later.
+    /// Conditional writes aren't atomic: the precondition is checked first, and the object is
+    /// written slightly later.
     pub has_racy_writes: bool,
-    /// A deletion compares its condition with the version that was last read. That is right in
-    /// sequence, but not in a race.
+    /// A conditional delete is checked against the version that was last read. This is correct for
+    /// sequential requests, but not in a race.
     pub has_racy_deletes: bool,
-    /// The update of a missing object creates it, as in older MinIO.
+    /// Updating a missing object creates it, as in older versions of MinIO.
     pub updates_create: bool,
 }
 
-/// How a server turns the true time into the whole seconds of `Last-Modified` and `Date`.
+/// How a server rounds the true time to the whole seconds of `Last-Modified` and `Date`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dates {
-    /// `Last-Modified` and the `Date` of a success name the next whole second, instead of the last.
+    /// Whether `Last-Modified`, and the `Date` of a successful response, are rounded up instead of
+    /// down.
     pub rounds_up: bool,
-    /// Any other `Date` comes from a clock that is up to this much behind, and is rounded down.
+    /// Every other `Date` comes from a clock that lags by up to this much, and is rounded down.
     pub max_lag: Duration,
-    /// Listings show the time of a write without rounding it.
+    /// Whether listings show the exact time of a write, without rounding.
     pub lists_fractions: bool,
 }
 
@@ -57,18 +60,18 @@ impl Dates {
     pub const WHOLE_SECONDS: Self =
         Self { rounds_up: false, max_lag: Duration::ZERO, lists_fractions: false };
 
-    /// The `Last-Modified` of an object that was `written` then.
+    /// Returns the `Last-Modified` time of an object that was written at `written`.
     pub fn of_object(self, written: SystemTime) -> SystemTime {
         round_down(written) + Duration::from_secs(self.rounds_up.into())
     }
 
-    /// The same in a listing.
+    /// Like `of_object`, but returns the time shown in a listing.
     pub fn of_listed_object(self, written: SystemTime) -> SystemTime {
         if self.lists_fractions { written } else { self.of_object(written) }
     }
 
-    /// The `Date` of a response with this HTTP status. `share_of_lag`, from 0 to 1, says how much of
-    /// the largest lag this one has.
+    /// Returns the `Date` of a response with the given HTTP status. `share_of_lag` is this
+    /// response's lag as a fraction of `max_lag`, from 0 to 1.
     pub fn of_response(self, now: SystemTime, status: u16, share_of_lag: f64) -> SystemTime {
         if self.rounds_up && status < 300 {
             return self.of_object(now);
@@ -77,17 +80,17 @@ impl Dates {
     }
 }
 
-/// The rules for the key of an object.
+/// A server's rules for object keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keys {
-    /// The length of the longest key.
+    /// The maximum length of a key.
     pub max_bytes: usize,
-    /// The most parts between slashes.
+    /// The maximum number of slash-separated segments.
     pub max_segments: Option<usize>,
-    /// The error code with which it refuses a key beyond these limits. The status is 400.
+    /// The error code for a key that exceeds these limits. The HTTP status is 400.
     pub refusal: &'static str,
-    /// Dots at the end of each part are left out, so that `a./b` and `a/b` are one object. The
-    /// prefix of a listing stays as it is.
+    /// Whether trailing dots are stripped from each segment, so that `a./b` and `a/b` are the same
+    /// object. This doesn't affect the prefix of a listing.
     pub drops_trailing_dots: bool,
 }
 
@@ -102,7 +105,7 @@ impl Keys {
         key.len() <= self.max_bytes && self.max_segments.is_none_or(|most| segments <= most)
     }
 
-    /// The key under which the object is kept.
+    /// Returns the key under which the object is actually stored.
     pub fn stored(self, key: &str) -> String {
         if !self.drops_trailing_dots {
             return key.to_owned();

@@ -1,4 +1,4 @@
-//! A request as a hook sees it, what can become of it, and the counts of requests.
+//! Requests as hooks see them, their possible fates, and request counts.
 
 use std::io;
 use std::ops::Sub;
@@ -11,28 +11,28 @@ use object_store::{Error, PutMode, PutOptions};
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verb {
-    /// Reads an object, or a part of it.
+    /// Reads an object, or part of one.
     Get,
     /// Writes an object.
     Put,
     /// Deletes one object.
     Delete,
-    /// Asks for one page of a listing.
+    /// Fetches one page of a listing.
     List,
 }
 
 /// One request to the bucket.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Its kind.
+    /// The kind of request.
     pub verb: Verb,
-    /// The object, or the folder of a listing.
+    /// The object's key, or the folder being listed.
     pub key: Path,
-    /// Whether it depends on the version or the date of the object.
+    /// Whether the request has a precondition on the object's version or date.
     pub is_conditional: bool,
-    /// The body of a write. Other requests have an empty one.
+    /// The body of a write. Empty for other requests.
     pub body: Bytes,
-    /// The options of a write. Other requests have the default ones.
+    /// The options of a write. Other requests have the defaults.
     pub options: PutOptions,
 }
 
@@ -43,56 +43,56 @@ impl Request {
     }
 }
 
-/// What becomes of one request.
+/// What happens to one request.
 ///
-/// `Unanswered`, `Late` and `Doubled` need a tokio runtime. They send the request from a task of
-/// its own, so that it arrives even if its caller has gone.
+/// `Unanswered`, `Late` and `Doubled` need a tokio runtime. They send the request from a separate
+/// task, so that it arrives even if its caller has been dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It is served, unless its caller is dropped while it is on its way.
+    /// The request is served, unless its caller is dropped while it's in transit.
     Plain,
-    /// It is answered with an error.
+    /// The caller gets an error.
     Fails(FailKind),
-    /// It never arrives.
+    /// The request never arrives.
     Lost,
-    /// It is served, but the answer never arrives.
+    /// The request is served, but the response never arrives.
     Unanswered,
-    /// It arrives this much later than usual.
+    /// The request arrives this much later than usual.
     Late(Duration),
-    /// It is served, and a copy arrives this much later.
+    /// The request is served, and a duplicate arrives this much later.
     Doubled(Duration),
 }
 
 impl Fate {
-    /// The store answers 503, and applies nothing.
+    /// The store responds with 503, and applies nothing.
     pub const THROTTLED: Self = Self::Fails(FailKind::BeforeThrottled);
-    /// The store answers 403, and applies nothing.
+    /// The store responds with 403, and applies nothing.
     pub const DENIED: Self = Self::Fails(FailKind::BeforeDenied);
 }
 
-/// The way in which a request fails: before it is applied, or after that.
+/// How a request fails, and whether it does so before or after being applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailKind {
     /// Writes nothing and returns a generic error, as after a timeout.
     BeforeGeneric,
-    /// Writes if the condition holds, and returns a generic error all the same.
+    /// Writes if the precondition holds, but returns a generic error anyway.
     AfterGeneric,
-    /// Writes if the condition holds, and returns "already exists". A client that retries by itself gets
-    /// that about its own write.
+    /// Writes if the precondition holds, and returns "already exists". A client with automatic
+    /// retries gets this error when a retry conflicts with its own write.
     AfterAlreadyExists,
-    /// Writes if the condition holds, and returns "precondition failed". A client that retries by itself
-    /// gets that about its own write.
+    /// Writes if the precondition holds, and returns "precondition failed". A client with automatic
+    /// retries gets this error when a retry conflicts with its own write.
     AfterPrecondition,
-    /// Writes nothing and returns "already exists". object_store makes that of a 409 from S3, although
-    /// there may be no object.
+    /// Writes nothing and returns "already exists". object_store maps a 409 from S3 to this error,
+    /// even though the object may not exist.
     BeforeConflict409,
     /// Writes nothing and returns "permission denied".
     BeforeDenied,
     /// Writes nothing and returns "not supported".
     BeforeNotSupported,
-    /// Writes nothing and returns the error of a full disk.
+    /// Writes nothing and returns a "disk full" error.
     BeforeFull,
-    /// Writes nothing and returns 503, as a store does that gets too many requests.
+    /// Writes nothing and returns 503, like a store that is throttling requests.
     BeforeThrottled,
 }
 
@@ -129,41 +129,42 @@ impl FailKind {
     }
 }
 
-/// The name of the store in errors.
+/// The store name that appears in errors.
 pub(super) const STORE: &str = "Bucket";
 
-/// The library recognises throttling by this text, which is that of `object_store`'s client.
+/// Returns a throttling error worded like that of `object_store`'s client. The library recognises
+/// throttling by this text.
 pub(super) fn throttled(status: u16) -> Error {
     let reason = if status == 429 { "Too Many Requests" } else { "Service Unavailable" };
     let source = format!("Server returned non-2xx status code: {status} {reason}").into();
     Error::Generic { store: STORE, source }
 }
 
-/// The error that `object_store`'s client makes of a 400 with this code.
+/// Returns the error that `object_store`'s client produces for a 400 with the given code.
 pub(super) fn bad_request(code: &str) -> Error {
     let status = "Server returned non-2xx status code: 400 Bad Request";
     let source = format!("{status}: <Error><Code>{code}</Code></Error>").into();
     Error::Generic { store: STORE, source }
 }
 
-/// The number of requests of each kind. Refused and failed requests count as well.
+/// The number of requests of each kind, including refused and failed ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Reads without a condition (ranges and heads too).
+    /// Unconditional reads, including range reads and heads.
     pub gets: u64,
     /// Reads with `if_none_match`, `if_match` or a date.
     pub conditional_gets: u64,
     /// Conditional reads answered with "not modified".
     pub not_modified: u64,
-    /// Writes that may only create.
+    /// Writes that may only create a new object.
     pub creates: u64,
-    /// Writes that may only replace one version.
+    /// Writes that may only replace a specific version.
     pub updates: u64,
-    /// Writes without a condition.
+    /// Unconditional writes.
     pub overwrites: u64,
     /// Deleted keys.
     pub deletes: u64,
-    /// Pages of listings.
+    /// Listing pages.
     pub lists: u64,
 }
 
@@ -181,17 +182,17 @@ impl Counts {
         *count += 1;
     }
 
-    /// The number of all reads.
+    /// Returns the total number of reads.
     pub fn reads(&self) -> u64 {
         self.gets + self.conditional_gets
     }
 
-    /// The number of all writes, without deletions.
+    /// Returns the total number of writes, excluding deletes.
     pub fn writes(&self) -> u64 {
         self.creates + self.updates + self.overwrites
     }
 
-    /// The number of all requests.
+    /// Returns the total number of requests.
     pub fn total(&self) -> u64 {
         self.reads() + self.writes() + self.deletes + self.lists
     }
@@ -200,7 +201,8 @@ impl Counts {
 impl Sub for Counts {
     type Output = Self;
 
-    /// The requests between two readings of the counters. A reset in between makes them 0.
+    /// Returns the requests made between two readings of the counters. Saturates at 0, which
+    /// matters if there was a reset in between.
     fn sub(self, earlier: Self) -> Self {
         Self {
             gets: self.gets.saturating_sub(earlier.gets),

@@ -1,4 +1,5 @@
-//! The side of the bucket that all connections share: its objects, its clock and its profile.
+//! The server side of the bucket, shared by all connections: the objects, the clock and the
+//! profile.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -27,34 +28,36 @@ pub(super) struct Server {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) profile: Profile,
-    /// Without a clock or a rule for dates, objects keep the dates that they have in `objects`.
+    /// If neither this nor `profile.dates` is set, objects keep the dates that they have in
+    /// `objects`.
     pub(super) clock: Option<Arc<dyn Clock>>,
     pub(super) listed_after_deletion: usize,
-    /// The old versions that reads return in place of the current ones.
+    /// Old versions that reads return instead of the current ones.
     pub(super) frozen_reads: HashMap<Path, (ObjectMeta, Bytes)>,
     limiter: Limiter,
     labels: HashMap<Path, Label>,
-    /// Every key that was written or listed, including those that have been deleted since.
+    /// Every key that was ever written or listed, including deleted ones.
     known_keys: BTreeSet<Path>,
-    /// The number of applied writes, which is the latest generation.
+    /// The number of applied writes, which is also the latest generation.
     writes: u64,
-    /// The version of each object at its last read, for `has_racy_deletes`.
+    /// Each object's version when it was last read, for `has_racy_deletes`.
     last_read: HashMap<Path, Option<String>>,
-    /// While listings are old: all objects after each change, and the time from which they are shown.
+    /// A snapshot of all objects after each change, with the time from which listings show it. Only
+    /// used if `listing_age` is set.
     snapshots: VecDeque<(BootTime, Vec<ObjectMeta>)>,
 }
 
-/// What we show of an object in place of what `objects` says.
+/// Metadata that we report for an object instead of the metadata in `objects`.
 struct Label {
     written: Option<SystemTime>,
     digest: Option<String>,
     generation: Option<String>,
 }
 
-/// The answer to one request of a listing.
+/// The response to one list request.
 pub(super) struct Page {
     pub(super) objects: Vec<ObjectMeta>,
-    /// The last key of this page, if more follow.
+    /// The last key on this page, if more pages follow.
     pub(super) continues_after: Option<Path>,
 }
 
@@ -71,7 +74,7 @@ impl Server {
         self.state().profile
     }
 
-    /// The key under which we keep the object that a client calls `key`.
+    /// Maps a client's `key` to the key under which we store the object.
     fn stored_key(&self, key: &Path) -> Result<Path> {
         match self.profile().keys {
             None => Ok(key.clone()),
@@ -80,7 +83,7 @@ impl Server {
         }
     }
 
-    /// Lets `serve` answer the request, unless that is throttled.
+    /// Runs `serve` unless the request is throttled.
     pub(super) async fn within_limits<T>(
         &self,
         request: &Request,
@@ -118,8 +121,9 @@ impl Server {
         }
 
         let key = &self.stored_key(key)?;
-        // `objects` does not know our digests, so we compare those ourselves. Other conditions are
-        // passed on, because `objects` may be another bucket, which counts conditional reads.
+        // `objects` doesn't know our digests, so we compare those ourselves. We pass other
+        // preconditions through, because `objects` may be another bucket that counts conditional
+        // reads.
         let shows_digests = self.profile().versions_are_digests;
         let mut passed_on = options.clone();
         if shows_digests {
@@ -155,7 +159,8 @@ impl Server {
         Ok(result)
     }
 
-    /// The condition with which `objects` has to write, so that we behave as the profile says.
+    /// Translates the client's put mode into the one to use on `objects`, so that the write behaves
+    /// according to the profile.
     async fn effective_mode(&self, key: &Path, mode: PutMode) -> Result<PutMode> {
         let profile = self.profile();
         let has_own_versions = profile.versions_are_digests || profile.has_generations;
@@ -212,7 +217,7 @@ impl Server {
         let mut objects = if !profile.listing_age.is_zero() {
             self.state().old_objects(folder)
         } else if let (Some(after), Some(size)) = (after, profile.page_size) {
-            // One more than a page shows whether another page follows.
+            // Fetch one extra object to find out whether another page follows.
             self.next_objects(folder, after, size + 1).await?
         } else {
             self.current_objects(folder).await?
@@ -267,8 +272,10 @@ impl Server {
         listing.try_collect().await
     }
 
-    /// Up to `count` objects of `folder` that follow the key `after`. A store in memory can only list
-    /// a whole folder. If we did that for each page, a batch of 100,000 items would take hours.
+    /// Returns up to `count` objects in `folder` that follow the key `after`.
+    ///
+    /// An in-memory store can only list a whole folder. If we did that for every page, a batch of
+    /// 100,000 items would take hours.
     async fn next_objects(
         &self,
         folder: &Path,
@@ -292,7 +299,7 @@ impl Server {
         Ok(objects)
     }
 
-    /// The version that clients see, and have to name in a condition.
+    /// Returns the version that clients see, and must use in preconditions.
     fn version_of(&self, stored: &ObjectMeta) -> Option<String> {
         let mut shown = stored.clone();
         let state = self.state();
@@ -300,7 +307,7 @@ impl Server {
         state.compared(UpdateVersion { e_tag: shown.e_tag, version: shown.version })
     }
 
-    /// Whether an object with the version `current` meets the condition `expected`.
+    /// Whether an object with version `current` satisfies the precondition `expected`.
     fn meets(&self, current: Option<String>, expected: &UpdateVersion) -> bool {
         current.is_some() && current == self.state().compared(expected.clone())
     }
@@ -322,7 +329,7 @@ impl State {
         }
     }
 
-    /// Shows the object as a read does.
+    /// Rewrites the object's metadata to what a read should report.
     fn relabel(&self, object: &mut ObjectMeta) {
         let Some(label) = self.labels.get(&object.location) else { return };
         if let Some(written) = label.written {
@@ -337,7 +344,7 @@ impl State {
         }
     }
 
-    /// Shows the object as a listing does.
+    /// Rewrites the object's metadata to what a listing should report.
     fn relabel_listed(&self, object: &mut ObjectMeta) {
         self.relabel(object);
         let written = self.labels.get(&object.location).and_then(|label| label.written);
@@ -348,23 +355,23 @@ impl State {
             object.e_tag = object.e_tag.as_ref().map(|e_tag| e_tag.replace('"', ""));
         }
         if self.profile.has_generations {
-            // `object_store` does not read them from a listing.
+            // `object_store` doesn't parse generations from listings.
             object.version = None;
         }
     }
 
-    /// The part of a version that the condition of a write or a deletion compares.
+    /// Returns the part of a version that conditional writes and deletes compare.
     fn compared(&self, version: UpdateVersion) -> Option<String> {
         if self.profile.has_generations { version.version } else { version.e_tag }
     }
 
-    /// The first known key in `folder` that follows `after`.
+    /// Returns the first known key in `folder` that follows `after`.
     fn key_after(&self, folder: &Path, after: &Path) -> Option<Path> {
         let mut later = self.known_keys.range((Bound::Excluded(after), Bound::Unbounded));
         later.find(|key| key.prefix_matches(folder)).cloned()
     }
 
-    /// The objects in `folder` as they were `listing_age` ago.
+    /// Returns the objects in `folder` as they were `listing_age` ago.
     fn old_objects(&mut self, folder: &Path) -> Vec<ObjectMeta> {
         let now = self.now();
         while self.snapshots.get(1).is_some_and(|(shown_from, _)| *shown_from <= now) {

@@ -1,8 +1,11 @@
-//! Lets the bucket and the proxy enforce the policies of `docs/policies/`.
+//! A policy evaluator that lets the bucket and the proxy enforce the policies in `docs/policies/`.
 //!
-//! A request is first reduced to an [`Operation`] on a key. [`Cloud::permissions_for`] says what
-//! that needs, and a [`Policy`] grants it or not, and remembers its decision. Only a test with an
-//! account could show how the clouds themselves read these files.
+//! Each request is first reduced to an [`Operation`] on a key. [`Cloud::permissions_for`] gives the
+//! permissions that the operation needs. A [`Policy`] then grants or denies them, and logs its
+//! decision.
+//!
+//! This is only our model. Showing how the real clouds interpret these files would take a test with
+//! a cloud account.
 
 mod needs;
 mod requests;
@@ -20,8 +23,10 @@ use self::statement::Statement;
 pub use self::statement::strings;
 use crate::bucket::{Bucket, Cloud};
 
-/// All that one identity may do. A permission is granted if a statement allows it and none denies it.
-/// Clones share their decisions.
+/// Everything that one identity is allowed to do.
+///
+/// A permission is granted if some statement allows it and none denies it. Clones share one
+/// decision log.
 #[derive(Clone, Debug)]
 pub struct Policy {
     cloud: Cloud,
@@ -33,39 +38,40 @@ pub struct Policy {
 struct Log {
     /// Whether each operation on a key was permitted.
     decisions: BTreeMap<(Operation, String), bool>,
-    /// The indices of the statements that have allowed something.
+    /// The indices of the statements that have allowed at least one request.
     used: BTreeSet<usize>,
 }
 
-/// The folder `docs/policies`.
+/// Returns the path of `docs/policies`.
 pub fn folder() -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "../../docs/policies"].iter().collect()
 }
 
-/// The text of a file there, such as `aws/holder.json`.
+/// Returns the contents of a file in `docs/policies`, such as `aws/holder.json`.
 ///
 /// # Panics
-/// When there is no such file.
+/// Panics if the file doesn't exist.
 pub fn shipped(file: &str) -> String {
     let path = folder().join(file);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 impl Policy {
-    /// The policy that consists of the texts of these files.
+    /// Builds a policy from the contents of the given policy files.
     ///
     /// # Panics
-    /// When a text is no policy of this cloud.
+    /// Panics if a file isn't a valid policy for `cloud`.
     pub fn new(cloud: Cloud, files: &[String]) -> Self {
         Self { cloud, statements: statement::parse(cloud, files).into(), log: Arc::default() }
     }
 
-    /// What the guides set up for `role`, which is `holder`, `observer`, `operator` or `pruner`, or on
-    /// S3 also `holder-prefix`. The store is at `prefix`. A holder on S3 gets its policy once for each
-    /// of its `applications`.
+    /// Builds the policy that the guides set up for `role`, for a store at `prefix`.
+    ///
+    /// `role` is `holder`, `observer`, `operator` or `pruner`. S3 also has `holder-prefix`. On S3,
+    /// a holder gets one copy of its policy for each of its `applications`.
     ///
     /// # Panics
-    /// When the cloud has no such role.
+    /// Panics if the cloud has no such role.
     pub fn of_role(cloud: Cloud, role: &str, prefix: &str, applications: &[&str]) -> Self {
         let files = match (cloud, role) {
             (Cloud::S3, _) => {
@@ -90,7 +96,7 @@ impl Policy {
         Self::new(cloud, &files)
     }
 
-    /// Another connection to the server of `bucket`, on which this policy is enforced.
+    /// Opens another connection to `bucket`'s server, and enforces this policy on it.
     pub fn connect(&self, bucket: &Bucket) -> Bucket {
         let (connection, policy) = (bucket.connect(), self.clone());
         connection.authorize(move |request, has_missed| {
@@ -100,7 +106,8 @@ impl Policy {
         connection
     }
 
-    /// Decides about `operation` on `key`, or about a listing of the keys that begin with it.
+    /// Returns whether `operation` is permitted on `key`, and logs the decision. For a listing,
+    /// `key` is the prefix.
     pub fn permits(&self, operation: Operation, key: &str) -> bool {
         let needed = self.cloud.permissions_for(operation, key);
         let is_permitted = needed.iter().all(|permission| self.grants(permission));
@@ -117,14 +124,14 @@ impl Policy {
         is_permitted
     }
 
-    /// The operations that were denied, with their keys.
+    /// Returns the operations that were denied, with their keys.
     pub fn denied(&self) -> Vec<(Operation, String)> {
         let log = self.log();
         let denied = log.decisions.iter().filter(|(_, is_permitted)| !**is_permitted);
         denied.map(|(request, _)| request.clone()).collect()
     }
 
-    /// What the policy allows, although no request has needed it.
+    /// Returns the grants in this policy that no request has needed.
     pub fn unused(&self) -> Vec<String> {
         let log = self.log();
         let statements = self.statements.iter().enumerate();
@@ -132,7 +139,7 @@ impl Policy {
         unused.map(|(_, statement)| statement.summary()).collect()
     }
 
-    /// All decisions as JSON, so that another evaluator can repeat them.
+    /// Returns all decisions as JSON, so that another evaluator can repeat them.
     pub fn decisions(&self) -> Value {
         let describe = |((operation, key), is_permitted): (&(Operation, String), &bool)| {
             let needs = self.cloud.permissions_for(*operation, key).into_iter().map(|it| {
@@ -153,7 +160,7 @@ impl Policy {
         request.operations(self.cloud).iter().all(|(operation, key)| self.permits(*operation, key))
     }
 
-    /// Whether the sender may learn that its `request` has found no object.
+    /// Whether the sender is allowed to learn that `request` found no object.
     pub(crate) fn permits_http_miss(&self, request: HttpRequest<'_>) -> bool {
         match &request.operations(self.cloud)[..] {
             [(Operation::Read, key)] => self.permits(Operation::Miss, key),
@@ -161,7 +168,7 @@ impl Policy {
         }
     }
 
-    /// The error code with which the cloud denies a request.
+    /// Returns the error code that this cloud uses for a denied request.
     pub(crate) fn denial_code(&self) -> &'static str {
         match self.cloud {
             Cloud::S3 | Cloud::Google => "AccessDenied",

@@ -1,54 +1,55 @@
-//! Which permissions each request needs on each cloud. `docs/internals/clouds.md` has the sources.
+//! The permissions that each request needs on each cloud. See `docs/internals/clouds.md` for the
+//! sources.
 
 use crate::bucket::Cloud;
 
-/// What a request does, as far as that decides its permissions.
+/// What a request does, in just enough detail to determine the permissions that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// Reads an object.
     Read,
-    /// Learns from a read that there is no object. The read itself is judged first.
+    /// Learns from a read that the object doesn't exist. The read itself is authorised first.
     Miss,
-    /// Reads a version that it names.
+    /// Reads a specific version.
     ReadVersion,
-    /// Writes on the condition that there is no object.
+    /// Writes only if the object doesn't exist.
     Create,
-    /// Writes on the condition of one version.
+    /// Writes only if the object has a given version.
     Update,
-    /// Writes without a condition.
+    /// Writes unconditionally.
     Overwrite,
-    /// Deletes without a condition.
+    /// Deletes unconditionally.
     Delete,
-    /// Deletes on the condition of one version.
+    /// Deletes only if the object has a given version.
     DeleteIf,
     /// Deletes with `If-Match: *`, which any version satisfies.
     DeleteAnyVersion,
-    /// Deletes a version that it names, and so uncovers the one before.
+    /// Deletes a specific version, which exposes the previous one.
     DeleteVersion,
-    /// Carries deletions, each of which is judged too.
+    /// A batch of deletes. Each delete is also authorised separately.
     Batch,
-    /// Lists the keys that begin with a text.
+    /// Lists the keys with a given prefix.
     List,
-    /// Anything else, which no shipped policy allows.
+    /// Any other request. No shipped policy allows these.
     Other,
 }
 
 /// One permission that a request needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Permission {
-    /// Its name in policies.
+    /// The permission's name in policies.
     pub action: String,
-    /// On S3 an ARN in the bucket `BUCKET`, and elsewhere the key.
+    /// On S3, an ARN in the bucket `BUCKET`. On other clouds, the key.
     pub resource: String,
     /// The request's condition key on S3, and its value.
     pub context: Option<(&'static str, String)>,
 }
 
-/// What the names of Azure's actions begin with.
+/// The common prefix of Azure's action names.
 pub(super) const CONTAINERS: &str = "Microsoft.Storage/storageAccounts/blobServices/containers";
 
 impl Cloud {
-    /// The permissions for `operation` on `key`, or for a listing of the keys that begin with it.
+    /// Returns the permissions needed for `operation` on `key`. For a listing, `key` is the prefix.
     pub fn permissions_for(self, operation: Operation, key: &str) -> Vec<Permission> {
         let on_key = |action| Permission { action, resource: key.to_owned(), context: None };
         match self {
@@ -72,13 +73,13 @@ fn on_s3(operation: Operation, key: &str) -> Vec<Permission> {
     match operation {
         Operation::Read => vec![object("GetObject", None)],
         Operation::ReadVersion => vec![object("GetObjectVersion", None)],
-        // The key that is missing counts as the prefix of a listing.
+        // A miss counts as a listing whose prefix is the missing key.
         Operation::Miss | Operation::List => vec![Permission {
             resource: "arn:aws:s3:::BUCKET".to_owned(),
             ..object("ListBucket", Some(("s3:prefix", key)))
         }],
         Operation::Create => vec![object("PutObject", Some(("s3:if-none-match", "*")))],
-        // A condition on the ETag reveals something about the object, so it counts as a read too.
+        // An ETag precondition reveals something about the object, so it also counts as a read.
         Operation::Update => vec![object("PutObject", if_match), object("GetObject", None)],
         Operation::DeleteIf => vec![object("DeleteObject", if_match), object("GetObject", None)],
         Operation::Overwrite => vec![object("PutObject", None)],
@@ -108,7 +109,7 @@ fn on_google(operation: Operation) -> &'static [&'static str] {
         Operation::Read | Operation::ReadVersion => &["get"],
         Operation::Miss | Operation::List => &["list"],
         Operation::Create => &["create"],
-        // Google counts a replacement as a deletion.
+        // Google treats replacing an object as also deleting it.
         Operation::Update | Operation::Overwrite => &["create", "delete"],
         Operation::Delete
         | Operation::DeleteIf

@@ -1,4 +1,4 @@
-//! Recognises the operations in the requests that the bucket and the proxy get.
+//! Maps the requests that the bucket and the proxy receive to operations.
 
 use object_store::PutMode;
 use percent_encoding::percent_decode_str;
@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 use super::needs::Operation;
 use crate::bucket::{Cloud, Request, Verb};
 
-/// The operation of a request to the bucket, and its key.
+/// Returns the operation and key of a request to the bucket.
 pub(super) fn of_bucket(request: &Request) -> (Operation, String) {
     let operation = match (request.verb, &request.options.mode) {
         (Verb::Get, _) => Operation::Read,
@@ -17,12 +17,13 @@ pub(super) fn of_bucket(request: &Request) -> (Operation, String) {
         (Verb::Delete, _) => Operation::Delete,
         (Verb::List, _) => Operation::List,
     };
-    // `object_store` sends a folder with a slash at its end.
+    // `object_store` sends a folder prefix with a trailing slash.
     let is_folder = operation == Operation::List && !request.key.as_ref().is_empty();
     (operation, format!("{}{}", request.key, if is_folder { "/" } else { "" }))
 }
 
-/// An HTTP request to an emulator, which has the bucket in the path and not in the host name.
+/// An HTTP request to an emulator. These are path-style: the bucket is in the path, not the host
+/// name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HttpRequest<'a> {
     pub(crate) method: &'a str,
@@ -33,7 +34,7 @@ pub(crate) struct HttpRequest<'a> {
 }
 
 impl HttpRequest<'_> {
-    /// The operations with their keys. Only a batch has several.
+    /// Returns the request's operations with their keys. Only a batch has more than one.
     pub(super) fn operations(&self, cloud: Cloud) -> Vec<(Operation, String)> {
         let key = key_in(cloud, self.target);
         if self.method == "POST" {
@@ -56,7 +57,7 @@ impl HttpRequest<'_> {
         match (self.method, expected) {
             ("GET" | "HEAD", _) if names_version => Operation::ReadVersion,
             ("GET" | "HEAD", _) => Operation::Read,
-            // The generation 0 is Google's way to say that there must be no object.
+            // On Google, generation 0 means that the object must not exist.
             ("PUT", Some("0")) => Operation::Create,
             ("PUT", Some(_)) => Operation::Update,
             ("PUT", None) if self.header("if-none-match").is_some() => Operation::Create,
@@ -69,7 +70,7 @@ impl HttpRequest<'_> {
         }
     }
 
-    /// The batch and its deletions, if this is one.
+    /// If this is a batch request, returns the batch operation followed by its deletes.
     fn batch(&self, cloud: Cloud) -> Option<Vec<(Operation, String)>> {
         let body = String::from_utf8_lossy(self.body);
         let keys: Vec<String> = if self.parameter("delete").is_some() {
@@ -98,7 +99,8 @@ impl HttpRequest<'_> {
     }
 }
 
-/// The key in a path, which begins with the bucket, or on Azure with the account and the container.
+/// Extracts the key from a path. The path starts with the bucket, or on Azure with the account and
+/// container.
 fn key_in(cloud: Cloud, target: &str) -> String {
     let path = target.split('?').next().unwrap_or_default().trim_start_matches('/');
     let before_key = if cloud == Cloud::Azure { 2 } else { 1 };

@@ -1,5 +1,5 @@
-//! How three clouds read their policies, as far as `docs/policies/` needs it. We turn the roles of
-//! Azure and Google into statements like Amazon's.
+//! Parses and evaluates the three clouds' policy formats, to the extent that `docs/policies/`
+//! needs. Azure and Google roles are converted to Amazon-style statements.
 
 use serde_json::Value;
 
@@ -15,7 +15,8 @@ pub(super) struct Statement {
     condition: Value,
 }
 
-/// The statements of these policy files. On Azure, a condition follows the role that it restricts.
+/// Parses policy files into statements. On Azure, a condition must come after the role that it
+/// restricts.
 pub(super) fn parse(cloud: Cloud, files: &[String]) -> Vec<Statement> {
     let mut statements = Vec::new();
     for file in files {
@@ -43,7 +44,8 @@ pub(super) fn parse(cloud: Cloud, files: &[String]) -> Vec<Statement> {
     statements
 }
 
-/// A statement for each action and resource in one of Amazon's, so that we notice any that is unused.
+/// Splits an Amazon statement into one statement per action and resource, so that we can detect any
+/// unused pair.
 fn split(statement: &Value) -> Vec<Statement> {
     let mut pairs = Vec::new();
     for action in strings(&statement["Action"]) {
@@ -59,7 +61,7 @@ fn split(statement: &Value) -> Vec<Statement> {
     pairs
 }
 
-/// Applies a condition of Azure. We only understand one that limits deletions to some paths.
+/// Applies an Azure condition. The only kind we support restricts deletes to certain paths.
 fn restrict_deletions(statements: &mut [Statement], condition: &str) {
     let delete = format!("{CONTAINERS}/blobs/delete");
     let words = condition.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -80,7 +82,7 @@ impl Statement {
             && self.conditions_hold(permission)
     }
 
-    /// The statement for messages.
+    /// Describes the statement for use in messages.
     pub(super) fn summary(&self) -> String {
         format!("{} on {}", self.action, self.resource)
     }
@@ -106,14 +108,14 @@ impl Statement {
     }
 }
 
-/// Whether a text matches a pattern in which `*` matches any text, slashes included.
+/// Whether `text` matches `pattern`, in which `*` matches any characters, including slashes.
 fn matches_pattern(pattern: &str, text: &str) -> bool {
     let Some((before, after)) = pattern.split_once('*') else { return pattern == text };
     let Some(rest) = text.strip_prefix(before) else { return false };
     (0..=rest.len()).any(|end| rest.is_char_boundary(end) && matches_pattern(after, &rest[end..]))
 }
 
-/// The texts in a value that is one text or a list of them.
+/// Returns the strings in a JSON value that is either one string or an array of strings.
 pub fn strings(value: &Value) -> Vec<String> {
     let one = |value: &Value| value.as_str().map(str::to_owned);
     match value.as_array() {

@@ -1,4 +1,5 @@
-//! Changes requests and responses, so that an emulator seems to have the keys and dates of a profile.
+//! Rewrites requests and responses, so that an emulator appears to follow a profile's rules for
+//! keys and dates.
 
 use std::io;
 use std::time::SystemTime;
@@ -11,23 +12,23 @@ use percent_encoding::percent_decode_str;
 use super::{Request, Response, coded_response, header, http_date, malformed, now};
 use crate::bucket::{Dates, Keys};
 
-/// The account of Azurite, and the key that Microsoft publishes for it.
+/// Azurite's account name, and the well-known key that Microsoft publishes for it.
 const AZURITE_ACCOUNT: &str = "devstoreaccount1";
 const AZURITE_KEY: &str =
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 
-/// The response to a request whose key is beyond the limits, or `None` for any other request.
+/// Returns an error response if the request's key exceeds the limits, or `None` otherwise.
 pub(super) fn refuse_key(keys: Keys, request: &Request) -> Option<Response> {
     let key = percent_decode_str(encoded_key(request)?).decode_utf8_lossy();
     if keys.accepts(&key) { None } else { Some(coded_response(400, keys.refusal)) }
 }
 
-/// The response to a request that is throttled.
+/// Returns the response to a throttled request.
 pub(super) fn throttle(status: u16, request: &Request) -> Response {
     coded_response(status, if is_for_azure(request) { "ServerBusy" } else { "SlowDown" })
 }
 
-/// Points the request at the key under which the cloud would keep its object.
+/// Rewrites the request to use the key under which the cloud would store the object.
 pub(super) fn change_key(keys: Keys, request: &mut Request) -> io::Result<()> {
     let (path, query) = split_target(request);
     let stored = keys.stored(path);
@@ -36,7 +37,7 @@ pub(super) fn change_key(keys: Keys, request: &mut Request) -> io::Result<()> {
     }
     request.target = stored + query;
 
-    // The signature covers the path, and Azurite checks it.
+    // Sign again, because the signature covers the path and Azurite checks it.
     let authorization = header(&request.headers, "authorization").unwrap_or_default();
     if authorization.starts_with("SharedKey ") {
         sign_for_azurite(request).map_err(malformed)?;
@@ -44,7 +45,7 @@ pub(super) fn change_key(keys: Keys, request: &mut Request) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces all dates of the response. See [`Dates::of_response`] for `share_of_lag`.
+/// Rewrites all dates in the response. See [`Dates::of_response`] for `share_of_lag`.
 pub(super) fn change_dates(
     dates: Dates,
     request: &Request,
@@ -68,7 +69,8 @@ pub(super) fn change_dates(
     }
 }
 
-/// Changes the dates in a listing of S3 or Google. Azure's have another tag, and need no change.
+/// Rewrites the dates in an S3 or Google listing. Azure's listings use a different tag, and need no
+/// change.
 fn with_listed_dates(dates: Dates, listing: &str) -> String {
     const TAG: &str = "<LastModified>";
     let mut parts: Vec<_> = listing.split(TAG).map(str::to_owned).collect();
@@ -86,14 +88,15 @@ fn is_for_azure(request: &Request) -> bool {
     header(&request.headers, "x-ms-version").is_some()
 }
 
-/// The path, and the query with its question mark.
+/// Splits the target into its path and its query. The query keeps its question mark.
 fn split_target(request: &Request) -> (&str, &str) {
     let target = &request.target;
     target.split_at(target.find('?').unwrap_or(target.len()))
 }
 
-/// The key as it was sent, or `None` if the request is for the whole bucket. The path of an emulator
-/// begins with the bucket, and that of Azurite with the account before it.
+/// Returns the key, still percent-encoded, or `None` if the request is for the whole bucket.
+///
+/// An emulator's paths start with the bucket. Azurite's have the account before that.
 fn encoded_key(request: &Request) -> Option<&str> {
     let slashes = if is_for_azure(request) { 3 } else { 2 };
     let key = split_target(request).0.splitn(slashes + 1, '/').nth(slashes)?;
